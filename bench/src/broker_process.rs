@@ -122,26 +122,26 @@ fn kafka_version<'a>(paths: impl Iterator<Item = &'a str>) -> Option<String> {
 }
 
 fn version_of_executable(executable: &Path) -> Option<String> {
-    match said(executable, "--version")? {
-        Said { success: true, output, .. } => version_line(&output),
+    match run_for_output(executable, "--version")? {
+        Output { success: true, output, .. } => version_line(&output),
         // chronik-server has a `version` subcommand instead of the flag. Try the subcommand only on programs
         // that have subcommands, because other programs might treat the word `version` as a file name.
-        Said { errors, .. } if has_subcommands(&errors) => {
-            let answer = said(executable, "version")?;
-            version_line(&answer.output).filter(|_| answer.success)
+        Output { errors, .. } if has_subcommands(&errors) => {
+            let response = run_for_output(executable, "version")?;
+            version_line(&response.output).filter(|_| response.success)
         }
-        Said { .. } => None,
+        Output { .. } => None,
     }
 }
 
-struct Said {
+struct Output {
     success: bool,
     output: String,
     errors: String,
 }
 
 /// Runs an executable with one argument, empty standard input and a timeout.
-fn said(executable: &Path, argument: &str) -> Option<Said> {
+fn run_for_output(executable: &Path, argument: &str) -> Option<Output> {
     let mut command = Command::new(executable);
     command.arg0("chronik-server").arg(argument).current_dir("/");
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
@@ -155,7 +155,7 @@ fn said(executable: &Path, argument: &str) -> Option<Said> {
     let (mut output, mut errors) = (String::new(), String::new());
     child.stdout.take()?.take(4096).read_to_string(&mut output).ok()?;
     child.stderr.take()?.take(4096).read_to_string(&mut errors).ok()?;
-    Some(Said { success: status.success(), output, errors })
+    Some(Output { success: status.success(), output, errors })
 }
 
 /// Returns whether the error message about `--version` comes from a program that has subcommands.

@@ -29,7 +29,7 @@ pub fn start(options: &Options, run: &Arc<Run>, partitions: i32) -> Result<Vec<J
             let mut intake = Intake::new(&run, validate, unread);
             let result = read(&mut source, &mut intake, &run);
             let checker = intake.finish();
-            run.tell(Event::Done(result));
+            run.notify(Event::Done(result));
             checker
         };
         spawn(format!("consume-{index}"), work)
@@ -59,7 +59,7 @@ fn read(source: &mut Source, intake: &mut Intake, run: &Run) -> Result<()> {
         };
         let goes_on = match source.poll(take)? {
             Polled::Taken => true,
-            Polled::Refused => false,
+            Polled::Rejected => false,
             Polled::Nothing => intake.idle(run.clock.now_ns())?,
         };
         if !goes_on {

@@ -70,11 +70,11 @@ pub fn read_back(options: &Options, run: u64, starts: &[i64]) -> Result<Option<C
             if let Some(record) = record {
                 checker.record(record.partition, record.value);
             }
-            !interrupt::asked()
+            !interrupt::is_requested()
         };
         follower.read(&until, || true, check).context("cannot read the topic back")?;
     }
-    Ok(Some(checker).filter(|_| !interrupt::asked()))
+    Ok(Some(checker).filter(|_| !interrupt::is_requested()))
 }
 
 impl Follower {
@@ -101,7 +101,7 @@ impl Follower {
             let result = self.read(&until, || run.all_produced(), each);
             recorder.finish();
             run.reader_ended();
-            run.tell(Event::Done(result));
+            run.notify(Event::Done(result));
             checker
         };
         spawn("follow".to_owned(), work)
@@ -125,7 +125,7 @@ impl Follower {
                 each(Some(&record))
             })?;
             match polled {
-                Polled::Refused => return Ok(()),
+                Polled::Rejected => return Ok(()),
                 Polled::Taken => idle_since = Instant::now(),
                 Polled::Nothing if !each(None) => return Ok(()),
                 Polled::Nothing if ends.is_some() && idle_since.elapsed() > self.idle_max => {
@@ -149,8 +149,8 @@ impl Follower {
             let partitions = self.next.keys().copied();
             *ends = match until {
                 Until::Offsets(ends) => Some(partitions.map(|at| (at, ends[at as usize])).collect()),
-                Until::Produced(asked) if all_produced() => {
-                    let end = |at| Ok((at, asked.next(at)?));
+                Until::Produced(requested) if all_produced() => {
+                    let end = |at| Ok((at, requested.next(at)?));
                     Some(partitions.map(end).collect::<Result<_>>()?)
                 }
                 Until::Produced(_) => None,

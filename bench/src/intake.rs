@@ -92,7 +92,7 @@ impl Intake {
     /// Handles a poll that returned no records. Returns false if the run is over.
     pub fn idle(&mut self, now_ns: u64) -> Result<bool> {
         let idle_end_ns = self.report();
-        if !self.run.has_begun() {
+        if !self.run.has_started() {
             if now_ns > FIRST_RECORD_TIMEOUT_NS {
                 let seconds = FIRST_RECORD_TIMEOUT_NS / 1_000_000_000;
                 bail!("no record was received within {seconds} s: is the topic empty?");
@@ -176,12 +176,12 @@ mod tests {
         let (run, events) = run("chronik-bench -w 0s -d 60s");
         let mut intake = Intake::new(&run, true, None);
         let early_ns = run.clock.now_ns();
-        assert!(intake.idle(early_ns).unwrap() && !run.has_begun());
+        assert!(intake.idle(early_ns).unwrap() && !run.has_started());
         assert!(intake.idle(FIRST_RECORD_TIMEOUT_NS + 1).is_err());
         let mut intake = Intake::new(&run, true, None);
         let now_ns = run.clock.now_ns();
         assert!(intake.record(now_ns, 0, 5, b"foreign"));
-        assert!(run.has_begun());
+        assert!(run.has_started());
         assert!(intake.idle(now_ns + MEMBER_END_NS).unwrap());
         assert!(!intake.idle(now_ns + 2 * MEMBER_END_NS).unwrap());
         assert_eq!(intake.finish().unwrap().against_gaps().damaged, 1);

@@ -22,29 +22,29 @@ const NOTICED_WITHIN: Duration = Duration::from_millis(100);
 pub const EXIT_INTERRUPTED: u8 = 130;
 
 struct Interrupt {
-    asked: Arc<AtomicBool>,
+    is_requested: Arc<AtomicBool>,
     /// Whether the next signal terminates the program.
     kills: Arc<AtomicBool>,
 }
 
 static INTERRUPT: OnceLock<Interrupt> = OnceLock::new();
 
-/// Installs the signal handlers. From then on the first signal only sets the flag that [`asked`] returns.
+/// Installs the signal handlers. From then on the first signal only sets the flag that [`is_requested`] returns.
 pub fn expect() -> Result<()> {
     if INTERRUPT.get().is_some() {
         return Ok(());
     }
     let interrupt =
-        Interrupt { asked: Arc::new(AtomicBool::new(false)), kills: Arc::new(AtomicBool::new(false)) };
+        Interrupt { is_requested: Arc::new(AtomicBool::new(false)), kills: Arc::new(AtomicBool::new(false)) };
     for signal in [SIGINT, SIGTERM] {
         flag::register_conditional_default(signal, Arc::clone(&interrupt.kills))
-            .and_then(|_| flag::register(signal, Arc::clone(&interrupt.asked)))
+            .and_then(|_| flag::register(signal, Arc::clone(&interrupt.is_requested)))
             .context("cannot install signal handlers")?;
     }
     // If another thread won the race, both sets of handlers receive every signal.
     let _ = INTERRUPT.set(interrupt);
     let notice = || {
-        while !asked() {
+        while !is_requested() {
             thread::sleep(NOTICED_WITHIN);
         }
     };
@@ -54,12 +54,12 @@ pub fn expect() -> Result<()> {
 
 /// Returns whether a signal has requested a stop. Once this has returned true, the next signal terminates the
 /// program.
-pub fn asked() -> bool {
+pub fn is_requested() -> bool {
     INTERRUPT.get().is_some_and(|interrupt| {
-        let asked = interrupt.asked.load(Ordering::Acquire);
+        let is_requested = interrupt.is_requested.load(Ordering::Acquire);
         // `kills` is never reset to false. Otherwise a thread that read the flag just before the signal could
         // undo another thread's update.
-        interrupt.kills.fetch_or(asked, Ordering::Release);
-        asked
+        interrupt.kills.fetch_or(is_requested, Ordering::Release);
+        is_requested
     })
 }

@@ -81,7 +81,7 @@ impl Live {
         };
         let part = match sample.part {
             Part::Main => "main",
-            Part::Beside => "beside",
+            Part::Secondary => "beside",
         };
         let counted = Counted { phase, part };
         self.messages.get_or_create(&counted).inc_by(sample.message_count);

@@ -92,7 +92,7 @@ fn main() -> ExitCode {
     let matches = Options::command().get_matches();
     let options = Options::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     match bench(options, &matches) {
-        Ok(_) if interrupt::asked() => ExitCode::from(interrupt::EXIT_INTERRUPTED),
+        Ok(_) if interrupt::is_requested() => ExitCode::from(interrupt::EXIT_INTERRUPTED),
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::from(EXIT_UNCLEAN),
         Err(error) => {
@@ -114,19 +114,19 @@ fn bench(mut options: Options, command_line: &ArgMatches) -> Result<bool> {
     let mut outputs = Outputs::prepare(options, planned.as_deref())?;
     let live = options.prometheus_port.map(Live::serve).transpose()?;
     let Some(planned) = planned else {
-        outputs.add(String::new(), modes::carry_out(options, live.as_ref())?)?;
+        outputs.add(String::new(), modes::execute(options, live.as_ref())?)?;
         return outputs.finish();
     };
     let mut outcome = Ok(());
     for scenario::Planned { name, options: planned } in planned {
-        match modes::carry_out(&planned, live.as_ref()).with_context(|| format!("run \"{name}\"")) {
+        match modes::execute(&planned, live.as_ref()).with_context(|| format!("run \"{name}\"")) {
             Ok(report) => outputs.add(name, report)?,
             Err(error) => {
                 outcome = Err(error);
                 break;
             }
         }
-        if interrupt::asked() {
+        if interrupt::is_requested() {
             break;
         }
     }

@@ -32,8 +32,8 @@ pub fn start(options: &Options, run: &Arc<Run>) -> Result<Vec<JoinHandle<Outcome
         let pacing = Pacing::new(options, window, index, thread_count);
         let (options, run) = (options.clone(), Arc::clone(run));
         let work = move || {
-            let errors = ask(&options, &run, &client, pacing, window);
-            run.tell(Event::Done(Ok(())));
+            let errors = send(&options, &run, &client, pacing, window);
+            run.notify(Event::Done(Ok(())));
             Outcome { errors, ..Outcome::default() }
         };
         spawn(format!("metadata-{index}"), work)
@@ -42,7 +42,7 @@ pub fn start(options: &Options, run: &Arc<Run>) -> Result<Vec<JoinHandle<Outcome
 }
 
 /// Sends requests until the window ends. Returns the distinct errors.
-fn ask(
+fn send(
     options: &Options,
     run: &Run,
     client: &BaseProducer<Deliveries>,
@@ -53,9 +53,9 @@ fn ask(
     let mut recorder = run.recorder(Part::Main, window);
     let mut errors = BTreeSet::new();
     while let Some(intended_ns) = run.next_message(window, &mut pacing, &mut recorder) {
-        let answer = client.client().fetch_metadata(Some(&options.topic), timeout);
+        let response = client.client().fetch_metadata(Some(&options.topic), timeout);
         let now_ns = run.clock.now_ns();
-        let listed_error = match &answer {
+        let listed_error = match &response {
             Ok(metadata) => {
                 metadata.topics().first().and_then(|topic| topic.error()).map(|e| format!("{e:?}"))
             }

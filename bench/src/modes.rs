@@ -17,7 +17,7 @@ use crate::live::Live;
 use crate::notes;
 use crate::proc::Usage;
 use crate::produce::Outcome;
-use crate::report::{Beside, Report};
+use crate::report::{Report, Secondary};
 use crate::run::{Event, Measurement, Reporter, Run};
 use crate::stats::Part;
 use crate::topics::Step;
@@ -35,7 +35,7 @@ const SECONDS_PER_REQUEST: u64 = 10;
 const RESERVED_FILES: u64 = 200;
 
 /// Executes one run, from creating its topic to deleting it.
-pub fn carry_out(options: &Options, live: Option<&Live>) -> Result<Report> {
+pub fn execute(options: &Options, live: Option<&Live>) -> Result<Report> {
     options.check()?;
     if let Some(process_id) = options.broker_pid {
         Usage::read(process_id)
@@ -52,7 +52,7 @@ pub fn carry_out(options: &Options, live: Option<&Live>) -> Result<Report> {
     let partitions = topic::prepare(options)?;
     let measured = match options.mode {
         Mode::Produce => produced(options, partitions, live),
-        Mode::Metadata => asked(options, partitions, live),
+        Mode::Metadata => start_consumers(options, partitions, live),
         Mode::Connections => connections(options, partitions, live),
         Mode::Handshakes => handshakes(options, partitions, live),
         Mode::Consume => read(options, partitions, live),
@@ -149,7 +149,7 @@ fn sent_and_received(options: &Options, partitions: i32, live: Option<&Live>) ->
     Ok(Report::new(options, partitions, &measurement, Vec::new(), findings, errors))
 }
 
-fn asked(options: &Options, partitions: i32, live: Option<&Live>) -> Result<Report> {
+fn start_consumers(options: &Options, partitions: i32, live: Option<&Live>) -> Result<Report> {
     let started = Started::new(options, live);
     let threads = match options.client {
         Client::Librdkafka => metadata::start(options, &started.run)?,
@@ -170,8 +170,8 @@ fn connections(options: &Options, partitions: i32, live: Option<&Live>) -> Resul
     let (threads, connecting) = native::metadata::start(&paced, &started.run)?;
     let measurement = started.wait(threads.len())?;
     let Outcomes { errors, .. } = outcomes(threads);
-    let beside = Beside::of_latencies("connected", connecting.elapsed_ns, &connecting.latency_us);
-    Ok(Report::new(&paced, partitions, &measurement, vec![beside], None, errors))
+    let secondary = Secondary::of_latencies("connected", connecting.elapsed_ns, &connecting.latency_us);
+    Ok(Report::new(&paced, partitions, &measurement, vec![secondary], None, errors))
 }
 
 /// Runs handshakes mode: each task opens connections one after another.
@@ -208,21 +208,21 @@ fn allow_open_files(count: u64) -> Result<()> {
 fn end_to_end(options: &Options, partitions: i32, live: Option<&Live>) -> Result<Report> {
     let started = Started::new(options, live);
     let run = Arc::clone(&started.run);
-    let asked = Arc::new(topic::Watermarks::of(options, partitions)?);
-    let starts: Vec<i64> = asked.all()?.into_iter().map(|(_, next)| next).collect();
+    let source = Arc::new(topic::Watermarks::of(options, partitions)?);
+    let starts: Vec<i64> = source.all()?.into_iter().map(|(_, next)| next).collect();
     let followers = follow::prepare(options, run.clock, &starts)?;
-    let producers = start_producers(options, &run, partitions, Part::Beside)?;
+    let producers = start_producers(options, &run, partitions, Part::Secondary)?;
     let window = run.begin();
     let consumers = followers
         .into_iter()
-        .map(|follower| follower.start(options, &run, window, Until::Produced(Arc::clone(&asked))))
+        .map(|follower| follower.start(options, &run, window, Until::Produced(Arc::clone(&source))))
         .collect::<Result<Vec<_>>>()?;
     let measurement = started.wait(producers.len() + consumers.len())?;
     let Outcomes { acknowledged, errors, .. } = outcomes(producers);
     let findings = merged(consumers.into_iter().filter_map(joined))
         .map(|checker| checker.against_acknowledged(run.id, &acknowledged));
-    let beside = vec![Beside::of_part("acknowledged", &measurement)];
-    Ok(Report::new(options, partitions, &measurement, beside, findings, errors))
+    let secondary = vec![Secondary::of_part("acknowledged", &measurement)];
+    Ok(Report::new(options, partitions, &measurement, secondary, findings, errors))
 }
 
 /// Runs backlog mode: writes the backlog as fast as possible, then reads it. If a rate is given, producers
@@ -244,7 +244,7 @@ fn backlog(options: &Options, partitions: i32, live: Option<&Live>) -> Result<Re
     let ends = Arc::new(topic::next_offsets(options, partitions)?);
     let followers = follow::prepare(options, run.clock, &starts)?;
     let producers = match options.rate_limit {
-        Some(_) => start_producers(&writing, &run, partitions, Part::Beside)?,
+        Some(_) => start_producers(&writing, &run, partitions, Part::Secondary)?,
         None => Vec::new(),
     };
     let window = run.begin();
@@ -258,11 +258,11 @@ fn backlog(options: &Options, partitions: i32, live: Option<&Live>) -> Result<Re
     // Records left unread because of an interruption do not count as lost.
     let checked = merged(consumers.into_iter().filter_map(joined)).filter(|_| !measurement.is_interrupted);
     let findings = checked.map(|checker| checker.against_acknowledged(id, &acknowledged));
-    let mut beside = vec![Beside::of_step("written before", &fill)];
+    let mut secondary = vec![Secondary::of_step("written before", &fill)];
     if options.rate_limit.is_some() {
-        beside.push(Beside::of_part("written meanwhile", &measurement));
+        secondary.push(Secondary::of_part("written meanwhile", &measurement));
     }
-    let mut report = Report::new(options, partitions, &measurement, beside, findings, errors);
+    let mut report = Report::new(options, partitions, &measurement, secondary, findings, errors);
     report.failures += fill.totals.failure_count;
     Ok(report)
 }
@@ -273,7 +273,7 @@ fn many_topics(options: &Options, live: Option<&Live>) -> Result<Report> {
     let run = Arc::clone(&started.run);
     let threads = topics::start(options, &run, Step::Create, topics::names(options, &run))?;
     let creation = started.wait(threads.len())?;
-    let (made, mut errors) = merge_topic_outcomes(threads);
+    let (created, mut errors) = merge_topic_outcomes(threads);
     let deletion = match options.keep_topics {
         true => None,
         false => {
@@ -281,16 +281,16 @@ fn many_topics(options: &Options, live: Option<&Live>) -> Result<Report> {
             let mut started = Started::new(&unbounded, live);
             started.reporter = started.reporter.until_done();
             let run = Arc::clone(&started.run);
-            let threads = topics::start(options, &run, Step::Delete, made)?;
+            let threads = topics::start(options, &run, Step::Delete, created)?;
             let deletion = started.wait(threads.len())?;
             errors.extend(merge_topic_outcomes(threads).1);
             Some(deletion)
         }
     };
-    let beside = deletion.iter().map(|deletion| Beside::of_step("deleted", deletion)).collect();
+    let secondary = deletion.iter().map(|deletion| Secondary::of_step("deleted", deletion)).collect();
     let failures = deletion.as_ref().map_or(0, |deletion| deletion.totals.failure_count);
     let partitions = options.partitions.unwrap_or(1) as i32;
-    let mut report = Report::new(options, partitions, &creation, beside, None, errors);
+    let mut report = Report::new(options, partitions, &creation, secondary, None, errors);
     report.failures += failures;
     Ok(report)
 }

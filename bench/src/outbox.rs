@@ -39,7 +39,7 @@ pub enum Sent {
     /// The client's queue is full: try again later.
     Full,
     /// The client rejected the message permanently.
-    Refused,
+    Rejected,
 }
 
 impl Outbox {
@@ -66,7 +66,7 @@ impl Outbox {
                 Sent::Queued
             }
             Err((KafkaError::MessageProduction(RDKafkaErrorCode::QueueFull), _)) => Sent::Full,
-            Err(_) => Sent::Refused,
+            Err(_) => Sent::Rejected,
         }
     }
 }
@@ -130,7 +130,7 @@ impl Permits {
 /// but keeps its intended time.
 pub fn pace(outbox: &mut Outbox, schedule: &mut Schedule, window: Window, permits: &Permits) -> u64 {
     let run = Arc::clone(&outbox.run);
-    let mut refused = 0;
+    let mut rejected = 0;
     while !run.stopped() && schedule.next_ns() < window.end_ns {
         let now_ns = run.clock.now_ns();
         if now_ns >= window.end_ns + LATE_MAX_NS {
@@ -150,9 +150,9 @@ pub fn pace(outbox: &mut Outbox, schedule: &mut Schedule, window: Window, permit
             permits.give_back();
             break;
         }
-        refused += u64::from(send_blocking(outbox, &run, intended_ns, permits));
+        rejected += u64::from(send_blocking(outbox, &run, intended_ns, permits));
     }
-    refused
+    rejected
 }
 
 /// Sends one message, waiting while the client's queue is full. Returns true if the message was rejected.
@@ -161,7 +161,7 @@ fn send_blocking(outbox: &mut Outbox, run: &Run, intended_ns: u64, permits: &Per
         match outbox.send(intended_ns) {
             Sent::Queued => return false,
             Sent::Full if !run.stopped() => thread::sleep(QUEUE_FULL_PAUSE),
-            Sent::Full | Sent::Refused => {
+            Sent::Full | Sent::Rejected => {
                 permits.give_back();
                 return true;
             }

@@ -108,7 +108,7 @@ impl Client {
                     *outstanding += 1;
                 }
                 Sent::Full => return,
-                Sent::Refused => {
+                Sent::Rejected => {
                     self.recorder.fail(now_ns);
                     return;
                 }
@@ -183,7 +183,7 @@ pub fn start(options: &Options, run: &Arc<Run>, part: Part) -> Result<Vec<thread
             let recorder = run.recorder(part, window);
             let outcome = produce(&options, &run, client, producer, window, recorder);
             run.producer_ended();
-            run.tell(Event::Done(Ok(())));
+            run.notify(Event::Done(Ok(())));
             outcome
         })
     };
@@ -246,14 +246,14 @@ fn receive_deliveries(
     with_client(Client::fill);
     loop {
         producer.poll(POLL);
-        let refused = match pacer.take_if(|handle| handle.is_finished()) {
+        let rejected = match pacer.take_if(|handle| handle.is_finished()) {
             Some(handle) => handle.join().unwrap_or(0),
             None => 0,
         };
         let (ended, outstanding_count) = with_client(|client| {
             let now_ns = client.run.clock.now_ns();
             client.recorder.advance(now_ns);
-            (0..refused).for_each(|_| client.recorder.fail(now_ns));
+            (0..rejected).for_each(|_| client.recorder.fail(now_ns));
             client.fill();
             (client.ended(), client.outstanding_count())
         });

@@ -45,12 +45,12 @@ impl Progress {
                 bar.set_position((self.warmup_ns + span.end_ns).max(0) as u64 / 1_000_000_000);
                 bar.set_message(line);
             }
-            None => self.say(&line),
+            None => self.print(&line),
         }
     }
 
     /// Prints a line that the progress bar does not overwrite.
-    pub fn say(&self, line: &str) {
+    pub fn print(&self, line: &str) {
         let line = printable(line);
         match &self.bar {
             Some(bar) => bar.println(line),

@@ -70,7 +70,7 @@ pub fn start(options: &Options, run: &Arc<Run>, partitions: i32) -> Result<Vec<J
             let stop_polling = poll_in_background(&producer);
             let (result, outcome) = client.receive(&options, &mut source);
             stop_polling.store(true, Ordering::Release);
-            run.tell(Event::Done(result));
+            run.notify(Event::Done(result));
             outcome
         };
         spawn(format!("round-trip-{id}"), work)
@@ -201,7 +201,7 @@ impl Client {
             match outbox.send(now_ns) {
                 Sent::Queued => *idle -= 1,
                 Sent::Full => return,
-                Sent::Refused => {
+                Sent::Rejected => {
                     self.recorder.fail(now_ns);
                     return;
                 }
@@ -213,8 +213,8 @@ impl Client {
         let over = self.run.ended(self.window);
         let Sending::Open { pacer, .. } = &mut self.sending else { return over };
         if let Some(handle) = pacer.take_if(|handle| handle.is_finished()) {
-            let refused = handle.join().unwrap_or(0);
-            (0..refused).for_each(|_| self.recorder.fail(self.run.clock.now_ns()));
+            let rejected = handle.join().unwrap_or(0);
+            (0..rejected).for_each(|_| self.recorder.fail(self.run.clock.now_ns()));
         }
         over && pacer.is_none()
     }

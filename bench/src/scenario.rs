@@ -225,17 +225,17 @@ mod tests {
 
     #[test]
     fn errors_name_the_problem() {
-        let said = |text: &str| format!("{:#}", plan_with(text, LINE).unwrap_err());
-        assert!(said("").contains("[[run]]"));
-        assert!(said("[[run]]\nacks = 1").contains("run 1 has no name"));
-        assert!(said("[[run]]\nname = \"a\"\n[[run]]\nname = \"a\"").contains("two runs"));
-        assert!(said("[[run]]\nname = \"a\"\nmesage-size = 1").contains("unknown flag `mesage-size`"));
-        assert!(said("[[run]]\nname = \"a\"\nacks = 2").contains("run \"a\""));
-        assert!(said("[[run]]\nname = \"a\"\njson-output = \"x\"").contains("command line"));
-        assert!(said("[[run]]\nname = \"a\"\nreport = \"x\"").contains("command line"));
-        assert!(said("[[run]]\nname = \"a\"\nvalidate = 1").contains("true or false"));
-        assert!(said("[[run]]\nname = \"a\"\nvalidate = true\nmessage-size = 3").contains("too small"));
-        assert!(said("[[run]]\nname = \"a\"\nmode = \"scenario\"").contains("scenario"));
-        assert!(said("x = 1\n[[run]]\nname = \"a\"").contains("unknown key `x`"));
+        let output = |text: &str| format!("{:#}", plan_with(text, LINE).unwrap_err());
+        assert!(output("").contains("[[run]]"));
+        assert!(output("[[run]]\nacks = 1").contains("run 1 has no name"));
+        assert!(output("[[run]]\nname = \"a\"\n[[run]]\nname = \"a\"").contains("two runs"));
+        assert!(output("[[run]]\nname = \"a\"\nmesage-size = 1").contains("unknown flag `mesage-size`"));
+        assert!(output("[[run]]\nname = \"a\"\nacks = 2").contains("run \"a\""));
+        assert!(output("[[run]]\nname = \"a\"\njson-output = \"x\"").contains("command line"));
+        assert!(output("[[run]]\nname = \"a\"\nreport = \"x\"").contains("command line"));
+        assert!(output("[[run]]\nname = \"a\"\nvalidate = 1").contains("true or false"));
+        assert!(output("[[run]]\nname = \"a\"\nvalidate = true\nmessage-size = 3").contains("too small"));
+        assert!(output("[[run]]\nname = \"a\"\nmode = \"scenario\"").contains("scenario"));
+        assert!(output("x = 1\n[[run]]\nname = \"a\"").contains("unknown key `x`"));
     }
 }

@@ -187,11 +187,15 @@ impl Pacing {
         self.schedule.as_ref().map(Schedule::next_ns)
     }
 
-    /// Returns the earliest time at which the coming messages can complete a batch that has space for `room` of
+    /// Returns the earliest time at which the coming messages can complete a batch that has space for `capacity` of
     /// them, or `None` without a schedule.
-    pub fn batch_due_ns(&self, room: u64, linger_ns: u64) -> Option<u64> {
+    pub fn batch_due_ns(&self, capacity: u64, linger_ns: u64) -> Option<u64> {
         let schedule = self.schedule.as_ref()?;
-        Some(schedule.intended_ns(schedule.next + room.saturating_sub(1)).min(schedule.next_ns() + linger_ns))
+        Some(
+            schedule
+                .intended_ns(schedule.next + capacity.saturating_sub(1))
+                .min(schedule.next_ns() + linger_ns),
+        )
     }
 
     /// Returns whether no more messages are to be sent. Messages that were due within the window are still
@@ -212,10 +216,10 @@ mod tests {
     fn a_batch_is_due_when_it_is_full_or_its_first_message_has_lingered() {
         let schedule = Some(Schedule::new(500, 1_000_000, 0, 1));
         let pacing = Pacing { schedule, window: Window { start_ns: 0, end_ns: 1 << 30 } };
-        for (room, linger_ns, due_ns) in
+        for (capacity, linger_ns, due_ns) in
             [(0, 9_000, 500), (1, 9_000, 500), (4, 9_000, 3_500), (99, 9_000, 9_500), (99, 0, 500)]
         {
-            assert_eq!(pacing.batch_due_ns(room, linger_ns), Some(due_ns));
+            assert_eq!(pacing.batch_due_ns(capacity, linger_ns), Some(due_ns));
         }
     }
 

@@ -29,7 +29,7 @@ pub fn serve(listener: &TcpListener, metrics: impl Fn() -> String) {
 }
 
 fn respond(mut stream: TcpStream, metrics: &impl Fn() -> String) -> io::Result<()> {
-    let (status, kind, body) = match asks_for_metrics(&mut stream)? {
+    let (status, kind, body) = match is_metrics_request(&mut stream)? {
         Some(true) => ("200 OK", CONTENT_TYPE, metrics()),
         Some(false) => ("404 Not Found", "text/plain", "the metrics are at /metrics\n".to_owned()),
         None => ("400 Bad Request", "text/plain", "the request is malformed or too long\n".to_owned()),
@@ -40,7 +40,7 @@ fn respond(mut stream: TcpStream, metrics: &impl Fn() -> String) -> io::Result<(
 }
 
 /// Reads a request. Returns whether it is `GET /metrics`, or `None` if it is invalid.
-fn asks_for_metrics(stream: &mut TcpStream) -> io::Result<Option<bool>> {
+fn is_metrics_request(stream: &mut TcpStream) -> io::Result<Option<bool>> {
     let deadline = Instant::now() + TIMEOUT;
     let (mut head, mut filled) = (vec![0; HEAD_BYTES_MAX], 0);
     while filled < head.len() {

@@ -38,7 +38,7 @@ pub enum Polled {
     /// Records arrived, and the callback accepted all of them.
     Taken,
     /// The callback rejected a record, which means that the callback wants no more records.
-    Refused,
+    Rejected,
 }
 
 /// The record source of one thread.
@@ -106,7 +106,7 @@ impl Source {
             timestamp_ms: message.timestamp().to_millis().unwrap_or(0),
             value: message.payload().unwrap_or(&[]),
         };
-        Ok(if each(received) { Polled::Taken } else { Polled::Refused })
+        Ok(if each(received) { Polled::Taken } else { Polled::Rejected })
     }
 }
 

@@ -25,7 +25,7 @@ pub enum Part {
     Main,
     /// A secondary measurement that is reported separately: acknowledgements in end-to-end mode, topic
     /// deletions, or connection setup.
-    Beside,
+    Secondary,
 }
 
 /// The measurements of one thread in one report interval.
@@ -175,7 +175,7 @@ impl Default for Totals {
     fn default() -> Self {
         Self {
             measured: Sample::new(Part::Main, Phase::Measured, 0),
-            beside: Sample::new(Part::Beside, Phase::Measured, 0),
+            beside: Sample::new(Part::Secondary, Phase::Measured, 0),
             drained_count: 0,
             failure_count: 0,
             intervals: BTreeMap::new(),
@@ -234,7 +234,7 @@ mod tests {
     fn secondary_measurement_is_counted_separately() {
         let (sender, receiver) = mpsc::channel();
         record(Part::Main, sender.clone(), &[(1_500_000, 1_400_000)]);
-        record(Part::Beside, sender, &[(1_500_000, 1_000_000), (9_000_000, 1_000_000)]);
+        record(Part::Secondary, sender, &[(1_500_000, 1_000_000), (9_000_000, 1_000_000)]);
         let mut totals = Totals::default();
         receiver.iter().for_each(|sample| totals.add(&sample));
         assert_eq!((totals.measured.message_count, totals.measured.latency_us.max()), (1, 100));

@@ -118,10 +118,10 @@ pub fn delete(options: &Options) -> Result<()> {
 pub struct Watermarks {
     topic: String,
     partitions: i32,
-    asked: Asked,
+    source: WatermarkSource,
 }
 
-enum Asked {
+enum WatermarkSource {
     Librdkafka(BaseConsumer<Log>),
     Native(Box<Mutex<Offsets>>),
 }
@@ -129,11 +129,11 @@ enum Asked {
 impl Watermarks {
     /// Creates a client for the run's topic, which has `partitions` partitions.
     pub fn of(options: &Options, partitions: i32) -> Result<Self> {
-        let asked = match options.uses_native_admin() {
-            true => Asked::Native(Box::new(Mutex::new(Offsets::connect(options, partitions)?))),
-            false => Asked::Librdkafka(client::consumer(options)?),
+        let source = match options.uses_native_admin() {
+            true => WatermarkSource::Native(Box::new(Mutex::new(Offsets::connect(options, partitions)?))),
+            false => WatermarkSource::Librdkafka(client::consumer(options)?),
         };
-        Ok(Self { topic: options.topic.clone(), partitions, asked })
+        Ok(Self { topic: options.topic.clone(), partitions, source })
     }
 
     /// Returns the log start offset and the end offset of each partition.
@@ -143,20 +143,20 @@ impl Watermarks {
 
     /// Returns the end offset of a partition.
     pub fn next(&self, partition: i32) -> Result<i64> {
-        match &self.asked {
-            Asked::Librdkafka(_) => Ok(self.both(partition)?.1),
-            Asked::Native(offsets) => {
-                offsets.lock().expect("no thread panics while holding the lock").ask(partition, Place::Next)
+        match &self.source {
+            WatermarkSource::Librdkafka(_) => Ok(self.both(partition)?.1),
+            WatermarkSource::Native(offsets) => {
+                offsets.lock().expect("no thread panics while holding the lock").query(partition, Place::Next)
             }
         }
     }
 
     fn both(&self, partition: i32) -> Result<(i64, i64)> {
-        match &self.asked {
-            Asked::Librdkafka(consumer) => client::watermarks(consumer, &self.topic, partition),
-            Asked::Native(offsets) => {
+        match &self.source {
+            WatermarkSource::Librdkafka(consumer) => client::watermarks(consumer, &self.topic, partition),
+            WatermarkSource::Native(offsets) => {
                 let mut offsets = offsets.lock().expect("no thread panics while holding the lock");
-                Ok((offsets.ask(partition, Place::First)?, offsets.ask(partition, Place::Next)?))
+                Ok((offsets.query(partition, Place::First)?, offsets.query(partition, Place::Next)?))
             }
         }
     }

@@ -69,7 +69,7 @@ pub fn start(
                 let mut outcome = Outcome::default();
                 while let Some(topic) = work.take(&run, window.end_ns) {
                     let began_ns = run.clock.now_ns();
-                    let result = admin.carry_out(&options, step, topic);
+                    let result = admin.execute(&options, step, topic);
                     let now_ns = run.clock.now_ns();
                     match result {
                         Ok(()) => {
@@ -83,7 +83,7 @@ pub fn start(
                     }
                 }
                 recorder.finish();
-                run.tell(Event::Done(Ok(())));
+                run.notify(Event::Done(Ok(())));
                 outcome
             };
             spawn(format!("topics-{index}"), body).context("each task is a thread: use a lower --concurrency")
@@ -144,19 +144,19 @@ fn admins(options: &Options, run: &Run, count: usize) -> Result<Vec<Admin>> {
 }
 
 impl Admin {
-    fn carry_out(&mut self, options: &Options, step: Step, topic: &str) -> Result<()> {
+    fn execute(&mut self, options: &Options, step: Step, topic: &str) -> Result<()> {
         match (self, step) {
             (Admin::Native(admin), Step::Create) => admin.create(topic),
             (Admin::Native(admin), Step::Delete) => admin.delete(topic),
-            (Admin::Librdkafka(admin), step) => carry_out(admin, options, step, topic),
+            (Admin::Librdkafka(admin), step) => execute(admin, options, step, topic),
         }
     }
 }
 
-fn carry_out(admin: &AdminClient<Log>, options: &Options, step: Step, topic: &str) -> Result<()> {
+fn execute(admin: &AdminClient<Log>, options: &Options, step: Step, topic: &str) -> Result<()> {
     let timeout = Some(Duration::from_millis(options.request_timeout_ms.into()));
     let admin_options = AdminOptions::new().request_timeout(timeout).operation_timeout(timeout);
-    let answer = match step {
+    let response = match step {
         Step::Create => {
             let configs = topic_config::effective(&options.topic_config);
             let new = new_topic(options, topic, &configs);
@@ -168,7 +168,7 @@ fn carry_out(admin: &AdminClient<Log>, options: &Options, step: Step, topic: &st
             results.into_iter().next()
         }
     };
-    match answer.context("the broker's response does not include the topic")? {
+    match response.context("the broker's response does not include the topic")? {
         Ok(_) => Ok(()),
         Err((_, code)) => Err(anyhow::anyhow!("{code}")),
     }

@@ -87,9 +87,9 @@ type Prepared = (u32, Arc<BaseProducer<Deliveries>>, Arc<Delivered>);
 
 fn prepare(options: &Options, run: &Run, client: u32) -> Result<Prepared> {
     let delivered = Arc::new(Delivered::default());
-    let told = Arc::clone(&delivered);
+    let shared = Arc::clone(&delivered);
     let note = move |result: &DeliveryResult<'_>, _intended_ns| {
-        told.note(result.as_ref().err().map(|(error, _)| error.to_string()));
+        shared.note(result.as_ref().err().map(|(error, _)| error.to_string()));
     };
     let mut config = producer_config(options);
     config.set("transactional.id", format!("chronik-bench-{:x}-{client}", run.id));
@@ -157,7 +157,7 @@ impl Client {
         }
         self.recorder.finish();
         self.run.producer_ended();
-        self.run.tell(Event::Done(result.map(drop)));
+        self.run.notify(Event::Done(result.map(drop)));
         self.outcome
     }
 
@@ -172,7 +172,7 @@ impl Client {
         {
             match self.send(intended_ns) {
                 Sent::Queued => intended.push(intended_ns),
-                Sent::Full | Sent::Refused => self.recorder.fail(self.run.clock.now_ns()),
+                Sent::Full | Sent::Rejected => self.recorder.fail(self.run.clock.now_ns()),
             }
         }
         let is_over = intended.len() < size;

@@ -51,9 +51,9 @@ impl NodeState<'_> {
                 "this node cannot copy from a source of mirror topics; see `mirror status`",
             );
         }
-        let figures: Vec<_> = self.shards.iter().filter_map(|shard| shard.tiering.as_ref()).collect();
+        let stats: Vec<_> = self.shards.iter().filter_map(|shard| shard.tiering.as_ref()).collect();
         let of_store = match self.store_url {
-            Some(url) => TieringFigures::warnings(url, &figures, self.shows_store_details),
+            Some(url) => TieringFigures::warnings(url, &stats, self.shows_store_details),
             None => Vec::from_iter(
                 self.snapshot
                     .topic_in_store()

@@ -61,7 +61,7 @@ fn convert(args: &ImportArgs) -> Result<Outcome, String> {
     let users_path = out.with_extension("users");
     let users_name = users_path.file_name().unwrap_or_default().to_string_lossy();
     let cluster = import_cluster(&files, &host_name, &variables.collect(), &read, &users_name)
-        .map_err(|why| format!("cannot import: {why}"))?;
+        .map_err(|reason| format!("cannot import: {reason}"))?;
     let path_of = |id: &u32| match cluster.nodes.len() {
         1 => out.clone(),
         _ => out.with_file_name(format!("{}-{id}.toml", out.file_stem().unwrap_or_default().display())),
@@ -104,7 +104,7 @@ fn convert(args: &ImportArgs) -> Result<Outcome, String> {
         all_errors.extend(errors);
     }
     let [converted, without_effect, unsupported] = lists;
-    let is_well = unsupported.is_empty() && all_errors.is_empty();
+    let is_ok = unsupported.is_empty() && all_errors.is_empty();
     let json = json!({
         "node_file": names[0],
         "node_files": names,
@@ -114,7 +114,7 @@ fn convert(args: &ImportArgs) -> Result<Outcome, String> {
         "warnings": cluster.warnings,
         "errors": all_errors,
     });
-    Ok(Outcome::new(text, json, is_well))
+    Ok(Outcome::new(text, json, is_ok))
 }
 
 /// Creates the files, unless one of them exists.

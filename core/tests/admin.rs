@@ -26,7 +26,7 @@ use chronik_wal::records::BatchBuilder;
 use kafka_protocol::protocol::{Decodable, Encodable};
 
 /// Timeout for startup and all other steps, long enough for a debug build on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 const CLIENT_ID: &str = "admin-test";
 
@@ -56,14 +56,14 @@ impl Node {
 
     /// Waits for and returns the first server log line that contains `what`.
     fn wait_for(&self, what: &str) -> String {
-        let begun = Instant::now();
+        let started_at = Instant::now();
         loop {
             let log = self.log();
             if let Some(line) = log.lines().find(|line| line.contains(what)) {
                 return line.to_owned();
             }
             assert!(
-                begun.elapsed() < PATIENCE,
+                started_at.elapsed() < TIMEOUT,
                 "no '{what}' in the log of {:?}:\n{log}",
                 self.directory.path()
             );
@@ -121,12 +121,12 @@ fn command(data: &std::path::Path, arguments: &[&str]) -> Command {
 }
 
 fn wait(child: &mut Child) -> ExitStatus {
-    let begun = Instant::now();
+    let started_at = Instant::now();
     loop {
         if let Some(status) = child.try_wait().unwrap() {
             return status;
         }
-        assert!(begun.elapsed() < PATIENCE, "the process does not exit");
+        assert!(started_at.elapsed() < TIMEOUT, "the process does not exit");
         sleep(Duration::from_millis(10));
     }
 }
@@ -134,7 +134,7 @@ fn wait(child: &mut Child) -> ExitStatus {
 /// Sends bytes to the endpoint and reads until it closes.
 fn exchange(admin: SocketAddr, request: &[u8]) -> String {
     let mut stream = TcpStream::connect(admin).unwrap();
-    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
     stream.write_all(request).unwrap();
     let mut response = String::new();
     stream.read_to_string(&mut response).unwrap();
@@ -153,7 +153,7 @@ struct Client(TcpStream);
 impl Client {
     fn connect(node: &Node) -> Self {
         let stream = TcpStream::connect(node.kafka()).unwrap();
-        stream.set_read_timeout(Some(PATIENCE)).unwrap();
+        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
         Self(stream)
     }
 
@@ -170,17 +170,17 @@ impl Client {
     }
 
     /// Like [`Client::call`], for messages of the general-purpose codec.
-    fn ask<Q: Encodable, A: Decodable>(&mut self, api: ApiKey, version: i16, question: &Q) -> A {
+    fn send<Q: Encodable, A: Decodable>(&mut self, api: ApiKey, version: i16, request: &Q) -> A {
         let header = header(api, version);
         let mut writer = Writer::new(false, 64);
         header.encode(&mut writer);
         let mut frame = BytesMut::from(&writer.finish().unwrap().to_contiguous()[4..]);
-        question.encode(&mut frame, version).unwrap();
+        request.encode(&mut frame, version).unwrap();
         let mut whole = BytesMut::new();
         whole.put_u32(frame.len() as u32);
         whole.extend_from_slice(&frame);
-        let mut answer = self.call(&header, &whole).into_rest();
-        A::decode(&mut answer, version).unwrap()
+        let mut response = self.call(&header, &whole).into_rest();
+        A::decode(&mut response, version).unwrap()
     }
 
     fn produce(&mut self, topic: &str, count: i64) -> i16 {
@@ -199,8 +199,8 @@ impl Client {
             }],
         };
         let frame = request.encode(&header).unwrap().to_contiguous();
-        let mut answer = self.call(&header, &frame);
-        let response = chronik_net::codec::ProduceResponse::decode(&mut answer, header.api_version).unwrap();
+        let mut reply = self.call(&header, &frame);
+        let response = chronik_net::codec::ProduceResponse::decode(&mut reply, header.api_version).unwrap();
         response.topics[0].partitions[0].error.code()
     }
 
@@ -217,8 +217,8 @@ impl Client {
             ..FetchRequest::default()
         };
         let frame = request.encode(&header).unwrap().to_contiguous();
-        let mut answer = self.call(&header, &frame);
-        let response = FetchResponse::decode(&mut answer, header.api_version).unwrap();
+        let mut reply = self.call(&header, &frame);
+        let response = FetchResponse::decode(&mut reply, header.api_version).unwrap();
         let partition = &response.topics[0].partitions[0];
         (partition.error.code(), partition.records.iter().map(bytes::Bytes::len).sum())
     }
@@ -227,7 +227,7 @@ impl Client {
     fn commit(&mut self, group: &str, topic: &str, offset: i64) {
         let mut find = FindCoordinatorRequest::default();
         find.key = text(group);
-        until(|| self.ask::<_, FindCoordinatorResponse>(ApiKey::FindCoordinator, 3, &find).error_code == 0);
+        until(|| self.send::<_, FindCoordinatorResponse>(ApiKey::FindCoordinator, 3, &find).error_code == 0);
         let mut partition = OffsetCommitRequestPartition::default();
         partition.committed_offset = offset;
         let mut committed = OffsetCommitRequestTopic::default();
@@ -238,7 +238,7 @@ impl Client {
         request.generation_id_or_member_epoch = -1;
         request.topics = vec![committed];
         until(|| {
-            let response: OffsetCommitResponse = self.ask(ApiKey::OffsetCommit, 8, &request);
+            let response: OffsetCommitResponse = self.send(ApiKey::OffsetCommit, 8, &request);
             response.topics[0].partitions[0].error_code == 0
         });
     }
@@ -252,7 +252,7 @@ impl Client {
         request.allow_auto_topic_creation = true;
         until(|| {
             let response: chronik_net::codec::messages::MetadataResponse =
-                self.ask(ApiKey::Metadata, 9, &request);
+                self.send(ApiKey::Metadata, 9, &request);
             let partitions = &response.topics[0].partitions;
             !partitions.is_empty() && partitions.iter().all(|p| p.error_code == 0 && p.leader_id.0 == 1)
         });
@@ -268,9 +268,9 @@ fn text(text: &str) -> StrBytes {
 }
 
 fn until(mut holds: impl FnMut() -> bool) {
-    let begun = Instant::now();
+    let started_at = Instant::now();
     while !holds() {
-        assert!(begun.elapsed() < PATIENCE, "timed out waiting for the condition");
+        assert!(started_at.elapsed() < TIMEOUT, "timed out waiting for the condition");
         sleep(Duration::from_millis(10));
     }
 }
@@ -304,7 +304,7 @@ fn samples(metrics: &str) -> BTreeMap<String, f64> {
 /// Waits until all partitions have leaders, then returns a scrape and its samples. The wait is needed because
 /// the offsets topic has only just been created.
 fn scrape_when_stable(node: &Node) -> (String, BTreeMap<String, f64>) {
-    let begun = Instant::now();
+    let started_at = Instant::now();
     loop {
         let (status, metrics) = node.get("/metrics");
         assert_eq!(status, 200);
@@ -314,7 +314,7 @@ fn scrape_when_stable(node: &Node) -> (String, BTreeMap<String, f64>) {
         let at_rest = unrest.iter().all(|series| sample(series) == Some(0.0))
             && sample("chronik_partitions") == sample("chronik_leaders");
         // If the node never settles, the caller's assertions fail and show the cause.
-        if at_rest || begun.elapsed() > PATIENCE {
+        if at_rest || started_at.elapsed() > TIMEOUT {
             return (metrics, samples);
         }
         sleep(Duration::from_millis(10));
@@ -432,10 +432,13 @@ fn real_traffic_updates_every_documented_series() {
 fn status_agrees(node: &Node) {
     let log = node.log();
     let first = log.lines().next().unwrap();
-    for told in
+    for reported in
         ["version=\"0.1.0\"", "PLAINTEXT://127.0.0.1:", "admin=", node.directory.path().to_str().unwrap()]
     {
-        assert!(first.contains(told), "the first line of the server log must contain {told}: {first}");
+        assert!(
+            first.contains(reported),
+            "the first line of the server log must contain {reported}: {first}"
+        );
     }
     let json = |path: &str| {
         let (status, body) = node.get(path);
@@ -474,9 +477,9 @@ fn bad_http_is_refused_and_slow_clients_block_no_other() {
     assert_eq!(status(b"GET /nothing HTTP/1.1\r\n\r\n").as_deref(), Some("404"));
     // Probes and load balancers use HEAD, which gets the GET response without its body.
     for (path, code) in [("/health/ready", "200"), ("/metrics", "200"), ("/nothing", "404")] {
-        let answer = exchange(admin, format!("HEAD {path} HTTP/1.1\r\nHost: x\r\n\r\n").as_bytes());
-        assert_eq!(answer.split(' ').nth(1), Some(code), "{answer}");
-        assert!(answer.ends_with("\r\n\r\n") && !answer.contains("Content-Length: 0"), "{answer}");
+        let reply = exchange(admin, format!("HEAD {path} HTTP/1.1\r\nHost: x\r\n\r\n").as_bytes());
+        assert_eq!(reply.split(' ').nth(1), Some(code), "{reply}");
+        assert!(reply.ends_with("\r\n\r\n") && !reply.contains("Content-Length: 0"), "{reply}");
     }
     assert_eq!(status(b"\x16\x03\x01\x02\x00\x01\x00\x01").as_deref(), Some("400"));
     assert_eq!(status(b"BREW / COFFEE\r\n\r\n").as_deref(), Some("400"));
@@ -502,9 +505,9 @@ fn bad_http_is_refused_and_slow_clients_block_no_other() {
         assert!(response.starts_with("HTTP/1.1 200 "), "all simultaneous clients must be served: {response}");
     }
     let _held = TcpStream::connect(admin).unwrap();
-    let begun = Instant::now();
+    let started_at = Instant::now();
     assert!(node.stop().success());
-    assert!(begun.elapsed() < Duration::from_secs(5), "an idle client must not delay shutdown");
+    assert!(started_at.elapsed() < Duration::from_secs(5), "an idle client must not delay shutdown");
 }
 
 #[test]
@@ -514,9 +517,9 @@ fn admin_port_in_use_gives_a_one_line_error() {
     let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let output = command(&directory.path().join("data"), &["--admin", &address]).output().unwrap();
     assert!(!output.status.success());
-    let told = String::from_utf8(output.stderr).unwrap();
-    assert_eq!(told.lines().count(), 1, "{told}");
-    assert!(told.contains(&format!("listener admin: {address} is in use")), "{told}");
+    let reported = String::from_utf8(output.stderr).unwrap();
+    assert_eq!(reported.lines().count(), 1, "{reported}");
+    assert!(reported.contains(&format!("listener admin: {address} is in use")), "{reported}");
 }
 
 #[test]

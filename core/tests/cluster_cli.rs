@@ -21,7 +21,7 @@ use kafka_protocol::protocol::{Decodable, Encodable};
 use serde_json::Value;
 
 /// Timeout for any step, long enough for a debug build on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Nodes of one cluster, each with three ports of its own. Killed when dropped.
 struct Nodes {
@@ -119,34 +119,34 @@ impl Nodes {
 
     /// Waits until a node's view includes a change that another node has confirmed.
     fn wait_for_status(&self, node: usize, holds: impl Fn(&Value) -> bool) {
-        let begun = Instant::now();
+        let started_at = Instant::now();
         while !holds(&self.status(node)) {
-            assert!(begun.elapsed() < PATIENCE, "{}\n{}", self.status(node), self.logs());
+            assert!(started_at.elapsed() < TIMEOUT, "{}\n{}", self.status(node), self.logs());
             sleep(Duration::from_millis(50));
         }
     }
 
     fn wait_until_healthy(&self, node: usize) {
-        let begun = Instant::now();
+        let started_at = Instant::now();
         while !self.cluster(node, &["health"]).status.success() {
-            let said = || String::from_utf8_lossy(&self.cluster(node, &["health"]).stdout).into_owned();
-            assert!(begun.elapsed() < PATIENCE, "not healthy: {}\n{}", said(), self.logs());
+            let output = || String::from_utf8_lossy(&self.cluster(node, &["health"]).stdout).into_owned();
+            assert!(started_at.elapsed() < TIMEOUT, "not healthy: {}\n{}", output(), self.logs());
             sleep(Duration::from_millis(100));
         }
     }
 
-    /// Waits until the output of `cluster health` through this node contains `said`. Returns the exit code.
-    fn wait_for_health(&self, node: usize, said: &str) -> Option<i32> {
-        let begun = Instant::now();
+    /// Waits until the output of `cluster health` through this node contains `printed`. Returns the exit code.
+    fn wait_for_health(&self, node: usize, printed: &str) -> Option<i32> {
+        let started_at = Instant::now();
         loop {
             let output = self.cluster(node, &["health"]);
             let text = String::from_utf8_lossy(&output.stdout).into_owned();
-            if text.contains(said) {
+            if text.contains(printed) {
                 return output.status.code();
             }
             assert!(
-                begun.elapsed() < PATIENCE,
-                "expected '{said}' in the output, but got {output:?}\n{}",
+                started_at.elapsed() < TIMEOUT,
+                "expected '{printed}' in the output, but got {output:?}\n{}",
                 self.logs()
             );
             sleep(Duration::from_millis(50));
@@ -159,18 +159,18 @@ impl Nodes {
 
     /// Requests metadata as soon as the port opens. Returns the brokers listed, and whether the controller is
     /// among them.
-    fn first_answer(&self, node: usize) -> (Vec<i32>, bool) {
-        let begun = Instant::now();
+    fn first_response(&self, node: usize) -> (Vec<i32>, bool) {
+        let started_at = Instant::now();
         let mut stream = loop {
             match TcpStream::connect(self.kafka(node)) {
                 Ok(stream) => break stream,
-                Err(error) => assert!(begun.elapsed() < PATIENCE, "{error}\n{}", self.logs()),
+                Err(error) => assert!(started_at.elapsed() < TIMEOUT, "{error}\n{}", self.logs()),
             }
         };
         let request = MetadataRequest::default().with_topics(Some(Vec::new()));
-        let answer: MetadataResponse = ask(&mut stream, ApiKey::Metadata, 5, &request);
-        let named: Vec<i32> = answer.brokers.iter().map(|broker| broker.node_id.0).collect();
-        let has_controller = named.contains(&answer.controller_id.0);
+        let response: MetadataResponse = send(&mut stream, ApiKey::Metadata, 5, &request);
+        let named: Vec<i32> = response.brokers.iter().map(|broker| broker.node_id.0).collect();
+        let has_controller = named.contains(&response.controller_id.0);
         (named, has_controller)
     }
 
@@ -189,13 +189,13 @@ impl Nodes {
             .with_replication_factor(replicas);
         let request = CreateTopicsRequest::default().with_topics(vec![topic]).with_timeout_ms(30_000);
         let mut stream = TcpStream::connect(self.kafka(node)).unwrap();
-        let response: CreateTopicsResponse = ask(&mut stream, ApiKey::CreateTopics, 7, &request);
+        let response: CreateTopicsResponse = send(&mut stream, ApiKey::CreateTopics, 7, &request);
         assert_eq!(response.topics[0].error_code, 0, "{response:?}");
     }
 }
 
 /// Sends one request and returns its response.
-fn ask<A: Encodable, B: Decodable>(stream: &mut TcpStream, api: ApiKey, version: i16, request: &A) -> B {
+fn send<A: Encodable, B: Decodable>(stream: &mut TcpStream, api: ApiKey, version: i16, request: &A) -> B {
     let header = RequestHeader::default()
         .with_request_api_key(api.key())
         .with_request_api_version(version)
@@ -203,16 +203,16 @@ fn ask<A: Encodable, B: Decodable>(stream: &mut TcpStream, api: ApiKey, version:
     let mut frame = BytesMut::new();
     header.encode(&mut frame, api.request_header_version(version)).unwrap();
     request.encode(&mut frame, version).unwrap();
-    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
     stream.write_all(&i32::try_from(frame.len()).unwrap().to_be_bytes()).unwrap();
     stream.write_all(&frame).unwrap();
     let mut length = [0; 4];
     stream.read_exact(&mut length).unwrap();
-    let mut answer = BytesMut::zeroed(usize::try_from(i32::from_be_bytes(length)).unwrap());
-    stream.read_exact(&mut answer).unwrap();
-    let mut answer = answer.freeze();
-    ResponseHeader::decode(&mut answer, api.response_header_version(version)).unwrap();
-    B::decode(&mut answer, version).unwrap()
+    let mut response = BytesMut::zeroed(usize::try_from(i32::from_be_bytes(length)).unwrap());
+    stream.read_exact(&mut response).unwrap();
+    let mut response = response.freeze();
+    ResponseHeader::decode(&mut response, api.response_header_version(version)).unwrap();
+    B::decode(&mut response, version).unwrap()
 }
 
 impl Drop for Nodes {
@@ -237,15 +237,15 @@ fn commands_on_a_single_node() {
     assert!(nodes.done(1, &["status"]).contains("METADATA QUORUM"));
     assert_eq!(nodes.done(1, &["rebalance", "--dry-run"]), "balanced: nothing to move\n");
     assert!(nodes.done(1, &["move-leader", "orders", "0", "1"]).contains("is led by node 1"));
-    for (refused, why) in [
+    for (rejected, reason) in [
         (&["drain", "1"][..], "no other node can take"),
         (&["remove", "1"], "holds replicas of 3 partition(s)"),
         (&["move-leader", "orders", "9", "1"], "there is no partition orders-9"),
         (&["drain", "7"], "there is no node 7; the nodes are [1]"),
     ] {
-        let output = nodes.cluster(1, refused);
-        assert_eq!(output.status.code(), Some(1), "{refused:?}: {output:?}");
-        assert!(String::from_utf8_lossy(&output.stderr).contains(why), "{refused:?}: {output:?}");
+        let output = nodes.cluster(1, rejected);
+        assert_eq!(output.status.code(), Some(1), "{rejected:?}: {output:?}");
+        assert!(String::from_utf8_lossy(&output.stderr).contains(reason), "{rejected:?}: {output:?}");
     }
     let data = nodes.data(1);
     let recover = ["recover", "--unsafe", "--data-dir", data.to_str().unwrap(), "--yes"];
@@ -286,16 +286,19 @@ fn node_accepts_clients_once_its_cluster_has_formed() {
     // A waiting node already holds its port, so a second node fails immediately with "in use".
     let mut second = Command::new(env!("CARGO_BIN_EXE_chronik-server"));
     second.args(["start", "--kafka", &nodes.kafka(1), "--admin", "127.0.0.1:0", "--data-dir"]);
-    let refused = second.arg(nodes.data(9)).output().unwrap();
-    assert!(!refused.status.success());
-    assert!(String::from_utf8_lossy(&refused.stderr).contains("is in use by another process"), "{refused:?}");
+    let rejected = second.arg(nodes.data(9)).output().unwrap();
+    assert!(!rejected.status.success());
+    assert!(
+        String::from_utf8_lossy(&rejected.stderr).contains("is in use by another process"),
+        "{rejected:?}"
+    );
 
     nodes.start_node(2);
     nodes.wait_for_health(2, "not formed yet, waiting for node 3");
     assert!(nodes.refuses(1) && nodes.refuses(2));
     nodes.start_node(3);
     for node in 1..=3 {
-        assert_eq!(nodes.first_answer(node), (vec![1, 2, 3], true), "node {node}\n{}", nodes.logs());
+        assert_eq!(nodes.first_response(node), (vec![1, 2, 3], true), "node {node}\n{}", nodes.logs());
     }
     nodes.wait_until_healthy(1);
 
@@ -305,7 +308,7 @@ fn node_accepts_clients_once_its_cluster_has_formed() {
     nodes.wait_for_health(1, "has lost its majority");
     assert!(nodes.refuses(1));
     nodes.start_node(2);
-    let (named, has_controller) = nodes.first_answer(1);
+    let (named, has_controller) = nodes.first_response(1);
     assert!(named.contains(&1) && has_controller, "{named:?}\n{}", nodes.logs());
 }
 
@@ -335,9 +338,9 @@ fn one_of_three_nodes_is_drained_removed_and_added_again() {
     nodes.start_node(3);
     let says =
         || nodes.log(3).lines().filter(|line| line.contains("node 3 was removed from the cluster")).count();
-    let begun = Instant::now();
+    let started_at = Instant::now();
     while says() == 0 {
-        assert!(begun.elapsed() < PATIENCE, "{}", nodes.logs());
+        assert!(started_at.elapsed() < TIMEOUT, "{}", nodes.logs());
         sleep(Duration::from_millis(100));
     }
     assert!(!nodes.log(3).contains("peer connection refused"), "{}", nodes.log(3));

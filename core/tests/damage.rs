@@ -152,9 +152,9 @@ fn records_in_partition_files_survive_wal_corruption() {
     let server = Server::start(&dir);
     fill(&mut server.client(), 20);
     // With so little data, write-behind takes a while.
-    let begun = Instant::now();
+    let started_at = Instant::now();
     while !holds(&dir.join("data"), "log", &value(0, 19)) {
-        assert!(begun.elapsed() < Duration::from_secs(60), "write-behind never wrote the records");
+        assert!(started_at.elapsed() < Duration::from_secs(60), "write-behind never wrote the records");
         std::thread::sleep(Duration::from_millis(20));
     }
     server.stop();

@@ -49,13 +49,13 @@ fn measure(client: &mut TcpStream, cpu_ns: &dyn Fn() -> u64, requests: usize, by
     let mut request = (bytes as u32).to_be_bytes().to_vec();
     request.resize(4 + bytes, 1);
     let mut burst = request.repeat(window);
-    let mut answers = vec![0; window * (4 + bytes.min(32))];
+    let mut responses = vec![0; window * (4 + bytes.min(32))];
     let rounds = requests / window;
     let before_ns = cpu_ns();
     let start = Instant::now();
     for _ in 0..rounds {
         client.write_all(&burst).expect("the server reads");
-        client.read_exact(&mut answers).expect("the server answers");
+        client.read_exact(&mut responses).expect("the server answers");
     }
     let took = start.elapsed();
     let done = (rounds * window) as f64;

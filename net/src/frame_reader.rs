@@ -73,7 +73,7 @@ impl FrameReader {
         }
         if let Some(partial) = self.partial.as_mut() {
             let take = input.len().min(partial.length - partial.buffer.len());
-            partial.make_room(take);
+            partial.reserve(take);
             partial.buffer.extend_from_slice(&input[..take]);
             *input = &input[take..];
         }
@@ -109,7 +109,7 @@ impl FrameReader {
         if missing < DIRECT_BYTES_MIN {
             return None;
         }
-        partial.make_room(1);
+        partial.reserve(1);
         let space = partial.buffer.spare_capacity_mut();
         let length = space.len().min(missing);
         Some(&mut space[..length])
@@ -153,7 +153,7 @@ impl FrameReader {
 
 impl Partial {
     /// Ensures that `more` additional bytes fit, doubling the buffer up to the frame's length.
-    fn make_room(&mut self, more: usize) {
+    fn reserve(&mut self, more: usize) {
         let held = self.buffer.len();
         if self.buffer.capacity() - held >= more {
             return;

@@ -143,7 +143,7 @@ fn watch(done: &AtomicU64, trips: u64) {
     }
 }
 
-fn tell(runtime: Runtime, name: &str, report: Report) {
+fn print_report(runtime: Runtime, name: &str, report: Report) {
     eprintln!(
         "{runtime:?}, {name}: {} round trips, mean {:.1} us, worst {:.2} ms, {} over 20 ms, {} woken by the \
          safety timer, worst timer delay {:.2} ms",
@@ -165,9 +165,9 @@ fn two_million_round_trips_none_lost() {
         // Run the full length only on the default runtime.
         let share = if strict || runtime == Runtime::default() { 1 } else { 20 };
         let single = soak(runtime, one_by_one / share, 1);
-        tell(runtime, "one at a time", single);
+        print_report(runtime, "one at a time", single);
         let parallel = soak(runtime, together / share, 64);
-        tell(runtime, "64 at a time", parallel);
+        print_report(runtime, "64 at a time", parallel);
         if strict {
             assert_eq!(
                 single.late + parallel.late,
@@ -195,9 +195,9 @@ fn nothing_hangs_when_every_core_is_taken() {
     let strict = std::env::var_os("CHRONIK_SOAK_STRICT").is_some();
     for runtime in Runtime::ALL {
         let single = soak(runtime, if strict { 20_000 } else { 1_000 }, 1);
-        tell(runtime, "contended, one at a time", single);
+        print_report(runtime, "contended, one at a time", single);
         let parallel = soak(runtime, if strict { 1_000_000 } else { 100_000 }, 64);
-        tell(runtime, "contended, 64 at a time", parallel);
+        print_report(runtime, "contended, 64 at a time", parallel);
     }
     stop.store(true, Ordering::Relaxed);
     for spinner in spinners {

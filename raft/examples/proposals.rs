@@ -22,7 +22,7 @@ const PROPOSALS: usize = 300_000;
 
 #[derive(Default)]
 struct CountingSink {
-    turn: u64,
+    write_number: u64,
     entries: u64,
     states: u64,
 }
@@ -36,7 +36,7 @@ impl LogSink for CountingSink {
     }
     fn put_removed(&mut self, _group: RaftGroupId) {}
     fn filling_turn(&self) -> WalWriteNumber {
-        WalWriteNumber(self.turn + 1)
+        WalWriteNumber(self.write_number + 1)
     }
 }
 
@@ -49,7 +49,7 @@ fn batch(base: i64) -> Bytes {
     data.into()
 }
 
-fn turn(driver: &mut Driver, sink: &mut CountingSink, out: &mut DriverOutput) -> usize {
+fn step(driver: &mut Driver, sink: &mut CountingSink, out: &mut DriverOutput) -> usize {
     let mut committed = 0;
     for _ in 0..2 {
         loop {
@@ -68,13 +68,13 @@ fn turn(driver: &mut Driver, sink: &mut CountingSink, out: &mut DriverOutput) ->
                 break;
             }
         }
-        sink.turn += 1;
-        driver.on_durable(WalWriteNumber(sink.turn));
+        sink.write_number += 1;
+        driver.on_durable(WalWriteNumber(sink.write_number));
     }
     committed
 }
 
-fn measure(groups: u64, per_turn: usize) {
+fn measure(groups: u64, per_write: usize) {
     let mut driver = Driver::new(DriverConfig { tail_budget_bytes: 8 << 20, ..DriverConfig::default() });
     let (mut sink, mut out) = (CountingSink::default(), DriverOutput::default());
     for group in 1..=groups {
@@ -88,13 +88,13 @@ fn measure(groups: u64, per_turn: usize) {
         driver.create_group(new, &mut sink).expect("a new group");
     }
     for _ in 0..4 {
-        turn(&mut driver, &mut sink, &mut out);
+        step(&mut driver, &mut sink, &mut out);
     }
-    let rounds = PROPOSALS / per_turn;
+    let rounds = PROPOSALS / per_write;
     let mut next = vec![0i64; usize::try_from(groups).unwrap_or(0) + 1];
     let (mut committed, mut group, mut spent) = (0, 0u64, std::time::Duration::ZERO);
     for _ in 0..rounds {
-        let proposals: Vec<_> = (0..per_turn)
+        let proposals: Vec<_> = (0..per_write)
             .map(|_| {
                 group = group % groups + 1;
                 let slot = usize::try_from(group).unwrap_or(0);
@@ -108,19 +108,19 @@ fn measure(groups: u64, per_turn: usize) {
                 .propose(group, Proposal { kind: EntryKind::Batch, data })
                 .expect("the leader accepts the proposal");
         }
-        committed += turn(&mut driver, &mut sink, &mut out);
+        committed += step(&mut driver, &mut sink, &mut out);
         spent += start.elapsed();
     }
-    let micros = spent.as_secs_f64() * 1e6 / (rounds * per_turn) as f64;
+    let micros = spent.as_secs_f64() * 1e6 / (rounds * per_write) as f64;
     println!(
-        "{groups:5} groups, {per_turn:5} proposals per step: {micros:6.3} us per proposal ({committed} \
+        "{groups:5} groups, {per_write:5} proposals per step: {micros:6.3} us per proposal ({committed} \
          committed)"
     );
 }
 
 fn main() {
-    for (groups, per_turn) in [(1, 1), (1, 16), (1, 128), (1, 1024), (1000, 1), (1000, 128), (1000, 1000)] {
-        measure(groups, per_turn);
+    for (groups, per_write) in [(1, 1), (1, 16), (1, 128), (1, 1024), (1000, 1), (1000, 128), (1000, 1000)] {
+        measure(groups, per_write);
     }
     let before = resident_bytes();
     let mut driver = Driver::new(DriverConfig::default());
@@ -136,7 +136,7 @@ fn main() {
         driver.create_group(new, &mut sink).expect("a new group");
     }
     for _ in 0..8 {
-        turn(&mut driver, &mut sink, &mut out);
+        step(&mut driver, &mut sink, &mut out);
     }
     println!("3000 idle groups: {} bytes resident each", resident_bytes().saturating_sub(before) / 3000);
 }

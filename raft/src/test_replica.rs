@@ -34,14 +34,14 @@ impl Replica {
     /// Creates peer 4, which is about to join a group whose only member is peer 2. The entry at `index`
     /// established that configuration.
     pub(crate) fn joiner_of_one(index: RaftIndex) -> Self {
-        Self::made(PeerId(4), vec![PeerId(2)], index)
+        Self::create(PeerId(4), vec![PeerId(2)], index)
     }
 
     fn with_voters(peer: PeerId, voters: Vec<PeerId>) -> Self {
-        Self::made(peer, voters, RaftIndex(0))
+        Self::create(peer, voters, RaftIndex(0))
     }
 
-    fn made(peer: PeerId, voters: Vec<PeerId>, configuration_index: RaftIndex) -> Self {
+    fn create(peer: PeerId, voters: Vec<PeerId>, configuration_index: RaftIndex) -> Self {
         let mut replica = Self {
             driver: Driver::new(DriverConfig::default()),
             sink: TestSink::default(),
@@ -49,7 +49,7 @@ impl Replica {
         };
         let new = NewGroup { group: GROUP, peer, voters, configuration_index, snapshot_data: Bytes::new() };
         replica.driver.create_group(new, &mut replica.sink).unwrap();
-        replica.turn();
+        replica.run_step();
         replica
     }
 
@@ -64,11 +64,11 @@ impl Replica {
     }
 
     /// Runs a whole shard step and makes its WAL write durable.
-    pub(crate) fn turn(&mut self) {
+    pub(crate) fn run_step(&mut self) {
         self.run();
         self.sink.submit();
-        if let Some(turn) = self.sink.complete() {
-            self.driver.on_durable(turn);
+        if let Some(write_number) = self.sink.complete() {
+            self.driver.on_durable(write_number);
         }
         self.run();
         self.out.clear();
@@ -86,7 +86,7 @@ impl Replica {
         append.set_entries(vec![entry(1, 3, 0), entry(2, 3, 1)].into());
         append.commit = 1;
         assert_eq!(replica.step(append), Ok(()));
-        replica.turn();
+        replica.run_step();
         replica
     }
 
@@ -97,14 +97,14 @@ impl Replica {
         for (kind, term) in
             [(MessageType::MsgRequestPreVoteResponse, 1), (MessageType::MsgRequestVoteResponse, 1)]
         {
-            replica.turn();
+            replica.run_step();
             assert_eq!(replica.step(message(kind, term)), Ok(()));
         }
-        replica.turn();
+        replica.run_step();
         let mut accept = message(MessageType::MsgAppendResponse, 1);
         accept.index = 1;
         assert_eq!(replica.step(accept), Ok(()));
-        replica.turn();
+        replica.run_step();
         assert!(matches!(replica.driver.leadership(GROUP), Some(Leadership::Leader { .. })));
         replica
     }

@@ -42,7 +42,7 @@ pub(crate) struct TestSink {
     durable: BTreeMap<RaftGroupId, DurableGroup>,
     in_flight: Option<(u64, Vec<Record>)>,
     filling: Vec<Record>,
-    turns_submitted: u64,
+    writes_submitted: u64,
 }
 
 impl TestSink {
@@ -52,18 +52,18 @@ impl TestSink {
         if self.in_flight.is_some() || self.filling.is_empty() {
             return None;
         }
-        self.turns_submitted += 1;
-        self.in_flight = Some((self.turns_submitted, std::mem::take(&mut self.filling)));
-        Some(WalWriteNumber(self.turns_submitted))
+        self.writes_submitted += 1;
+        self.in_flight = Some((self.writes_submitted, std::mem::take(&mut self.filling)));
+        Some(WalWriteNumber(self.writes_submitted))
     }
 
     /// Makes the write in flight durable.
     pub(crate) fn complete(&mut self) -> Option<WalWriteNumber> {
-        let (turn, records) = self.in_flight.take()?;
+        let (write_number, records) = self.in_flight.take()?;
         for record in records {
             self.replay(record);
         }
-        Some(WalWriteNumber(turn))
+        Some(WalWriteNumber(write_number))
     }
 
     pub(crate) fn is_writing(&self) -> bool {
@@ -71,15 +71,15 @@ impl TestSink {
     }
 
     /// Simulates a process crash. The write in flight reaches the disk either completely or not at all.
-    pub(crate) fn crash(&mut self, is_turn_kept: bool) {
-        if is_turn_kept {
+    pub(crate) fn crash(&mut self, is_write_kept: bool) {
+        if is_write_kept {
             self.complete();
         }
         self.in_flight = None;
         self.filling.clear();
         // Write numbers keep increasing, so that writes of the new process are not mistaken for those of the
         // old one.
-        self.turns_submitted += 1;
+        self.writes_submitted += 1;
     }
 
     fn replay(&mut self, record: Record) {
@@ -149,7 +149,7 @@ impl LogSink for TestSink {
     }
 
     fn filling_turn(&self) -> WalWriteNumber {
-        WalWriteNumber(self.turns_submitted + 1)
+        WalWriteNumber(self.writes_submitted + 1)
     }
 }
 

@@ -39,6 +39,7 @@ pub fn rule(
 /// Returns the response if any ACL was rejected.
 pub fn create(connection: &mut Connection, rules: &[AclCreation]) -> Result<(), CreateAclsResponse> {
     let request = CreateAclsRequest::default().with_creations(rules.to_vec());
-    let answer: CreateAclsResponse = connection.ask(ApiKey::CreateAcls, 3, &request).expect("a response");
-    if answer.results.iter().all(|result| result.error_code == 0) { Ok(()) } else { Err(answer) }
+    let response: CreateAclsResponse =
+        connection.request(ApiKey::CreateAcls, 3, &request).expect("a response");
+    if response.results.iter().all(|result| result.error_code == 0) { Ok(()) } else { Err(response) }
 }

@@ -301,7 +301,7 @@ impl Broker {
 
     /// Waits for the exit of a broker that is expected to refuse to start. Returns its exit status and server
     /// log.
-    pub fn wait_for_refusal(&mut self, timeout: Duration) -> (ExitStatus, String) {
+    pub fn wait_for_failed_start(&mut self, timeout: Duration) -> (ExitStatus, String) {
         self.log_checked = false;
         let status = self.process().wait(timeout);
         let log = self.log();

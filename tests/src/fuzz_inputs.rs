@@ -61,26 +61,26 @@ pub fn inputs(target: &str) -> Vec<Vec<u8>> {
     }
 }
 
-fn golden(kind: &str, make: impl Fn(ApiKey, i16, &[u8]) -> Vec<u8>) -> Vec<Vec<u8>> {
+fn golden(kind: &str, create: impl Fn(ApiKey, i16, &[u8]) -> Vec<u8>) -> Vec<Vec<u8>> {
     let line = |line: &str| {
         let mut words = line.split_whitespace();
         let (name, version, hex) = (words.next()?, words.next()?, words.next()?);
         let api = (0..80)
             .filter_map(ApiKey::from_key)
             .find(|api| api.name() == name.strip_suffix(kind).unwrap_or(""))?;
-        Some(make(api, version.parse().ok()?, &unhex(hex)))
+        Some(create(api, version.parse().ok()?, &unhex(hex)))
     };
-    let made: Vec<_> = GOLDEN.lines().filter_map(line).collect();
-    assert!(!made.is_empty(), "the golden file must contain at least one {kind}");
-    made
+    let created: Vec<_> = GOLDEN.lines().filter_map(line).collect();
+    assert!(!created.is_empty(), "the golden file must contain at least one {kind}");
+    created
 }
 
 fn response(wanted: ApiKey) -> Vec<Vec<u8>> {
-    let made = golden("Response", |api, version, body| match api == wanted {
+    let created = golden("Response", |api, version, body| match api == wanted {
         true => [&[version as u8], body].concat(),
         false => Vec::new(),
     });
-    made.into_iter().filter(|bytes| !bytes.is_empty()).collect()
+    created.into_iter().filter(|bytes| !bytes.is_empty()).collect()
 }
 
 /// Returns empty requests for the general codec. The fuzzer's mutations add content to them.
@@ -210,9 +210,9 @@ fn wal() -> Vec<u8> {
     wal.put_state(RaftGroupId(3), &GroupState::default());
     for index in 1..4 {
         wal.put_entry(RaftGroupId(3), RaftIndex(index - 1), &entry(index, EntryKind::Batch));
-        while let Some(turn) = wal.start_turn() {
-            write_turn_blocking(&disk, &turn).expect("a disk without faults");
-            wal.turn_done(turn.turn);
+        while let Some(wal_write) = wal.start_turn() {
+            write_turn_blocking(&disk, &wal_write).expect("a disk without faults");
+            wal.turn_done(wal_write.turn);
         }
     }
     disk.contents(&slot).expect("the first slot")
@@ -259,11 +259,11 @@ fn raft_frames() -> Vec<Vec<u8>> {
     snapshot.set_msg_type(MessageType::MsgSnapshot);
     snapshot.mut_snapshot().mut_metadata().set_conf_state(ConfState::from((vec![1, 2], vec![3])));
     snapshot.mut_snapshot().data = Bytes::from_static(b"state");
-    let mut answer = Message::default();
-    answer.set_msg_type(MessageType::MsgHeartbeatResponse);
+    let mut response = Message::default();
+    response.set_msg_type(MessageType::MsgHeartbeatResponse);
     let heartbeats =
-        frames::encode_heartbeats(&[(RaftGroupId(1), answer.clone()), (RaftGroupId(2), answer.clone())]);
-    let frames = [append, snapshot, answer].map(frames::encode).into_iter().chain(heartbeats);
+        frames::encode_heartbeats(&[(RaftGroupId(1), response.clone()), (RaftGroupId(2), response.clone())]);
+    let frames = [append, snapshot, response].map(frames::encode).into_iter().chain(heartbeats);
     let flat = |frame: frames::Encoded| {
         let mut bytes = frame.small.to_vec();
         for part in &frame.parts {

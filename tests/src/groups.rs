@@ -56,13 +56,13 @@ pub fn joining(group: &str, member: &str, topic: &str) -> ConsumerHeartbeat {
     }
 }
 
-/// Returns the heartbeat that the consumer sends after it receives `answer`. The heartbeat acknowledges any
+/// Returns the heartbeat that the consumer sends after it receives `response`. The heartbeat acknowledges any
 /// new assignment immediately and carries only the fields that changed.
 #[must_use]
-pub fn following(last: &ConsumerHeartbeat, answer: &GroupHeartbeatResponse) -> ConsumerHeartbeat {
-    let owned = answer.assignment.as_ref().map(|assignment| assignment.topics.clone());
+pub fn following(last: &ConsumerHeartbeat, response: &GroupHeartbeatResponse) -> ConsumerHeartbeat {
+    let owned = response.assignment.as_ref().map(|assignment| assignment.topics.clone());
     ConsumerHeartbeat {
-        member_epoch: answer.member_epoch,
+        member_epoch: response.member_epoch,
         rebalance_timeout_ms: -1,
         topic_names: None,
         owned,
@@ -87,7 +87,7 @@ pub fn init_share_group(addresses: &[String], group: &str, topic: &str, partitio
     let mut nodes: Vec<Connection> = addresses.iter().map(|address| Connection::open(address)).collect();
     find_coordinator(&mut nodes[0], 0, group);
     let id = topic_id(&mut nodes[0], topic);
-    let mut beat = |member_epoch, is_well: &dyn Fn(GroupHeartbeatResponse) -> bool| {
+    let mut heartbeat = |member_epoch, is_ok: &dyn Fn(GroupHeartbeatResponse) -> bool| {
         let request = ShareHeartbeat {
             group_id: group.into(),
             member_id: "first".into(),
@@ -96,13 +96,15 @@ pub fn init_share_group(addresses: &[String], group: &str, topic: &str, partitio
             topic_names: Some(vec![topic.into()]),
         };
         let request = ModernRequest::ShareGroupHeartbeat(request);
-        nodes.iter_mut().any(|node| matches!(node.ask_modern(&request), ModernResponse::ShareGroupHeartbeat(answer) if is_well(answer.clone())))
+        nodes.iter_mut().any(|node| matches!(node.send_modern_request(&request), ModernResponse::ShareGroupHeartbeat(response) if is_ok(response.clone())))
     };
     let is_all = |row: &Partitions<Uuid>| (row.of, row.partitions.len()) == (id, partitions);
     eventually("the share group member is assigned its partitions", TIMEOUT, || {
-        beat(0, &|answer| answer.assignment.is_some_and(|given| given.topics.iter().any(is_all)))
+        heartbeat(0, &|response| response.assignment.is_some_and(|given| given.topics.iter().any(is_all)))
     });
-    eventually("the member leaves the share group", TIMEOUT, || beat(-1, &|answer| answer.fault.is_none()));
+    eventually("the member leaves the share group", TIMEOUT, || {
+        heartbeat(-1, &|response| response.fault.is_none())
+    });
 }
 
 /// A share session with one partition.
@@ -136,11 +138,11 @@ impl ShareTestMember {
         Self { connection, request }
     }
 
-    /// Acknowledges the offset ranges in `said` and fetches up to `max_records` records. A request-level
+    /// Acknowledges the offset ranges in `acknowledgements` and fetches up to `max_records` records. A request-level
     /// error is returned in both `fault` and `acknowledge_fault`.
-    pub fn exchange(&mut self, said: &[(i64, i64, i8)], max_records: i32) -> Delivery {
+    pub fn exchange(&mut self, acknowledgements: &[(i64, i64, i8)], max_records: i32) -> Delivery {
         let mut request = ShareFetch { max_records, ..self.request.clone() };
-        let batches = said.iter().map(|&(first_offset, last_offset, kind)| Acknowledgement {
+        let batches = acknowledgements.iter().map(|&(first_offset, last_offset, kind)| Acknowledgement {
             first_offset,
             last_offset,
             types: vec![kind],
@@ -150,7 +152,7 @@ impl ShareTestMember {
             request = ShareFetch { is_renewal: true, max_wait_ms: 0, min_bytes: 0, max_bytes: 0, ..request };
         }
         let ModernResponse::ShareFetch(ShareFetchResponse { fault, mut topics, .. }) =
-            self.connection.ask_modern(&ModernRequest::ShareFetch(request))
+            self.connection.send_modern_request(&ModernRequest::ShareFetch(request))
         else {
             unreachable!("the response is decoded as a ShareFetch")
         };
@@ -163,8 +165,8 @@ impl ShareTestMember {
     }
 
     /// Acknowledges offset ranges and returns the error code.
-    pub fn say(&mut self, said: &[(i64, i64, i8)]) -> i16 {
-        self.exchange(said, 0).acknowledge_fault.code
+    pub fn acknowledge(&mut self, acknowledgements: &[(i64, i64, i8)]) -> i16 {
+        self.exchange(acknowledgements, 0).acknowledge_fault.code
     }
 
     /// Sends one fetch. Returns the first offset, last offset and delivery count of each acquired range.

@@ -8,14 +8,14 @@ use std::time::Duration;
 
 /// Timeout of a GET. A node serves these requests from memory, so it responds immediately unless it is
 /// paused.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Sends a GET and returns the status and body.
 ///
 /// # Errors
 /// If the request times out or the response is not HTTP.
 pub fn get(address: &str, path: &str) -> Result<(u16, String)> {
-    ask(address, "GET", path, "", ANSWER_TIMEOUT)
+    send(address, "GET", path, "", RESPONSE_TIMEOUT)
 }
 
 /// Sends a request with a JSON body, or with none if `body` is empty. Returns the status and body of the
@@ -23,11 +23,11 @@ pub fn get(address: &str, path: &str) -> Result<(u16, String)> {
 ///
 /// # Errors
 /// See [`get`].
-pub fn ask(address: &str, method: &str, path: &str, body: &str, patience: Duration) -> Result<(u16, String)> {
+pub fn send(address: &str, method: &str, path: &str, body: &str, timeout: Duration) -> Result<(u16, String)> {
     let address: SocketAddr = address.parse().context("the address must be IP:PORT")?;
-    let mut stream = TcpStream::connect_timeout(&address, patience)?;
-    stream.set_read_timeout(Some(patience))?;
-    stream.set_write_timeout(Some(patience))?;
+    let mut stream = TcpStream::connect_timeout(&address, timeout)?;
+    stream.set_read_timeout(Some(timeout))?;
+    stream.set_write_timeout(Some(timeout))?;
     // An HTTP/1.0 response is not chunked, and ends when the connection closes.
     let mut request = format!("{method} {path} HTTP/1.0\r\nHost: localhost\r\nConnection: close\r\n");
     if !body.is_empty() {

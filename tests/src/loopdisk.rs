@@ -36,7 +36,7 @@ impl LoopDisk {
         Self::mount_with(mebibytes, Command::new("mkfs.btrfs").args(["-q", "-f"]))
     }
 
-    fn mount_with(mebibytes: u64, make: &mut Command) -> Option<Self> {
+    fn mount_with(mebibytes: u64, create: &mut Command) -> Option<Self> {
         toolchain::assert_test_is_ignored("root");
         // SAFETY: geteuid has no preconditions and only reads this process's user id.
         if unsafe { libc::geteuid() } != 0 {
@@ -48,7 +48,7 @@ impl LoopDisk {
         std::fs::create_dir(directory.path().join("mount")).expect("the mount point can be created");
         let file = std::fs::File::create(&image).expect("the image can be created");
         file.set_len(mebibytes << 20).expect("the image can be sized");
-        run(make.arg(&image));
+        run(create.arg(&image));
         let disk = Self { directory };
         run(Command::new("mount").args(["-o", "loop"]).arg(&image).arg(disk.path()));
         Some(disk)
@@ -118,8 +118,8 @@ fn allocate(file: &std::fs::File, offset: u64, bytes: u64) -> std::io::Result<()
     let off_t = |value: u64| libc::off_t::try_from(value).expect("an offset within a small disk");
     // SAFETY: the descriptor is open for the duration of the call, and the call accesses no memory of this
     // process.
-    let answer = unsafe { libc::fallocate(file.as_raw_fd(), 0, off_t(offset), off_t(bytes)) };
-    if answer == 0 { Ok(()) } else { Err(std::io::Error::last_os_error()) }
+    let response = unsafe { libc::fallocate(file.as_raw_fd(), 0, off_t(offset), off_t(bytes)) };
+    if response == 0 { Ok(()) } else { Err(std::io::Error::last_os_error()) }
 }
 
 fn free_kib(path: &Path) -> u64 {

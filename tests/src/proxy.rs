@@ -180,7 +180,7 @@ impl Shared {
 
     /// Marks the node as dead. Returns once the proxy refuses connections, or is already listening for the
     /// restarted node.
-    fn refuse(&self) {
+    fn reject(&self) {
         self.dead.store(true, Ordering::SeqCst);
         while self.dead.load(Ordering::SeqCst) && self.listening.load(Ordering::SeqCst) && !self.stops() {
             std::thread::sleep(STEP);
@@ -192,7 +192,7 @@ impl Shared {
         let Some((from, hello)) = self.read_hello(&mut front) else { return };
         self.wait_while_cut(from);
         let Ok(mut back) = TcpStream::connect(self.back) else {
-            self.refuse();
+            self.reject();
             return;
         };
         let ready = back.set_nodelay(true).and(front.set_nodelay(true)).and(back.write_all(&hello));
@@ -200,9 +200,9 @@ impl Shared {
             return;
         };
         let shared = Arc::clone(self);
-        let answers = std::thread::spawn(move || shared.pass(from, &back_too, &front_too, true));
+        let responses = std::thread::spawn(move || shared.pass(from, &back_too, &front_too, true));
         self.pass(from, &front, &back, false);
-        let _ = answers.join();
+        let _ = responses.join();
     }
 
     /// Reads the handshake. Returns the connecting node's id and the bytes read.
@@ -254,7 +254,7 @@ impl Shared {
             self.read_on(from, input, &sender);
             if backward && !self.stops() && TcpStream::connect(self.back).is_err() {
                 // ORDER: the proxy refuses connections before it closes those of the dead node.
-                self.refuse();
+                self.reject();
             }
             drop(sender);
         });
@@ -333,7 +333,7 @@ mod tests {
         stream
     }
 
-    fn answers(stream: &mut TcpStream, bytes: usize) -> bool {
+    fn responses(stream: &mut TcpStream, bytes: usize) -> bool {
         stream.read_exact(&mut vec![0; bytes]).is_ok()
     }
 
@@ -344,17 +344,17 @@ mod tests {
         let cuts = Arc::new(Cuts::default());
         let _proxy = Proxy::start(2, front, back, Arc::clone(&cuts));
         let (mut from_one, mut from_three) = (dial(front, 1), dial(front, 3));
-        assert!(answers(&mut from_one, HELLO_BYTES) && answers(&mut from_three, HELLO_BYTES));
+        assert!(responses(&mut from_one, HELLO_BYTES) && responses(&mut from_three, HELLO_BYTES));
         cuts.cut_one_way(1, 2);
         std::thread::sleep(STEP * 50);
         from_one.write_all(b"held up").expect("the connection stays open");
         from_three.write_all(b"passes").expect("the connection stays open");
-        assert!(answers(&mut from_three, 6), "the other direction is open");
+        assert!(responses(&mut from_three, 6), "the other direction is open");
         from_one.set_read_timeout(Some(Duration::from_millis(200))).expect("a timeout can be set");
-        assert!(!answers(&mut from_one, 7), "nothing passes a cut");
+        assert!(!responses(&mut from_one, 7), "nothing passes a cut");
         cuts.heal();
         from_one.set_read_timeout(Some(Duration::from_secs(10))).expect("a timeout can be set");
-        assert!(answers(&mut from_one, 7), "the blocked bytes must arrive after the cut is healed");
+        assert!(responses(&mut from_one, 7), "the blocked bytes must arrive after the cut is healed");
     }
 
     #[test]

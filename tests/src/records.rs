@@ -74,26 +74,26 @@ pub fn read_from(
     let mut records = Vec::new();
     let deadline = Instant::now() + SETTLE_TIMEOUT;
     loop {
-        let answer = connection.fetch(topic, partition, offset, 0)?;
-        let passes = answer.error.retriable() && answer.error != ErrorCode::KafkaStorageError;
+        let response = connection.fetch(topic, partition, offset, 0)?;
+        let passes = response.error.retriable() && response.error != ErrorCode::KafkaStorageError;
         if passes && Instant::now() < deadline {
             std::thread::sleep(Duration::from_millis(5));
             continue;
         }
-        ensure!(answer.error == ErrorCode::None, "fetch at {offset}: {:?}", answer.error);
-        let bytes: Vec<u8> = answer.records.concat();
+        ensure!(response.error == ErrorCode::None, "fetch at {offset}: {:?}", response.error);
+        let bytes: Vec<u8> = response.records.concat();
         for batch in chronik_wal::batch::batches(&bytes) {
             // The last batch of a response may be truncated.
             let Ok((_, batch)) = batch else { break };
             collect(batch, &mut offset, &mut records)?;
         }
-        if offset >= answer.high_watermark {
+        if offset >= response.high_watermark {
             return Ok(records);
         }
         ensure!(
             !bytes.is_empty(),
             "the fetch at offset {offset} returned no records, although the high watermark is {}",
-            answer.high_watermark
+            response.high_watermark
         );
     }
 }

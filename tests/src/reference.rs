@@ -107,13 +107,13 @@ impl ReferenceKafka {
     #[must_use]
     pub fn start_tiered(directory: &Path, configs: &[(&str, &str)]) -> Self {
         let (plugin, root) = (toolchain::tiered_storage_plugin(), directory.display().to_string());
-        let places =
+        let indexes =
             [("remote.log.storage.manager.class.path", &*plugin), ("rsm.config.storage.root", &root)];
         Self::start_from(
             toolchain::tiered_storage_broker(),
             1,
             &RELEASED,
-            &[&TIERED[..], &places, configs].concat(),
+            &[&TIERED[..], &indexes, configs].concat(),
         )
     }
 
@@ -178,10 +178,10 @@ impl ReferenceKafka {
             metadata.is_ok_and(|metadata| metadata.brokers.len() == count)
         };
         while !ready() {
-            let said = || std::fs::read_to_string(&log).unwrap_or_default();
+            let output = || std::fs::read_to_string(&log).unwrap_or_default();
             let process = self.nodes[number - 1].process.as_mut().expect("the node is running");
-            assert!(process.exited().is_none(), "Apache Kafka exited during startup:\n{}", said());
-            assert!(Instant::now() < deadline, "no response from Apache Kafka:\n{}", said());
+            assert!(process.exited().is_none(), "Apache Kafka exited during startup:\n{}", output());
+            assert!(Instant::now() < deadline, "no response from Apache Kafka:\n{}", output());
             std::thread::sleep(Duration::from_millis(100));
         }
     }

@@ -10,7 +10,7 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 /// Interval between two clock readings.
-const LOOK: Duration = Duration::from_millis(5);
+const CHECK_INTERVAL: Duration = Duration::from_millis(5);
 /// Maximum number of cores to watch. Our tests do not run on larger machines.
 const CORES_MAX: usize = 64;
 
@@ -64,8 +64,8 @@ impl Shared {
     fn watch(&self) {
         let mut slept_at = Instant::now();
         while !self.ended.load(Ordering::Relaxed) {
-            std::thread::sleep(LOOK);
-            let late = slept_at.elapsed().saturating_sub(LOOK);
+            std::thread::sleep(CHECK_INTERVAL);
+            let late = slept_at.elapsed().saturating_sub(CHECK_INTERVAL);
             slept_at = Instant::now();
             self.worst_us.fetch_max(u64::try_from(late.as_micros()).unwrap_or(u64::MAX), Ordering::Relaxed);
         }
@@ -100,8 +100,10 @@ mod tests {
     #[test]
     fn watcher_measures_wakeup_delay_and_stops() {
         let stalls = Stalls::watch();
-        crate::process::eventually("a thread wakes up at least one microsecond late", LOOK * 2_000, || {
-            stalls.take_worst() > Duration::ZERO
-        });
+        crate::process::eventually(
+            "a thread wakes up at least one microsecond late",
+            CHECK_INTERVAL * 2_000,
+            || stalls.take_worst() > Duration::ZERO,
+        );
     }
 }

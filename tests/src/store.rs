@@ -52,7 +52,7 @@ pub fn list_offset(connection: &mut Connection, topic: &str, partition: i32, tim
         .with_topics(vec![topic])
         .with_timeout_ms(30_000);
     let response: ListOffsetsResponse =
-        connection.ask(ApiKey::ListOffsets, 10, &request).expect("a response");
+        connection.request(ApiKey::ListOffsets, 10, &request).expect("a response");
     (response.topics[0].partitions[0].error_code, response.topics[0].partitions[0].offset)
 }
 
@@ -194,7 +194,7 @@ struct Link {
     /// `None` once the proxy is dropped.
     fault: Arc<Mutex<Option<StoreFault>>>,
     /// Whether a request has passed since the last bytes of a response.
-    is_asked: Arc<AtomicBool>,
+    is_requested: Arc<AtomicBool>,
 }
 
 impl StoreProxy {
@@ -207,7 +207,7 @@ impl StoreProxy {
         let shared = fault.clone();
         std::thread::spawn(move || {
             for client in listener.incoming().flatten() {
-                let link = Link { fault: shared.clone(), is_asked: Arc::default() };
+                let link = Link { fault: shared.clone(), is_requested: Arc::default() };
                 if link.fault().is_none() {
                     return;
                 }
@@ -262,7 +262,7 @@ impl Link {
             while self.fault() == Some(StoreFault::Stall) {
                 std::thread::sleep(Duration::from_millis(10));
             }
-            let is_first = self.is_asked.swap(is_request, Ordering::Relaxed) != is_request;
+            let is_first = self.is_requested.swap(is_request, Ordering::Relaxed) != is_request;
             match self.fault().filter(|_| count > 0) {
                 Some(StoreFault::Distant) => {
                     if is_first {

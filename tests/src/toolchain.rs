@@ -110,8 +110,8 @@ impl Toolchain {
         match command.output() {
             Err(error) => self.missing(&format!("`{program}` cannot be started ({error})"), remedy),
             Ok(output) if !output.status.success() => {
-                let said = [output.stdout, output.stderr].concat();
-                eprintln!("{}", String::from_utf8_lossy(&said));
+                let text = [output.stdout, output.stderr].concat();
+                eprintln!("{}", String::from_utf8_lossy(&text));
                 self.missing(&format!("`{program}` failed with {}", output.status), remedy);
             }
             Ok(_) => {}

@@ -67,9 +67,9 @@ pub fn create_code_within(
     let request = CreateTopicsRequest::default().with_topics(vec![topic]).with_timeout_ms(timeout_ms);
     let deadline = Instant::now() + SETTLE_TIMEOUT;
     loop {
-        let answer: CreateTopicsResponse =
-            connection.ask(ApiKey::CreateTopics, 5, &request).expect("a response");
-        let code = answer.topics[0].error_code;
+        let response: CreateTopicsResponse =
+            connection.request(ApiKey::CreateTopics, 5, &request).expect("a response");
+        let code = response.topics[0].error_code;
         if code != ErrorCode::NotController.code() || Instant::now() > deadline {
             return code;
         }
@@ -95,8 +95,9 @@ pub fn delete(connection: &mut Connection, name: &str) {
     let request = DeleteTopicsRequest::default()
         .with_topic_names(vec![text(name).into()])
         .with_timeout_ms(CREATE_TIMEOUT_MS);
-    let answer: DeleteTopicsResponse = connection.ask(ApiKey::DeleteTopics, 5, &request).expect("a response");
-    assert_eq!(answer.responses[0].error_code, 0, "topic {name} can be deleted");
+    let response: DeleteTopicsResponse =
+        connection.request(ApiKey::DeleteTopics, 5, &request).expect("a response");
+    assert_eq!(response.responses[0].error_code, 0, "topic {name} can be deleted");
 }
 
 /// Converts `value` to a Kafka protocol string.
@@ -113,9 +114,9 @@ pub fn alter(connection: &mut Connection, topic: &str, configs: &[(&str, &str)])
 /// Tries to set configs of a topic, and returns the error code.
 pub fn alter_code(connection: &mut Connection, topic: &str, configs: &[(&str, &str)]) -> i16 {
     let request = alteration(TOPIC_RESOURCE, topic, configs);
-    let answer: IncrementalAlterConfigsResponse =
-        connection.ask(ApiKey::IncrementalAlterConfigs, 1, &request).expect("a response");
-    answer.responses[0].error_code
+    let response: IncrementalAlterConfigsResponse =
+        connection.request(ApiKey::IncrementalAlterConfigs, 1, &request).expect("a response");
+    response.responses[0].error_code
 }
 
 /// Sets configs of a group.
@@ -138,9 +139,9 @@ pub fn alteration(kind: i8, name: &str, configs: &[(&str, &str)]) -> Incremental
 
 fn alter_resource(connection: &mut Connection, kind: i8, name: &str, configs: &[(&str, &str)]) {
     let request = alteration(kind, name, configs);
-    let answer: IncrementalAlterConfigsResponse =
-        connection.ask(ApiKey::IncrementalAlterConfigs, 1, &request).expect("a response");
-    assert_eq!(answer.responses[0].error_code, 0, "{:?}", answer.responses[0]);
+    let response: IncrementalAlterConfigsResponse =
+        connection.request(ApiKey::IncrementalAlterConfigs, 1, &request).expect("a response");
+    assert_eq!(response.responses[0].error_code, 0, "{:?}", response.responses[0]);
 }
 
 /// Deletes the records of a topic's partition 0 below an offset.
@@ -153,8 +154,8 @@ pub fn try_delete_records(connection: &mut Connection, topic: &str, before: i64)
     let partition = DeleteRecordsPartition::default().with_offset(before);
     let topic = DeleteRecordsTopic::default().with_name(text(topic).into()).with_partitions(vec![partition]);
     let request = DeleteRecordsRequest::default().with_topics(vec![topic]).with_timeout_ms(20_000);
-    let answer: DeleteRecordsResponse =
-        connection.ask(ApiKey::DeleteRecords, 2, &request).expect("a response");
-    let partition = &answer.topics[0].partitions[0];
+    let response: DeleteRecordsResponse =
+        connection.request(ApiKey::DeleteRecords, 2, &request).expect("a response");
+    let partition = &response.topics[0].partitions[0];
     (partition.error_code, partition.low_watermark)
 }

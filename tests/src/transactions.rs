@@ -40,9 +40,9 @@ pub fn find_coordinator(connection: &mut Connection, kind: i8, name: &str) {
     let request =
         FindCoordinatorRequest::default().with_key_type(kind).with_coordinator_keys(vec![text(name)]);
     eventually("a coordinator is found", TIMEOUT, || {
-        let answer: FindCoordinatorResponse =
-            connection.ask(ApiKey::FindCoordinator, 4, &request).expect("a response");
-        answer.coordinators[0].error_code == 0
+        let response: FindCoordinatorResponse =
+            connection.request(ApiKey::FindCoordinator, 4, &request).expect("a response");
+        response.coordinators[0].error_code == 0
     });
 }
 
@@ -74,17 +74,17 @@ impl Writer {
             .with_transaction_timeout_ms(60_000)
             .with_producer_id((-1).into())
             .with_producer_epoch(-1);
-        let mut answer = InitProducerIdResponse::default();
+        let mut response = InitProducerIdResponse::default();
         eventually("InitProducerId succeeds", TIMEOUT, || {
-            answer = connection.ask(ApiKey::InitProducerId, 5, &request).expect("a response");
-            answer.error_code == 0
+            response = connection.request(ApiKey::InitProducerId, 5, &request).expect("a response");
+            response.error_code == 0
         });
-        let producer = answer.producer_id.0;
+        let producer = response.producer_id.0;
         Self {
             connection,
             id: id.to_owned(),
             producer,
-            epoch: answer.producer_epoch,
+            epoch: response.producer_epoch,
             version: 2,
             sequences: HashMap::new(),
         }
@@ -101,9 +101,9 @@ impl Writer {
             .with_acks(-1)
             .with_timeout_ms(10_000)
             .with_topic_data(vec![topic.with_partition_data(vec![partition])]);
-        let answer: ProduceResponse =
-            self.connection.ask(ApiKey::Produce, 10 + self.version, &request).expect("a response");
-        let error = answer.responses[0].partition_responses[0].error_code;
+        let response: ProduceResponse =
+            self.connection.request(ApiKey::Produce, 10 + self.version, &request).expect("a response");
+        let error = response.responses[0].partition_responses[0].error_code;
         *sequence += i32::from(error == 0);
         error
     }
@@ -115,13 +115,13 @@ impl Writer {
             .with_producer_id(self.producer.into())
             .with_producer_epoch(self.epoch)
             .with_committed(commits);
-        let answer: EndTxnResponse =
-            self.connection.ask(ApiKey::EndTxn, 3 + self.version, &request).expect("a response");
-        if answer.error_code == 0 && self.version == 2 {
-            (self.producer, self.epoch) = (answer.producer_id.0, answer.producer_epoch);
+        let response: EndTxnResponse =
+            self.connection.request(ApiKey::EndTxn, 3 + self.version, &request).expect("a response");
+        if response.error_code == 0 && self.version == 2 {
+            (self.producer, self.epoch) = (response.producer_id.0, response.producer_epoch);
             self.sequences.clear();
         }
-        answer.error_code
+        response.error_code
     }
 
     /// Adds an offset commit for `group` to the transaction.
@@ -135,9 +135,9 @@ impl Writer {
             .with_producer_epoch(self.epoch)
             .with_generation_id(-1)
             .with_topics(vec![topic.with_partitions(vec![partition])]);
-        let answer: TxnOffsetCommitResponse =
-            self.connection.ask(ApiKey::TxnOffsetCommit, 5, &request).expect("a response");
-        answer.topics[0].partitions[0].error_code
+        let response: TxnOffsetCommitResponse =
+            self.connection.request(ApiKey::TxnOffsetCommit, 5, &request).expect("a response");
+        response.topics[0].partitions[0].error_code
     }
 }
 
@@ -152,8 +152,8 @@ pub fn fetch(connection: &mut Connection, topic: &str, offset: i64, wait_ms: i32
         .with_max_bytes(1 << 20)
         .with_isolation_level(COMMITTED)
         .with_topics(vec![topic]);
-    let answer: FetchResponse = connection.ask(ApiKey::Fetch, 12, &request).expect("a response");
-    let partition = &answer.responses[0].partitions[0];
+    let response: FetchResponse = connection.request(ApiKey::Fetch, 12, &request).expect("a response");
+    let partition = &response.responses[0].partitions[0];
     assert_eq!(partition.error_code, 0);
     let aborted = partition.aborted_transactions.iter().flatten().map(|one| one.first_offset).collect();
     let records = partition.records.as_ref().is_some_and(|records| !records.is_empty());
@@ -168,8 +168,9 @@ pub fn end_offset(connection: &mut Connection, topic: &str, isolation: i8) -> i6
         .with_replica_id((-1).into())
         .with_isolation_level(isolation)
         .with_topics(vec![topic]);
-    let answer: ListOffsetsResponse = connection.ask(ApiKey::ListOffsets, 7, &request).expect("a response");
-    answer.topics[0].partitions[0].offset
+    let response: ListOffsetsResponse =
+        connection.request(ApiKey::ListOffsets, 7, &request).expect("a response");
+    response.topics[0].partitions[0].offset
 }
 
 /// Returns the error code and committed offset of a group for a topic's partition 0. `stable` sets the
@@ -180,7 +181,8 @@ pub fn position(connection: &mut Connection, group: &str, topic: &str, stable: b
         .with_group_id(text(group).into())
         .with_topics(Some(vec![topic.with_partition_indexes(vec![0])]));
     let request = OffsetFetchRequest::default().with_groups(vec![group]).with_require_stable(stable);
-    let answer: OffsetFetchResponse = connection.ask(ApiKey::OffsetFetch, 8, &request).expect("a response");
-    let found = &answer.groups[0].topics[0].partitions[0];
+    let response: OffsetFetchResponse =
+        connection.request(ApiKey::OffsetFetch, 8, &request).expect("a response");
+    let found = &response.groups[0].topics[0].partitions[0];
     (found.error_code, found.committed_offset)
 }

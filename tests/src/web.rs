@@ -220,6 +220,6 @@ pub fn commit(connection: &mut wire::Connection, group: &str, topic: &str, offse
         vec![OffsetCommitRequestTopic::default().with_name(text(topic).into()).with_partitions(partitions)];
     let request = OffsetCommitRequest::default().with_group_id(text(group).into()).with_topics(topics);
     let response: OffsetCommitResponse =
-        connection.ask(chronik_net::codec::ApiKey::OffsetCommit, 8, &request).expect("a response");
+        connection.request(chronik_net::codec::ApiKey::OffsetCommit, 8, &request).expect("a response");
     response.topics[0].partitions[0].error_code == 0
 }

@@ -18,11 +18,11 @@ use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
 /// Maximum time to wait for a response, long enough for a machine busy with other tests.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Timeout of a Produce request.
 const PRODUCE_TIMEOUT_MS: i32 = 10_000;
 /// Maximum accepted response size. No test requests more.
-const ANSWER_BYTES_MAX: usize = 128 << 20;
+const RESPONSE_BYTES_MAX: usize = 128 << 20;
 /// The Produce version that this client sends. In this version and the two below, topics are identified by
 /// name rather than by id.
 const PRODUCE_VERSION: i16 = 9;
@@ -48,7 +48,7 @@ impl Connection {
 
     /// Connects to `address` (host:port).
     pub fn try_open(address: &str) -> Result<Self> {
-        Self::try_open_within(address, ANSWER_TIMEOUT)
+        Self::try_open_within(address, RESPONSE_TIMEOUT)
     }
 
     /// Connects to `address` (host:port). `timeout` limits both the connection attempt and the wait for each
@@ -105,7 +105,7 @@ impl Connection {
         self.stream.read_exact(&mut length)?;
         let length =
             usize::try_from(i32::from_be_bytes(length)).context("the response has a negative length")?;
-        ensure!(length <= ANSWER_BYTES_MAX, "a response of {length} bytes is too large");
+        ensure!(length <= RESPONSE_BYTES_MAX, "a response of {length} bytes is too large");
         let mut frame = BytesMut::zeroed(length);
         self.stream.read_exact(&mut frame)?;
         Ok(frame)
@@ -119,17 +119,17 @@ impl Connection {
             Ok(count) => count == 0,
             Err(error) => !matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut),
         };
-        self.stream.set_read_timeout(Some(ANSWER_TIMEOUT)).expect("a timeout can be set");
+        self.stream.set_read_timeout(Some(RESPONSE_TIMEOUT)).expect("a timeout can be set");
         closed
     }
 
     /// Sends an encoded request and returns the response body.
     fn call(&mut self, header: &RequestHeader, frame: &ResponseFrame) -> Result<FrameReader> {
         self.send_raw(&frame.to_contiguous())?;
-        self.answer(header)
+        self.receive_body(header)
     }
 
-    fn answer(&mut self, header: &RequestHeader) -> Result<FrameReader> {
+    fn receive_body(&mut self, header: &RequestHeader) -> Result<FrameReader> {
         let mut reader = FrameReader::new(self.receive()?, false);
         let correlation_id = header.decode_response_header(&mut reader)?;
         ensure!(
@@ -140,7 +140,12 @@ impl Connection {
     }
 
     /// Sends a request encoded by the general codec and returns the response.
-    pub fn ask<A: Encodable, B: Decodable>(&mut self, api: ApiKey, version: i16, request: &A) -> Result<B> {
+    pub fn request<A: Encodable, B: Decodable>(
+        &mut self,
+        api: ApiKey,
+        version: i16,
+        request: &A,
+    ) -> Result<B> {
         let header = self.header(api, version);
         let mut body = self.call(&header, &header.encode_request(request)?)?.into_rest().freeze();
         B::decode(&mut body, version)
@@ -158,9 +163,9 @@ impl Connection {
     }
 
     /// Like `send_modern`, but waits for the response and returns it.
-    pub fn ask_modern(&mut self, request: &ModernRequest) -> ModernResponse {
+    pub fn send_modern_request(&mut self, request: &ModernRequest) -> ModernResponse {
         let header = self.send_modern(request);
-        let mut body = self.answer(&header).expect("a response");
+        let mut body = self.receive_body(&header).expect("a response");
         body.read(|reader| ModernResponse::read(header.api, reader, header.api_version))
             .expect("the response can be decoded")
     }
@@ -194,9 +199,10 @@ impl Connection {
     /// have leaders.
     pub fn ensure_topic(&mut self, topic: &str) {
         for _ in 0..1_500 {
-            let answer = self.metadata(topic, true).expect("a Metadata response");
+            let response = self.metadata(topic, true).expect("a Metadata response");
             let ready = |listing: &chronik_net::codec::PartitionListing| listing.error == ErrorCode::None;
-            if answer.topics[0].error == ErrorCode::None && answer.topics[0].partitions.iter().all(ready) {
+            if response.topics[0].error == ErrorCode::None && response.topics[0].partitions.iter().all(ready)
+            {
                 return;
             }
             std::thread::sleep(Duration::from_millis(20));
@@ -227,15 +233,15 @@ impl Connection {
         let frame = request.encode(&header)?;
         let mut reader = self.call(&header, &frame)?;
         let response = ProduceResponse::decode(&mut reader, header.api_version)?;
-        let Some(answer) =
+        let Some(reply) =
             response.topics.into_iter().next().and_then(|topic| topic.partitions.into_iter().next())
         else {
             bail!("the response has no partition");
         };
-        Ok(answer)
+        Ok(reply)
     }
 
-    /// Sends one batch without waiting. [`Connection::produce_answer`] reads the responses in order.
+    /// Sends one batch without waiting. [`Connection::produce_response`] reads the responses in order.
     pub fn produce_send(&mut self, topic: &str, partition: i32, batch: BytesMut) -> Result<RequestHeader> {
         let header = self.header(ApiKey::Produce, PRODUCE_VERSION);
         let frame = produce_request(topic, partition, batch, -1).encode(&header)?;
@@ -244,8 +250,8 @@ impl Connection {
     }
 
     /// Reads the response to the oldest batch sent with [`Connection::produce_send`].
-    pub fn produce_answer(&mut self, header: &RequestHeader) -> Result<ProducePartitionResponse> {
-        let mut reader = self.answer(header)?;
+    pub fn produce_response(&mut self, header: &RequestHeader) -> Result<ProducePartitionResponse> {
+        let mut reader = self.receive_body(header)?;
         let mut response = ProduceResponse::decode(&mut reader, header.api_version)?;
         ensure!(
             response.topics.len() == 1 && response.topics[0].partitions.len() == 1,
@@ -258,10 +264,10 @@ impl Connection {
     pub fn init_producer_id(&mut self) -> i64 {
         let request =
             InitProducerIdRequest::default().with_transactional_id(None).with_transaction_timeout_ms(60_000);
-        let answer: InitProducerIdResponse =
-            self.ask(ApiKey::InitProducerId, 4, &request).expect("a response");
-        assert_eq!(answer.error_code, 0);
-        answer.producer_id.0
+        let response: InitProducerIdResponse =
+            self.request(ApiKey::InitProducerId, 4, &request).expect("a response");
+        assert_eq!(response.error_code, 0);
+        response.producer_id.0
     }
 
     /// Fetches from `offset` on, waiting at most `max_wait_ms` for the first byte.
@@ -308,7 +314,7 @@ impl Connection {
 
     /// Reads the response to a request sent with [`Self::fetch_send`].
     pub fn fetch_response(&mut self, header: &RequestHeader) -> Result<FetchPartitionResponse> {
-        let mut reader = self.answer(header)?;
+        let mut reader = self.receive_body(header)?;
         let mut response = FetchResponse::decode(&mut reader, FETCH_VERSION)?;
         ensure!(response.error == ErrorCode::None, "the fetch failed: {:?}", response.error);
         ensure!(

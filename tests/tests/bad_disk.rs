@@ -19,14 +19,17 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-const REFUSAL_TIMEOUT: Duration = Duration::from_secs(20);
+const EXIT_TIMEOUT: Duration = Duration::from_secs(20);
 
 fn produce(broker: &Broker, topic: &str, values: std::ops::Range<usize>) {
     let mut connection = broker.connect();
     connection.ensure_topic(topic);
     for n in values {
-        let answer = connection.produce(topic, 0, batch(&[format!("value {n}")])).expect("a response");
-        assert_eq!((answer.error, answer.base_offset), (ErrorCode::None, i64::try_from(n).expect("small")));
+        let response = connection.produce(topic, 0, batch(&[format!("value {n}")])).expect("a response");
+        assert_eq!(
+            (response.error, response.base_offset),
+            (ErrorCode::None, i64::try_from(n).expect("small"))
+        );
     }
 }
 
@@ -44,13 +47,13 @@ fn expected(count: usize) -> Vec<String> {
 fn refuses(broker: &mut Broker, hints: &[&str]) {
     let said_before = broker.log().len();
     broker.spawn();
-    let (status, log) = broker.wait_for_refusal(REFUSAL_TIMEOUT);
-    let said = &log[said_before..];
-    assert!(!status.success(), "the broker must exit with a failure status:\n{said}");
-    let line = said.lines().find(|line| line.starts_with("chronik-server: ")).unwrap_or_default();
+    let (status, log) = broker.wait_for_failed_start(EXIT_TIMEOUT);
+    let output = &log[said_before..];
+    assert!(!status.success(), "the broker must exit with a failure status:\n{output}");
+    let line = output.lines().find(|line| line.starts_with("chronik-server: ")).unwrap_or_default();
     assert!(
         hints.iter().any(|hint| line.contains(hint)),
-        "the error line must contain one of {hints:?}:\n{said}"
+        "the error line must contain one of {hints:?}:\n{output}"
     );
     report(line);
 }
@@ -96,17 +99,17 @@ fn full_disk_rejects_produce_and_recovers_automatically() {
     let mut connection = broker.connect();
     let mut count = 10;
     let deadline = Instant::now() + Duration::from_secs(180);
-    let refusal = loop {
+    let rejection = loop {
         // Use 64 KiB batches, because the WAL keeps accepting writes until its existing segments are full.
         let value = format!("value {count}{}", " ".repeat(64 << 10));
-        let answer = connection.produce("full", 0, batch(&[value])).expect("a response");
-        if answer.error != ErrorCode::None {
-            break answer.error;
+        let response = connection.produce("full", 0, batch(&[value])).expect("a response");
+        if response.error != ErrorCode::None {
+            break response.error;
         }
         count += 1;
         assert!(Instant::now() < deadline, "a full disk accepted {count} batches");
     };
-    assert!(refusal.retriable(), "{refusal:?} must be retriable");
+    assert!(rejection.retriable(), "{rejection:?} must be retriable");
     let trimmed =
         |values: Vec<String>| -> Vec<String> { values.iter().map(|v| v.trim_end().to_string()).collect() };
     assert_eq!(trimmed(values(&broker, "full")), expected(count), "reads continue");
@@ -218,10 +221,10 @@ fn flipped_bit_in_the_wal_is_never_served() {
     let segment = written_segment(&broker.data_dir());
     flip_bit_at(&segment, find(&segment, b"value 100"));
     broker.spawn();
-    let deadline = Instant::now() + REFUSAL_TIMEOUT;
+    let deadline = Instant::now() + EXIT_TIMEOUT;
     loop {
         if broker.process().exited().is_some() {
-            let (status, log) = broker.wait_for_refusal(REFUSAL_TIMEOUT);
+            let (status, log) = broker.wait_for_failed_start(EXIT_TIMEOUT);
             assert!(
                 !status.success() && (log.contains("corrupt") || log.contains("damaged")),
                 "the broker must exit with an error that reports the corruption:\n{log}"
@@ -254,10 +257,10 @@ fn a_flipped_bit_in_a_partition_file_is_never_served() {
     let segment = broker.first_segment("flipped", 0);
     flip_bit_at(&segment, find(&segment, b"value 100"));
     broker.spawn();
-    let deadline = Instant::now() + REFUSAL_TIMEOUT;
+    let deadline = Instant::now() + EXIT_TIMEOUT;
     loop {
         if broker.process().exited().is_some() {
-            let (status, log) = broker.wait_for_refusal(REFUSAL_TIMEOUT);
+            let (status, log) = broker.wait_for_failed_start(EXIT_TIMEOUT);
             assert!(
                 !status.success() && (log.contains("corrupt") || log.contains("damaged")),
                 "the broker must exit with an error that reports the corruption:\n{log}"
@@ -296,28 +299,28 @@ fn forbidden_io_uring_fails_if_requested_and_otherwise_falls_back_to_epoll() {
         }
         Process::start("no-io-uring", &mut command, &broker.log_path()).expect("the server starts")
     };
-    let asked = Options { runtime: Some(Runtime::Ring), ..Options::default() };
-    let broker = Broker::prepare("ring-forbidden", asked);
-    let status = start(&broker).wait(REFUSAL_TIMEOUT);
-    let said = broker.log();
+    let requested = Options { runtime: Some(Runtime::Ring), ..Options::default() };
+    let broker = Broker::prepare("ring-forbidden", requested);
+    let status = start(&broker).wait(EXIT_TIMEOUT);
+    let output = broker.log();
     assert!(
         status.is_some_and(|status| !status.success()),
-        "the broker must exit with a failure status:\n{said}"
+        "the broker must exit with a failure status:\n{output}"
     );
-    let line = said.lines().find(|line| line.starts_with("chronik-server: ")).unwrap_or_default();
-    assert!(line.contains("io_uring"), "the error line must mention io_uring:\n{said}");
-    assert!(!said.contains("panicked at"), "the broker must not panic:\n{said}");
+    let line = output.lines().find(|line| line.starts_with("chronik-server: ")).unwrap_or_default();
+    assert!(line.contains("io_uring"), "the error line must mention io_uring:\n{output}");
+    assert!(!output.contains("panicked at"), "the broker must not panic:\n{output}");
     report(line);
 
     let broker = Broker::prepare("no-io-uring", Options::default());
     let mut process = start(&broker);
-    eventually("the broker accepts connections", REFUSAL_TIMEOUT, || {
+    eventually("the broker accepts connections", EXIT_TIMEOUT, || {
         Connection::try_open(&broker.address()).is_ok()
     });
     produce(&broker, "without", 0..200);
     assert_eq!(read_all(&mut broker.connect(), "without", 0).expect("the partition can be read").len(), 200);
     process.signal(libc::SIGTERM);
-    assert!(process.wait(REFUSAL_TIMEOUT).is_some_and(|status| status.success()), "{}", broker.log());
+    assert!(process.wait(EXIT_TIMEOUT).is_some_and(|status| status.success()), "{}", broker.log());
     assert!(broker.log().contains("using the epoll runtime"), "{}", broker.log());
 }
 
@@ -328,11 +331,11 @@ fn forbid_io_uring() -> io::Result<()> {
     const RETURN: u16 = 0x06; // BPF_RET | BPF_K
     let instruction = |code, jt, jf, k| libc::sock_filter { code, jt, jf, k };
     let setup = u32::try_from(libc::SYS_io_uring_setup).map_err(io::Error::other)?;
-    let refuse = libc::SECCOMP_RET_ERRNO | u32::try_from(libc::EPERM).map_err(io::Error::other)?;
+    let reject = libc::SECCOMP_RET_ERRNO | u32::try_from(libc::EPERM).map_err(io::Error::other)?;
     let mut filter = [
         instruction(LOAD_SYSCALL, 0, 0, 0),
         instruction(JUMP_IF_EQUAL, 0, 1, setup),
-        instruction(RETURN, 0, 0, refuse),
+        instruction(RETURN, 0, 0, reject),
         instruction(RETURN, 0, 0, libc::SECCOMP_RET_ALLOW),
     ];
     let program = libc::sock_fprog { len: 4, filter: filter.as_mut_ptr() };

@@ -1,7 +1,7 @@
 //! A smoke test of `bench/compare`: runs one scenario group on chronik and on Kafka, and renders the table.
 //! The measured values are meaningless in a debug build and are not checked.
 
-use chronik_tests::compare::{Plan, carry_out, groups};
+use chronik_tests::compare::{Plan, execute, groups};
 use chronik_tests::toolchain::Toolchain;
 use chronik_tests::{lock, report};
 use std::time::Duration;
@@ -26,7 +26,7 @@ fn compare_measures_both_sides_and_renders_ratios() {
     };
     assert_eq!(groups(&plan).len(), 1);
     assert!(groups(&Plan { only: Some("no such group".into()), ..plan.clone() }).is_empty());
-    let table = carry_out(&plan, report).markdown();
+    let table = execute(&plan, report).markdown();
     let rows: Vec<&str> = table.lines().filter(|line| line.contains(" × |")).collect();
     assert!(rows.len() >= 2, "at least two rows must have a ratio:\n{table}");
     assert!(rows[0].starts_with("| time from startup to the first Metadata response |"), "{table}");

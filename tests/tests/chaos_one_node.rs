@@ -66,7 +66,7 @@ fn acknowledged_survive(name: &str, topics: &[&str], value_bytes: usize, kills: 
         }
         std::thread::sleep(Duration::from_millis(60 + 23 * kill));
         broker.kill();
-        placed += usize::from(is_large && has_placed(&broker));
+        placed += usize::from(is_large && has_direct_writes(&broker));
         for producer in producers {
             producer.join().expect("a producer thread exits when its connection closes");
         }
@@ -87,7 +87,7 @@ fn acknowledged_survive(name: &str, topics: &[&str], value_bytes: usize, kills: 
 }
 
 /// Returns whether a WAL contains references to directly written batches.
-fn has_placed(broker: &Broker) -> bool {
+fn has_direct_writes(broker: &Broker) -> bool {
     let dump = |shard: u16| {
         let mut command = Command::new(server_binary());
         command.args(["log", "dump"]).arg(broker.data_dir().join(format!("wal/{shard}")));
@@ -114,9 +114,9 @@ fn produce_until_cut(
             continue;
         }
         let (header, value) = in_flight.pop_front().expect("the pipeline is full");
-        let Ok(answer) = connection.produce_answer(&header) else { return };
-        assert_eq!(answer.error, ErrorCode::None, "a healthy broker must accept every batch");
-        acknowledged.lock().expect("no poison").push((answer.base_offset, value));
+        let Ok(response) = connection.produce_response(&header) else { return };
+        assert_eq!(response.error, ErrorCode::None, "a healthy broker must accept every batch");
+        acknowledged.lock().expect("no poison").push((response.base_offset, value));
     }
 }
 

@@ -17,7 +17,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 const TOPIC: &str = "chaos";
 const PARTITIONS: i32 = 6;
-const LED_TIMEOUT: Duration = Duration::from_secs(20);
+const LEADER_TIMEOUT: Duration = Duration::from_secs(20);
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(30);
 /// Length of the period after each fault that is searched for the longest gap between acknowledgements.
 const GAP_WINDOW: Duration = Duration::from_secs(8);
@@ -33,7 +33,7 @@ fn nothing_is_lost_through_kills_pauses_and_cuts() {
     report(&format!("CHRONIK_CHAOS_SEED={seed} CHRONIK_CHAOS_SECONDS={seconds}"));
     let mut cluster = Cluster::start_with("chaos", Options::default().cuts().every_runtime());
     create_replicated(&mut cluster.connect(1), TOPIC, PARTITIONS, &[]);
-    cluster.wait_led(TOPIC, LED_TIMEOUT);
+    cluster.wait_leaders(TOPIC, LEADER_TIMEOUT);
     let load = Load::start(&workload::Options::usual(&cluster.bootstrap(), TOPIC, PARTITIONS));
     load.wait_progress("before the first fault", 100, PROGRESS_TIMEOUT);
     load.wait_group_settled(PROGRESS_TIMEOUT);

@@ -25,7 +25,7 @@ const PROGRESS_TIMEOUT: Duration = Duration::from_secs(20);
 const STAYS: [Duration; 4] =
     [Duration::from_secs(1), Duration::from_secs(1), Duration::from_secs(1), Duration::from_secs(15)];
 /// Interval between checks of whether the clients have finished.
-const LOOK: Duration = Duration::from_millis(100);
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A client program and the scenarios that it runs.
 struct Clients {
@@ -65,12 +65,12 @@ fn clients_keep_working_while_nodes_restart() {
     let clients: Vec<&Clients> = CLIENTS.iter().filter(|clients| clients.toolchain.ready()).collect();
     let _machine = lock::alone();
     let mut cluster = Cluster::start("clients");
-    for turn in 0..clients.iter().map(|clients| clients.scenarios.len()).max().unwrap_or(0) {
-        let through = cluster.ids()[turn % 3];
+    for round in 0..clients.iter().map(|clients| clients.scenarios.len()).max().unwrap_or(0) {
+        let through = cluster.ids()[round % 3];
         let running: Vec<JoinHandle<()>> = clients
             .iter()
             .filter_map(|clients| {
-                let scenario = *clients.scenarios.get(turn)?;
+                let scenario = *clients.scenarios.get(round)?;
                 let mut command = (clients.program)();
                 command.arg(scenario).arg(cluster.address(through)).env("CHRONIK_TEST_REPLICAS", "3");
                 let name = format!("{scenario} of {command:?}");
@@ -85,7 +85,7 @@ fn clients_keep_working_while_nodes_restart() {
              nodes"
         );
         report(&format!(
-            "round {turn}: bootstrapped from node {through}, {restarts} restarts of the other nodes"
+            "round {round}: bootstrapped from node {through}, {restarts} restarts of the other nodes"
         ));
     }
 }
@@ -103,7 +103,7 @@ fn restart_while(cluster: &mut Cluster, spared: i32, is_busy: impl Fn() -> bool)
         let until = Instant::now() + STAYS[restarts % STAYS.len()];
         restarts += 1;
         while is_busy() && Instant::now() < until {
-            std::thread::sleep(LOOK);
+            std::thread::sleep(CHECK_INTERVAL);
         }
     }
     restarts
@@ -158,9 +158,9 @@ fn coordinator_other_than(cluster: &mut Cluster, through: i32, group: &str, lost
 /// Returns the id of a group's coordinator, or −1 if it has none.
 fn coordinator(connection: &mut Connection, group: &str) -> i32 {
     let request = FindCoordinatorRequest::default().with_key_type(0).with_coordinator_keys(vec![text(group)]);
-    let answer: FindCoordinatorResponse =
-        connection.ask(ApiKey::FindCoordinator, 4, &request).expect("a FindCoordinator response");
-    let coordinator = &answer.coordinators[0];
+    let response: FindCoordinatorResponse =
+        connection.request(ApiKey::FindCoordinator, 4, &request).expect("a FindCoordinator response");
+    let coordinator = &response.coordinators[0];
     if coordinator.error_code == 0 { coordinator.node_id.0 } else { -1 }
 }
 
@@ -202,7 +202,7 @@ fn a_producer_leaves_a_leader_that_is_cut_off() {
     let mut cluster = Cluster::start_with("cut-off", Options::default().cuts());
     for (topic, is_deaf) in [("cut-off", false), ("deaf", true)] {
         create_replicated(&mut cluster.connect(1), topic, 1, &[]);
-        let leader = cluster.wait_led(topic, FORM_TIMEOUT)[&0];
+        let leader = cluster.wait_leaders(topic, FORM_TIMEOUT)[&0];
         let mut options = workload::Options::usual(&cluster.address(leader), topic, 1);
         (options.readers, options.members) = (1, 0);
         let load = Load::start(&options);

@@ -114,10 +114,10 @@ fn produce_goes_on_when_the_leader_is_killed() {
         cluster.wait_healthy(FORM_TIMEOUT);
     }
     let finished = finish(&cluster, load);
-    let place = (TOPIC.to_string(), 0);
+    let topic_partition = (TOPIC.to_string(), 0);
     let mut gaps: Vec<Duration> = killed_at
         .iter()
-        .map(|at| longest_gap(&finished.history, &place, *at, *at + GAP_WINDOW).length)
+        .map(|at| longest_gap(&finished.history, &topic_partition, *at, *at + GAP_WINDOW).length)
         .collect();
     report(&format!("acknowledgement gap after a leader kill: {}", milliseconds(&mut gaps)));
     finished.assert_clean(500);
@@ -203,8 +203,8 @@ fn a_flipped_byte_is_repaired_from_the_peers() {
     let (mut cluster, load) = start("flipped", Options::default());
     load.wait_progress("before the WAL is corrupted", 500, PROGRESS_TIMEOUT);
     cluster.kill(2);
-    let damaged = damage_newest(&cluster.data_dir(2));
-    report(&format!("corrupted {damaged:?}"));
+    let corrupt = corrupt_newest(&cluster.data_dir(2));
+    report(&format!("corrupted {corrupt:?}"));
     for text in ["damage", "corrupt", "checksum"] {
         cluster.expect_in_log(text);
     }
@@ -220,8 +220,8 @@ fn a_flipped_byte_is_repaired_from_the_peers() {
 }
 
 /// Flips one byte in the middle of the written data in each of a node's WALs.
-fn damage_newest(data: &Path) -> Vec<PathBuf> {
-    let mut damaged = Vec::new();
+fn corrupt_newest(data: &Path) -> Vec<PathBuf> {
+    let mut corrupt = Vec::new();
     for shard in std::fs::read_dir(data.join("wal")).expect("the write-ahead logs") {
         let shard = shard.expect("a readable entry").path();
         if !shard.is_dir() {
@@ -234,9 +234,9 @@ fn damage_newest(data: &Path) -> Vec<PathBuf> {
             let Some(at) = bytes.windows(64).position(|window| window == [b'.'; 64]) else { continue };
             bytes[at + 8] ^= 1;
             std::fs::write(&path, bytes).expect("a segment can be written");
-            damaged.push(path);
+            corrupt.push(path);
         }
     }
-    assert!(!damaged.is_empty(), "the WALs in {} contain no record of the load", data.display());
-    damaged
+    assert!(!corrupt.is_empty(), "the WALs in {} contain no record of the load", data.display());
+    corrupt
 }

@@ -53,8 +53,8 @@ fn no_decoder_panics() {
     for (name, body) in TARGETS {
         let good = inputs(name);
         good.iter().for_each(|input| body(input));
-        let (begun, mut runs) = (Instant::now(), 0);
-        while begun.elapsed() < time {
+        let (started_at, mut runs) = (Instant::now(), 0);
+        while started_at.elapsed() < time {
             runs += 1;
             let mut input = good[rng.random_range(0..good.len())].clone();
             let other = &good[rng.random_range(0..good.len())];

@@ -38,7 +38,7 @@ fn only_the_leader_proposes() {
     cluster.wait_in_sync(TOPIC, SETTLE_TIMEOUT);
     let load = Load::start(&workload::Options::usual(&cluster.bootstrap(), TOPIC, PARTITIONS));
     load.wait_progress("the soak begins", 100, SETTLE_TIMEOUT);
-    let made = soak(&cluster, seconds);
+    let created = soak(&cluster, seconds);
     let addresses: Vec<String> = cluster.ids().into_iter().map(|id| cluster.address(id)).collect();
     let findings = load.finish(&addresses).assert_clean(1000);
     for id in cluster.ids() {
@@ -47,22 +47,25 @@ fn only_the_leader_proposes() {
             assert!(!log.contains(text), "node {id} proposed without being the leader: {text}\n{log}");
         }
     }
-    report(&format!("created {made} topics in {seconds} s; {findings:?}"));
+    report(&format!("created {created} topics in {seconds} s; {findings:?}"));
 }
 
 /// Creates topics until `seconds` stall-free intervals have passed, and asserts that none of them had an
 /// election. Returns the number of topics created.
 fn soak(cluster: &Cluster, seconds: u64) -> u64 {
     let stalls = Stalls::watch();
-    let (mut made, mut calm) = (0, 0);
+    let (mut created, mut calm) = (0, 0);
     let mut before = epochs(cluster);
     // An election may also happen just after a stall has ended.
     let mut stood_still = false;
     while calm < seconds {
-        assert!(made < seconds * LENGTHS_MAX, "the machine stalls too often: only {calm} stall-free seconds");
-        let id = 1 + i32::try_from(made % 3).expect("a small number");
-        create_replicated(&mut cluster.connect(id), &format!("made-{made}"), 3, &[]);
-        made += 1;
+        assert!(
+            created < seconds * LENGTHS_MAX,
+            "the machine stalls too often: only {calm} stall-free seconds"
+        );
+        let id = 1 + i32::try_from(created % 3).expect("a small number");
+        create_replicated(&mut cluster.connect(id), &format!("made-{created}"), 3, &[]);
+        created += 1;
         std::thread::sleep(TOPIC_INTERVAL);
         let after = epochs(cluster);
         if before != after {
@@ -79,7 +82,7 @@ fn soak(cluster: &Cluster, seconds: u64) -> u64 {
         stood_still = worst >= STALL;
         before = after;
     }
-    made
+    created
 }
 
 /// Returns the leader and leader epoch of each partition of `TOPIC`.
@@ -91,7 +94,7 @@ fn epochs(cluster: &Cluster) -> BTreeMap<i32, (i32, i32)> {
 /// Asserts that the first leaders of a new topic's partitions are spread evenly over the nodes.
 fn preferred_replicas_lead_first(cluster: &mut Cluster) {
     create_replicated(&mut cluster.connect(1), "first", 6, &[]);
-    let mut leaders: Vec<i32> = cluster.wait_led("first", SETTLE_TIMEOUT).into_values().collect();
+    let mut leaders: Vec<i32> = cluster.wait_leaders("first", SETTLE_TIMEOUT).into_values().collect();
     leaders.sort_unstable();
     assert_eq!(leaders, [1, 1, 2, 2, 3, 3]);
 }

@@ -105,9 +105,9 @@ fn create_topics_new(connection: &mut Connection, version: i16, name: &str) -> i
         .with_num_partitions(2)
         .with_replication_factor(3);
     let request = CreateTopicsRequest::default().with_topics(vec![topic]).with_timeout_ms(60_000);
-    let answer: CreateTopicsResponse =
-        connection.ask(ApiKey::CreateTopics, version, &request).expect("a response");
-    answer.topics[0].error_code
+    let response: CreateTopicsResponse =
+        connection.request(ApiKey::CreateTopics, version, &request).expect("a response");
+    response.topics[0].error_code
 }
 
 /// Sends CreateTopics v0 or v1, encoded by hand.
@@ -132,10 +132,10 @@ fn create_topics_old(connection: &mut Connection, version: i16, name: &str) -> i
     body.extend(60_000_i32.to_be_bytes());
     body.extend((version == 1).then_some(0_u8));
     connection.send_frame(&body).expect("a request can be sent");
-    let answer = connection.receive().expect("a response");
+    let response = connection.receive().expect("a response");
     let expected = [&7_i32.to_be_bytes()[..], &1_i32.to_be_bytes(), &text(name)].concat();
-    assert_eq!(&answer[..expected.len()], &expected[..], "the response must name the topic");
-    i16::from_be_bytes([answer[expected.len()], answer[expected.len() + 1]])
+    assert_eq!(&response[..expected.len()], &expected[..], "the response must name the topic");
+    i16::from_be_bytes([response[expected.len()], response[expected.len() + 1]])
 }
 
 /// Debug logging shows each connection and request.

@@ -37,9 +37,9 @@ fn a_thousand_idle_connections_and_two_hundred_busy_ones() {
             scope.spawn(move || {
                 let partition = i32::try_from(n % 8).expect("a small number");
                 while started.elapsed() < Duration::from_secs(4) {
-                    let answer =
+                    let response =
                         connection.produce("busy", partition, batch(&[[7_u8; 1000]])).expect("a response");
-                    assert_eq!(answer.error, ErrorCode::None);
+                    assert_eq!(response.error, ErrorCode::None);
                     sent.fetch_add(1, Ordering::Relaxed);
                 }
             });
@@ -85,7 +85,7 @@ fn three_thousand_topics_from_a_hundred_connections() {
             });
         }
     });
-    let made = started.elapsed();
+    let creation_time = started.elapsed();
     let count = |broker: &Broker| {
         let topics = broker.connect().metadata_all().expect("metadata").topics;
         topics.iter().filter(|topic| topic.error == ErrorCode::None && topic.partitions.len() == 1).count()
@@ -98,11 +98,11 @@ fn three_thousand_topics_from_a_hundred_connections() {
     let mut connection = broker.connect();
     for topic in ["many-0-0", "many-99-29"] {
         connection.ensure_topic(topic);
-        let answer = connection.produce(topic, 0, batch(&["works"])).expect("a response");
-        assert_eq!(answer.error, ErrorCode::None, "{topic} can be produced to");
+        let response = connection.produce(topic, 0, batch(&["works"])).expect("a response");
+        assert_eq!(response.error, ErrorCode::None, "{topic} can be produced to");
     }
     report(&format!(
-        "3,000 topics created in {made:?}, {} MiB resident, restarted in {restarted:?}",
+        "3,000 topics created in {creation_time:?}, {} MiB resident, restarted in {restarted:?}",
         resident >> 20
     ));
 }

@@ -162,8 +162,9 @@ fn a_start_after_a_crash_keeps_within_the_memory_budget() {
         let sent: Vec<_> = (0..100)
             .map(|partition| connection.produce_send("wide", partition, value.clone()).unwrap())
             .collect();
-        sent.iter()
-            .for_each(|header| assert_eq!(connection.produce_answer(header).unwrap().error, ErrorCode::None));
+        sent.iter().for_each(|header| {
+            assert_eq!(connection.produce_response(header).unwrap().error, ErrorCode::None)
+        });
     }
     broker.kill();
     broker.restart();
@@ -239,7 +240,7 @@ fn deleting_part_of_the_records_frees_every_full_disk() {
         DeleteRecordsTopic::default().with_name(TopicName("full".into())).with_partitions(vec![partition]);
     let request = DeleteRecordsRequest::default().with_topics(vec![topic]).with_timeout_ms(10_000);
     let deleted: DeleteRecordsResponse =
-        connection.ask(ApiKey::DeleteRecords, 1, &request).expect("a response");
+        connection.request(ApiKey::DeleteRecords, 1, &request).expect("a response");
     assert_eq!(deleted.topics[0].partitions[0].error_code, 0);
     cluster.wait("node 1 catches up", FORM_TIMEOUT, |cluster| {
         of_node(cluster, 1, "chronik_partition_log_end_offset{topic=\"full\"") as i64 > ends[0] + 200

@@ -29,17 +29,17 @@ fn fresh(for_so_long: Duration, plan: impl Fn(u64) -> RunPlan) {
         let _ = tracing_subscriber::fmt()
             .with_env_filter(tracing_subscriber::EnvFilter::from_default_env())
             .try_init();
-        let report = run(&plan(seed)).unwrap_or_else(|why| panic!("{why}"));
+        let report = run(&plan(seed)).unwrap_or_else(|reason| panic!("{reason}"));
         eprintln!("{report:?}");
         return;
     }
-    let (begun, count) = (Instant::now(), number("CHRONIK_SEEDS"));
+    let (started_at, count) = (Instant::now(), number("CHRONIK_SEEDS"));
     let listed = number("CHRONIK_FIRST");
     let first: u64 = listed.unwrap_or_else(|| rand::random::<u64>() >> 16);
     let (mut failures, mut counts) = (0, BTreeMap::<&str, u64>::new());
     let (mut steps, mut faults, mut virtual_ms, mut pairs) = (0, 0, 0, Pairs::default());
     for done in 0.. {
-        if count.map_or(begun.elapsed() > for_so_long, |count| done >= count) {
+        if count.map_or(started_at.elapsed() > for_so_long, |count| done >= count) {
             eprintln!(
                 "{done} seeds from {first}: {steps} steps, {faults} faults, {} s of virtual time",
                 virtual_ms / 1_000
@@ -55,10 +55,10 @@ fn fresh(for_so_long: Duration, plan: impl Fn(u64) -> RunPlan) {
         }
         let report = match run(&plan(first + done)) {
             Ok(report) => report,
-            Err(why) if listed.is_none() => panic!("{why}"),
-            Err(why) => {
+            Err(reason) if listed.is_none() => panic!("{reason}"),
+            Err(reason) => {
                 failures += 1;
-                eprintln!("{why}");
+                eprintln!("{reason}");
                 continue;
             }
         };
@@ -138,7 +138,8 @@ fn fresh_seeds_of_overload() {
 #[ignore = "slow: run tests/run-ignored"]
 fn an_overloaded_leader_is_replaced() {
     for seed in [23, 110, 200] {
-        run(&RunPlan::with_lasting(seed, LastingFault::Overloaded)).unwrap_or_else(|why| panic!("{why}"));
+        run(&RunPlan::with_lasting(seed, LastingFault::Overloaded))
+            .unwrap_or_else(|reason| panic!("{reason}"));
     }
 }
 
@@ -176,7 +177,7 @@ fn on_demand_fresh_seeds_of_tiered_storage() {
 /// In this run, a delayed write puts an older generation back into the store's `owner` object.
 #[test]
 fn a_restore_includes_objects_uploaded_under_an_outdated_claim() {
-    let report = run(&RunPlan::mixed(440_051, 3)).unwrap_or_else(|why| panic!("{why}"));
+    let report = run(&RunPlan::mixed(440_051, 3)).unwrap_or_else(|reason| panic!("{reason}"));
     assert!(report.counts.contains_key("restores checked"));
 }
 
@@ -188,7 +189,7 @@ fn tiered_storage_survives_all_other_faults() {
         vec!["objects read", "objects deleted", "runs of objects", "object lists cleared", "store outage"];
     // The first seeds are known to suffice. A change to the broker may require further ones.
     for seed in [111, 114, 7].into_iter().chain(0..100) {
-        let report = run(&RunPlan::with_tiering(seed)).unwrap_or_else(|why| panic!("{why}"));
+        let report = run(&RunPlan::with_tiering(seed)).unwrap_or_else(|reason| panic!("{reason}"));
         missing.retain(|name| !report.counts.contains_key(name));
         if missing.is_empty() {
             return chronik_tests::report(&format!("seed {seed} covers the last part of tiered storage"));
@@ -202,7 +203,7 @@ fn tiered_storage_survives_all_other_faults() {
 #[test]
 fn outages_lose_batches_that_were_acknowledged_early() {
     let loses = |seed| {
-        let report = run(&RunPlan::with_outages(seed)).unwrap_or_else(|why| panic!("{why}"));
+        let report = run(&RunPlan::with_outages(seed)).unwrap_or_else(|reason| panic!("{reason}"));
         ["early acknowledgements", "excused losses"].iter().all(|name| report.counts.contains_key(name))
     };
     assert!((0..40).any(loses));
@@ -215,12 +216,12 @@ fn plan_for_pair(seed: u64, missing: (&str, &str)) -> RunPlan {
         transacts: true,
         churns: true,
         compacts: true,
-        places: true,
+        direct_writes: true,
         retains: true,
         deletes_records: true,
         recreates: true,
         moves: true,
-        rights: true,
+        acls: true,
         groups: true,
         small_limits: true,
         caching: Some(Caching::Lossless),
@@ -258,7 +259,7 @@ fn every_feature_meets_every_fault() {
     let mut pairs = Pairs::default();
     for seed in 0..500 {
         let Some(&missing) = pairs.missing().first() else { return };
-        let report = run(&plan_for_pair(seed, missing)).unwrap_or_else(|why| panic!("{why}"));
+        let report = run(&plan_for_pair(seed, missing)).unwrap_or_else(|reason| panic!("{reason}"));
         if pairs.add(&report) > 0 {
             eprintln!(
                 "seed {seed} leaves {} pairs, such as {:?}",
@@ -274,8 +275,8 @@ fn every_feature_meets_every_fault() {
 #[test]
 #[ignore = "slow: run tests/run-ignored"]
 fn same_seed_gives_same_run() {
-    let with_rights = RunPlan { rights: true, groups: true, ..RunPlan::cluster(6, 3) };
-    for plan in [RunPlan::random(1), RunPlan::random(17), RunPlan::cluster(5, 3), with_rights] {
+    let with_acls = RunPlan { acls: true, groups: true, ..RunPlan::cluster(6, 3) };
+    for plan in [RunPlan::random(1), RunPlan::random(17), RunPlan::cluster(5, 3), with_acls] {
         let first = run(&plan).unwrap();
         let second = run(&plan).unwrap();
         assert_eq!((first.trace, first.steps), (second.trace, second.steps));
@@ -309,7 +310,7 @@ fn a_crash_at_every_write() {
         let seconds = [None, again].into_iter().take(1 + usize::from(again.is_some()));
         seconds.map(move |second| {
             run(&plan(Some((first, second))))
-                .unwrap_or_else(|why| panic!("crash at step {first}, then {second:?}: {why}"))
+                .unwrap_or_else(|reason| panic!("crash at step {first}, then {second:?}: {reason}"))
         })
     };
     // This is the slowest test in the file, so split it across all cores.
@@ -357,11 +358,11 @@ fn planted_bugs_are_found() {
             let plan = RunPlan { planted: Some(planted), ..RunPlan::random(seed) };
             let found = run(&plan).err()?;
             // Confirm that the planted bug caused the failure: the seed must pass without it.
-            run(&RunPlan::random(seed)).unwrap_or_else(|why| panic!("{why}"));
+            run(&RunPlan::random(seed)).unwrap_or_else(|reason| panic!("{reason}"));
             Some(found)
         });
-        let why = found.unwrap_or_else(|| panic!("{planted:?} was not found within 40 seeds"));
-        eprintln!("{planted:?}: {}", &why[..why.len().min(160)]);
+        let reason = found.unwrap_or_else(|| panic!("{planted:?} was not found within 40 seeds"));
+        eprintln!("{planted:?}: {}", &reason[..reason.len().min(160)]);
     }
 }
 
@@ -447,7 +448,10 @@ fn planted_bugs_of_direct_writes_are_found() {
         (Bug::PlacedLeftBehind, 215),
     ];
     let find = |(bug, first): (Bug, u64)| {
-        find_planted(Planted::Within(bug), first, |seed| RunPlan { places: true, ..RunPlan::random(seed) });
+        find_planted(Planted::Within(bug), first, |seed| RunPlan {
+            direct_writes: true,
+            ..RunPlan::random(seed)
+        });
     };
     std::thread::scope(|scope| bugs.iter().for_each(|bug| drop(scope.spawn(|| find(*bug)))));
 }
@@ -457,7 +461,7 @@ fn planted_bugs_of_direct_writes_are_found() {
 #[test]
 fn a_planted_bug_of_the_segment_pool_is_found() {
     use chronik_tests::sim::{Bug, Planted};
-    let plan = |seed| RunPlan { places: true, pools: true, ..RunPlan::random(seed) };
+    let plan = |seed| RunPlan { direct_writes: true, pools: true, ..RunPlan::random(seed) };
     find_planted(Planted::Within(Bug::StaleBytesExposed), 2, plan);
 }
 
@@ -506,7 +510,7 @@ fn planted_bugs_of_incidents_are_found() {
     ];
     for (bug, incident, first) in bugs {
         // Large batches fill a disk sooner.
-        let plan = |seed| RunPlan { places: true, ..RunPlan::with_incident(seed, incident) };
+        let plan = |seed| RunPlan { direct_writes: true, ..RunPlan::with_incident(seed, incident) };
         find_planted(Planted::Within(bug), first, |seed| RunPlan {
             transacts: false,
             churns: false,
@@ -580,7 +584,7 @@ fn planted_bugs_of_authorization_are_found() {
     let bugs = [(Bug::RightsOutlived, 43), (Bug::RightsOutliveImage, 112)];
     let find = |(bug, first): (Bug, u64)| {
         let plan = |seed| RunPlan { wipes: false, bit_rot: false, ..RunPlan::fixed_cluster(seed, 3) };
-        find_planted(Planted::Within(bug), first, |seed| RunPlan { rights: true, ..plan(seed) });
+        find_planted(Planted::Within(bug), first, |seed| RunPlan { acls: true, ..plan(seed) });
     };
     std::thread::scope(|scope| bugs.iter().for_each(|bug| drop(scope.spawn(|| find(*bug)))));
 }
@@ -721,15 +725,15 @@ fn planted_bugs_of_dead_letter_topics_are_found() {
 fn find_planted(planted: chronik_tests::sim::Planted, first: u64, plan: impl Fn(u64) -> RunPlan) {
     let seeds = number("CHRONIK_SEEDS").unwrap_or(SEEDS_FOR_A_BUG);
     let found = (first..first + seeds).find_map(|seed| {
-        let sound = plan(seed);
-        let found = run(&RunPlan { planted: Some(planted), ..sound.clone() }).err()?;
+        let unplanted = plan(seed);
+        let found = run(&RunPlan { planted: Some(planted), ..unplanted.clone() }).err()?;
         // The failure is due to the planted bug only if the same run passes without it.
-        run(&sound).is_ok().then_some((seed, found))
+        run(&unplanted).is_ok().then_some((seed, found))
     });
-    let (seed, why) = found.unwrap_or_else(|| {
+    let (seed, reason) = found.unwrap_or_else(|| {
         panic!("{planted:?} was not found within {seeds} seeds; CHRONIK_SEEDS=n tries more")
     });
-    eprintln!("{planted:?} detected by seed {seed}: {}", why.chars().take(200).collect::<String>());
+    eprintln!("{planted:?} detected by seed {seed}: {}", reason.chars().take(200).collect::<String>());
 }
 
 /// Number of seeds tried per planted bug. Most bugs are detected within eighty seeds. A change to the broker

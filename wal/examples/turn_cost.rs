@@ -39,27 +39,27 @@ fn cpu() -> Outcome<(f64, f64)> {
 
 /// Measures the time and CPU that a series of writes takes.
 struct Meter {
-    begun: Instant,
+    started_at: Instant,
     before: (f64, f64),
     worst: f64,
 }
 
 impl Meter {
     fn new() -> Outcome<Self> {
-        Ok(Self { begun: Instant::now(), before: cpu()?, worst: 0.0 })
+        Ok(Self { started_at: Instant::now(), before: cpu()?, worst: 0.0 })
     }
 
-    fn turn(&mut self, begun: Instant) {
-        self.worst = self.worst.max(begun.elapsed().as_secs_f64());
+    fn record(&mut self, started_at: Instant) {
+        self.worst = self.worst.max(started_at.elapsed().as_secs_f64());
     }
 
-    fn print(self, turn_bytes: usize, what: &str, count: u64) -> Outcome<()> {
-        let wall = self.begun.elapsed().as_secs_f64();
+    fn print(self, write_bytes: usize, what: &str, count: u64) -> Outcome<()> {
+        let wall = self.started_at.elapsed().as_secs_f64();
         let after = cpu()?;
         let micros = 1e6 / count as f64;
         println!(
             "{:5} KiB {what:24} own {:6.1} us   machine {:6.1} us   wall {:6.1} us per write, worst {:.1} ms",
-            turn_bytes >> 10,
+            write_bytes >> 10,
             (after.0 - self.before.0) * micros,
             (after.1 - self.before.1) * micros,
             wall * micros,
@@ -69,48 +69,48 @@ impl Meter {
     }
 }
 
-async fn turns(path: &Path, dsync: bool, turn_bytes: usize, count: u64) -> Outcome<()> {
+async fn wal_writes(path: &Path, dsync: bool, write_bytes: usize, count: u64) -> Outcome<()> {
     let mut options = OpenOptions::new();
     options.read(true).write(true);
     if dsync {
         options.custom_flags(libc::O_DSYNC);
     }
     let file = options.dma_open(path).await?;
-    let mut buffer = Rc::new(file.alloc_dma_buffer(turn_bytes));
+    let mut buffer = Rc::new(file.alloc_dma_buffer(write_bytes));
     let mut meter = Meter::new()?;
     for number in 0..count {
         if let Some(buffer) = Rc::get_mut(&mut buffer) {
             buffer.as_bytes_mut().fill(number as u8);
         }
-        let turn = Instant::now();
-        let written = file.write_rc_at(buffer.clone(), number * turn_bytes as u64 % FILE_BYTES).await?;
-        if written != turn_bytes {
+        let wal_write = Instant::now();
+        let written = file.write_rc_at(buffer.clone(), number * write_bytes as u64 % FILE_BYTES).await?;
+        if written != write_bytes {
             return Err("a short write".into());
         }
         if !dsync {
             file.fdatasync().await?;
         }
-        meter.turn(turn);
+        meter.record(wal_write);
     }
-    meter.print(turn_bytes, if dsync { "O_DSYNC" } else { "write, fdatasync" }, count)?;
+    meter.print(write_bytes, if dsync { "O_DSYNC" } else { "write, fdatasync" }, count)?;
     file.close().await?;
     Ok(())
 }
 
 /// Measures writes on a blocking thread. A channel wakes the thread, which signals completion through an
 /// eventfd that the shard reads.
-async fn turns_by_thread(path: &Path, turn_bytes: usize, count: u64) -> Outcome<()> {
+async fn wal_writes_by_thread(path: &Path, write_bytes: usize, count: u64) -> Outcome<()> {
     let file = std::fs::OpenOptions::new().write(true).custom_flags(libc::O_DIRECT).open(path)?;
-    let bell = rustix::event::eventfd(0, rustix::event::EventfdFlags::CLOEXEC)?;
-    let ringer = bell.try_clone()?;
+    let eventfd = rustix::event::eventfd(0, rustix::event::EventfdFlags::CLOEXEC)?;
+    let ringer = eventfd.try_clone()?;
     // SAFETY: the descriptor has no other owner.
-    let bell = unsafe { BufferedFile::from_raw_fd(bell.into_raw_fd()) };
+    let eventfd = unsafe { BufferedFile::from_raw_fd(eventfd.into_raw_fd()) };
     let (sender, receiver) = std::sync::mpsc::sync_channel::<u64>(1);
     let writer = std::thread::spawn(move || -> std::io::Result<()> {
-        let mut buffer = AlignedBuffer::new(turn_bytes)?;
+        let mut buffer = AlignedBuffer::new(write_bytes)?;
         while let Ok(number) = receiver.recv() {
             buffer.as_mut_bytes().fill(number as u8);
-            file.write_all_at(buffer.as_bytes(), number * turn_bytes as u64 % FILE_BYTES)?;
+            file.write_all_at(buffer.as_bytes(), number * write_bytes as u64 % FILE_BYTES)?;
             file.sync_data()?;
             rustix::io::write(&ringer, &1_u64.to_ne_bytes())?;
         }
@@ -118,15 +118,15 @@ async fn turns_by_thread(path: &Path, turn_bytes: usize, count: u64) -> Outcome<
     });
     let mut meter = Meter::new()?;
     for number in 0..count {
-        let turn = Instant::now();
+        let wal_write = Instant::now();
         sender.send(number)?;
-        bell.read_at(0, 8).await?;
-        meter.turn(turn);
+        eventfd.read_at(0, 8).await?;
+        meter.record(wal_write);
     }
-    meter.print(turn_bytes, "write, fdatasync, thread", count)?;
+    meter.print(write_bytes, "write, fdatasync, thread", count)?;
     drop(sender);
     writer.join().map_err(|_| "the thread panicked")??;
-    bell.close().await?;
+    eventfd.close().await?;
     Ok(())
 }
 
@@ -139,13 +139,13 @@ fn main() -> Outcome<()> {
     std::fs::File::open(&path)?.sync_all()?;
     let used = path.clone();
     let executor = LocalExecutorBuilder::new(Placement::Unbound).spawn(move || async move {
-        for (turn_bytes, count) in [(4 << 10, count), (64 << 10, count / 4), (1 << 20, count / 20)] {
+        for (write_bytes, count) in [(4 << 10, count), (64 << 10, count / 4), (1 << 20, count / 20)] {
             for dsync in [false, true, false, true] {
-                if let Err(error) = turns(&used, dsync, turn_bytes, count).await {
+                if let Err(error) = wal_writes(&used, dsync, write_bytes, count).await {
                     println!("{error}");
                 }
             }
-            if let Err(error) = turns_by_thread(&used, turn_bytes, count).await {
+            if let Err(error) = wal_writes_by_thread(&used, write_bytes, count).await {
                 println!("{error}");
             }
         }

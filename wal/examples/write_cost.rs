@@ -27,7 +27,7 @@ const SLICE: usize = 16 << 10;
 const RWF_DONTCACHE: i32 = 0x80;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Way {
+enum Method {
     /// fallocate of each piece, then pwritev through the page cache.
     Buffered,
     /// Like `Buffered`, but over pages that are already in the page cache.
@@ -65,17 +65,17 @@ fn cpu() -> Outcome<(f64, f64)> {
 }
 
 struct Run {
-    begun: Instant,
+    started_at: Instant,
     cpu: (f64, f64),
 }
 
 impl Run {
     fn begin() -> Outcome<Self> {
-        Ok(Self { begun: Instant::now(), cpu: cpu()? })
+        Ok(Self { started_at: Instant::now(), cpu: cpu()? })
     }
 
     fn end(&self, what: &str, bytes: u64) -> Outcome<()> {
-        let wall = self.begun.elapsed().as_secs_f64();
+        let wall = self.started_at.elapsed().as_secs_f64();
         let (own, machine) = cpu()?;
         let giga = bytes as f64 / 1e9;
         println!(
@@ -88,9 +88,19 @@ impl Run {
     }
 }
 
-fn write(path: &Path, way: Way, total: u64, piece: usize, source: &[u8], buffer: &mut [u8]) -> Outcome<()> {
-    let again = matches!(way, Way::BufferedAgain | Way::DirectAgain);
-    let direct = !matches!(way, Way::Buffered | Way::BufferedAgain | Way::DontCache | Way::DontCacheSplit);
+fn write(
+    path: &Path,
+    method: Method,
+    total: u64,
+    piece: usize,
+    source: &[u8],
+    buffer: &mut [u8],
+) -> Outcome<()> {
+    let again = matches!(method, Method::BufferedAgain | Method::DirectAgain);
+    let direct = !matches!(
+        method,
+        Method::Buffered | Method::BufferedAgain | Method::DontCache | Method::DontCacheSplit
+    );
     let mut options = OpenOptions::new();
     options.read(true).write(true).create(true).truncate(!again);
     if direct {
@@ -105,11 +115,11 @@ fn write(path: &Path, way: Way, total: u64, piece: usize, source: &[u8], buffer:
     while at < total {
         let from = (at % (source.len() - piece) as u64) as usize;
         let bytes = &source[from..from + piece];
-        match way {
-            Way::Buffered | Way::DontCache | Way::DontCacheSplit | Way::Direct => {
+        match method {
+            Method::Buffered | Method::DontCache | Method::DontCacheSplit | Method::Direct => {
                 rustix::fs::fallocate(&file, FallocateFlags::empty(), at, piece as u64)?;
             }
-            Way::DirectAhead if at + piece as u64 > reserved => {
+            Method::DirectAhead if at + piece as u64 > reserved => {
                 rustix::fs::fallocate(&file, FallocateFlags::KEEP_SIZE, at, 16 << 20)?;
                 reserved = at + (16 << 20);
             }
@@ -121,10 +131,10 @@ fn write(path: &Path, way: Way, total: u64, piece: usize, source: &[u8], buffer:
             }
             write_all(&file, &[IoSlice::new(&buffer[..piece])], at, 0)?;
         } else {
-            let past_page = if way == Way::DontCacheSplit { (at as usize + piece) % 4096 } else { 0 };
+            let past_page = if method == Method::DontCacheSplit { (at as usize + piece) % 4096 } else { 0 };
             let (body, rest) = bytes.split_at(piece - past_page);
             let slices: Vec<IoSlice<'_>> = body.chunks(SLICE).map(IoSlice::new).collect();
-            let around = matches!(way, Way::DontCache | Way::DontCacheSplit);
+            let around = matches!(method, Method::DontCache | Method::DontCacheSplit);
             write_all(&file, &slices, at, if around { RWF_DONTCACHE } else { 0 })?;
             if !rest.is_empty() {
                 write_all(&file, &[IoSlice::new(rest)], at + body.len() as u64, 0)?;
@@ -137,7 +147,7 @@ fn write(path: &Path, way: Way, total: u64, piece: usize, source: &[u8], buffer:
         }
     }
     file.sync_data()?;
-    run.end(&format!("{way:?}"), total)
+    run.end(&format!("{method:?}"), total)
 }
 
 fn write_all(file: &File, slices: &[IoSlice<'_>], at: u64, flags: i32) -> Outcome<()> {
@@ -216,28 +226,28 @@ fn main() -> Outcome<()> {
     }
     let buffer = aligned(piece);
     let path = Path::new(&directory).join("write_cost.data");
-    let ways = [
-        Way::Buffered,
-        Way::BufferedAgain,
-        Way::DontCache,
-        Way::DontCacheSplit,
-        Way::Direct,
-        Way::DirectAgain,
-        Way::DirectAhead,
+    let methods = [
+        Method::Buffered,
+        Method::BufferedAgain,
+        Method::DontCache,
+        Method::DontCacheSplit,
+        Method::Direct,
+        Method::DirectAgain,
+        Method::DirectAhead,
     ];
-    for way in ways {
-        if way != Way::BufferedAgain && way != Way::DirectAgain {
+    for method in methods {
+        if method != Method::BufferedAgain && method != Method::DirectAgain {
             // In a virtual machine, freed pages are returned to the host after a delay, and reusing them
             // costs a page fault on the host.
             let _ = std::fs::remove_file(&path);
             std::thread::sleep(std::time::Duration::from_secs(5));
         }
-        write(&path, way, total, piece, source, buffer)?;
+        write(&path, method, total, piece, source, buffer)?;
         // Round down to whole MiB, the chunk size of `read`.
         let total = std::fs::metadata(&path)?.len() >> 20 << 20;
-        match way {
-            Way::BufferedAgain => read(&path, "  mmap read, cached", total, false)?,
-            Way::DirectAgain => {
+        match method {
+            Method::BufferedAgain => read(&path, "  mmap read, cached", total, false)?,
+            Method::DirectAgain => {
                 read_into(&path, "  O_DIRECT read", total, (libc::O_DIRECT, 0), buffer)?;
                 read_into(&path, "  RWF_DONTCACHE read", total, (0, RWF_DONTCACHE), buffer)?;
                 read(&path, "  mmap read, uncached, evicting", total, true)?;

@@ -201,7 +201,7 @@ impl Identity {
         })?;
         let contents = read_file(disk, &path, FILE_MAX).map_err(fail)?;
         let identity = Self::parse(&contents).map_err(|fault| match fault {
-            ParseFault::Damaged(why) => IdentityError::Damaged { path: path.clone(), why },
+            ParseFault::Corrupt(reason) => IdentityError::Damaged { path: path.clone(), why: reason },
             ParseFault::Version(version) => IdentityError::NewerVersion { path: path.clone(), version },
         })?;
         if identity.node != node {
@@ -274,40 +274,40 @@ impl Identity {
     }
 
     fn parse(contents: &[u8]) -> Result<Self, ParseFault> {
-        let damaged = |why: &str| ParseFault::Damaged(why.to_owned());
-        let text = std::str::from_utf8(contents).map_err(|_| damaged("it is not text"))?;
+        let corrupt = |reason: &str| ParseFault::Corrupt(reason.to_owned());
+        let text = std::str::from_utf8(contents).map_err(|_| corrupt("it is not text"))?;
         let fields: BTreeMap<&str, &str> = text.lines().filter_map(|line| line.split_once('=')).collect();
         let field =
-            |name: &str| fields.get(name).copied().ok_or_else(|| damaged(&format!("{name} is missing")));
+            |name: &str| fields.get(name).copied().ok_or_else(|| corrupt(&format!("{name} is missing")));
         // Check the version first, because the other fields may have a different meaning in a newer version.
-        let version: u32 = field("version")?.parse().map_err(|_| damaged("version is not a number"))?;
+        let version: u32 = field("version")?.parse().map_err(|_| corrupt("version is not a number"))?;
         if version > DIRECTORY_VERSION {
             return Err(ParseFault::Version(version));
         }
-        let (body, checksum) = text.split_once("checksum=").ok_or_else(|| damaged("checksum is missing"))?;
+        let (body, checksum) = text.split_once("checksum=").ok_or_else(|| corrupt("checksum is missing"))?;
         if checksum.trim_end() != format!("{:08x}", crc32c::crc32c(body.as_bytes())) {
-            return Err(damaged("the checksum does not match"));
+            return Err(corrupt("the checksum does not match"));
         }
         let cluster_id = field("cluster.id")?;
-        let node: i32 = field("node.id")?.parse().map_err(|_| damaged("node.id is not a number"))?;
-        let shards: u16 = field("shards")?.parse().map_err(|_| damaged("shards is not a number"))?;
+        let node: i32 = field("node.id")?.parse().map_err(|_| corrupt("node.id is not a number"))?;
+        let shards: u16 = field("shards")?.parse().map_err(|_| corrupt("shards is not a number"))?;
         let wal_switch = match field("wal.switch")? {
             "0" => false,
             "1" => true,
-            _ => return Err(damaged("wal.switch is neither 0 nor 1")),
+            _ => return Err(corrupt("wal.switch is neither 0 nor 1")),
         };
         let wal_dir = fields.get("wal.dir").map(PathBuf::from);
         if wal_dir.as_ref().is_some_and(|path| !is_storable(path)) {
-            return Err(damaged("wal.dir is not an absolute path"));
+            return Err(corrupt("wal.dir is not an absolute path"));
         }
         if node < 0 || shards == 0 || shards > SHARDS_MAX || cluster_id.len() > CLUSTER_ID_MAX {
-            return Err(damaged("a value is out of range"));
+            return Err(corrupt("a value is out of range"));
         }
         Ok(Self {
             cluster_id: (!cluster_id.is_empty()).then(|| cluster_id.to_owned()),
             node: NodeId(node),
             directory: parse_hex(field("directory.id")?)
-                .ok_or_else(|| damaged("directory.id is not a valid id"))?,
+                .ok_or_else(|| corrupt("directory.id is not a valid id"))?,
             shards,
             wal_switch,
             wal_dir,
@@ -317,7 +317,7 @@ impl Identity {
 }
 
 enum ParseFault {
-    Damaged(String),
+    Corrupt(String),
     Version(u32),
 }
 

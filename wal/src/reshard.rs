@@ -246,8 +246,8 @@ fn copy_group(
     for location in &from.entries {
         // Directly written batches stay where they are, because the partition files keep the same checkpoint.
         match location.place {
-            Some(place) if Some(place.segment_base) == segment => {
-                wal.copy_placed(reader.frame(group, location)?);
+            Some(direct_location) if Some(direct_location.segment_base) == segment => {
+                wal.copy_direct_write(reader.frame(group, location)?);
             }
             _ => wal.put_entry(group, from.commit, &reader.read(group, location)?),
         }
@@ -349,11 +349,12 @@ mod tests {
                 let first = before.crash(Survival::SyncedOnly);
                 first.crash_after(step);
                 let done = start(&first, to).is_ok();
-                let survival = [Survival::SyncedOnly, Survival::Random, Survival::All][(step % 3) as usize];
-                let second = first.crash(survival);
+                let crash_policy =
+                    [Survival::SyncedOnly, Survival::Random, Survival::All][(step % 3) as usize];
+                let second = first.crash(crash_policy);
                 second.crash_after(1 + step % 17);
                 let _ = start(&second, to);
-                let third = second.crash(survival);
+                let third = second.crash(crash_policy);
                 start(&third, to).unwrap();
                 assert_eq!(all_groups(&third, to), model, "{from} to {to}, step {step}");
                 if done {

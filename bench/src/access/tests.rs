@@ -16,7 +16,7 @@ fn access(line: &str) -> Result<Access> {
 }
 
 #[track_caller]
-fn refusal(line: &str) -> String {
+fn rejection(line: &str) -> String {
     let text = format!("{:#}", access(line).unwrap_err());
     assert!(!text.contains('\n') && !text.contains("pencil"), "{text}");
     text
@@ -53,18 +53,20 @@ fn librdkafka_gets_its_settings_and_no_tls() {
     );
     assert!(!found.is_secured());
     for line in ["-X security.protocol=SSL", SCRAM] {
-        assert!(refusal(line).ends_with("this build of librdkafka has no TLS support: use --client native"));
+        assert!(
+            rejection(line).ends_with("this build of librdkafka has no TLS support: use --client native")
+        );
     }
 }
 
 #[test]
 fn unknown_settings_are_refused_by_name() {
-    let wrong = refusal("--client native -X security.protocol=SSL -X ssl.ca.locaton=pencil");
+    let wrong = rejection("--client native -X security.protocol=SSL -X ssl.ca.locaton=pencil");
     assert_eq!(wrong, "-X ssl.ca.locaton is not known; the nearest known key is ssl.ca.location");
-    assert!(refusal("-X sasl.pasword=pencil").contains("sasl.pasword"));
-    assert!(refusal("--client native -X linger.ms=5").contains("-X linger.ms"));
+    assert!(rejection("-X sasl.pasword=pencil").contains("sasl.pasword"));
+    assert!(rejection("--client native -X linger.ms=5").contains("-X linger.ms"));
     let open =
-        refusal("--client native -X security.protocol=SSL -X enable.ssl.certificate.verification=false");
+        rejection("--client native -X security.protocol=SSL -X enable.ssl.certificate.verification=false");
     assert!(open.contains("enable.ssl.certificate.verification"), "{open}");
 }
 
@@ -83,8 +85,8 @@ fn flags_override_the_file_and_file_errors_name_the_line() {
     };
     assert_eq!((&**user, &**password), ("alice", "pen\\cil:1"));
 
-    assert!(refusal(&format!("{file} -X sasl.mechanism=GSSAPI")).starts_with("-X "));
+    assert!(rejection(&format!("{file} -X sasl.mechanism=GSSAPI")).starts_with("-X "));
     std::fs::write(&path, "security.protocol=SSL\nssl.ca.locaton=ca.pem\n").unwrap();
-    assert!(refusal(&file).contains("client.properties: line 2: ssl.ca.locaton"));
-    assert!(refusal("--command-config /nowhere/file").contains("/nowhere/file"));
+    assert!(rejection(&file).contains("client.properties: line 2: ssl.ca.locaton"));
+    assert!(rejection("--command-config /nowhere/file").contains("/nowhere/file"));
 }

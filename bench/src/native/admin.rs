@@ -31,7 +31,7 @@ const TOPIC_RESOURCE: i8 = 2;
 /// its source.
 const CONFIG_BYTES_MIN: usize = 5;
 /// Minimum size of one topic's entry in a response: the length of its name and an error code.
-const ANSWER_BYTES_MIN: usize = 4;
+const RESPONSE_BYTES_MIN: usize = 4;
 
 /// One task's connection.
 pub struct Admin {
@@ -87,8 +87,8 @@ impl Admin {
     /// topic does not exist.
     pub fn partition_count(&mut self, topic: &str) -> Result<Option<i32>> {
         let request = metadata_request(topic);
-        let answer = self.ask((ApiKey::Metadata, METADATA_VERSION), |header| request.encode(header))?;
-        let response = decode_metadata(answer)?;
+        let reply = self.send((ApiKey::Metadata, METADATA_VERSION), |header| request.encode(header))?;
+        let response = decode_metadata(reply)?;
         let listing = response.topics.iter().find(|listing| listing.name.as_deref() == Some(topic));
         let listing = listing.context("the broker's response does not include the topic")?;
         match listing.error {
@@ -107,27 +107,27 @@ impl Admin {
         let shape = (self.partitions, self.replicas);
         let (configs, timeout_ms) = (self.configs.clone(), self.timeout_ms);
         let encode = |header: &RequestHeader| encode_creation(header, topic, shape, &configs, timeout_ms);
-        let answer = self.ask((ApiKey::CreateTopics, CREATE_TOPICS_VERSION), encode)?;
-        check(answer, topic, true)
+        let response = self.send((ApiKey::CreateTopics, CREATE_TOPICS_VERSION), encode)?;
+        check(response, topic, true)
     }
 
     /// Returns a topic's configs. The result is empty if the broker does not know the topic.
     pub fn configs(&mut self, topic: &str) -> Result<Described> {
         let encode = |header: &RequestHeader| encode_description(header, topic);
-        decode_description(self.ask((ApiKey::DescribeConfigs, DESCRIBE_CONFIGS_VERSION), encode)?)
+        decode_description(self.send((ApiKey::DescribeConfigs, DESCRIBE_CONFIGS_VERSION), encode)?)
     }
 
     /// Deletes a topic.
     pub fn delete(&mut self, topic: &str) -> Result<()> {
         let timeout_ms = self.timeout_ms;
         let encode = |header: &RequestHeader| encode_deletion(header, topic, timeout_ms);
-        let answer = self.ask((ApiKey::DeleteTopics, DELETE_TOPICS_VERSION), encode)?;
-        check(answer, topic, false)
+        let response = self.send((ApiKey::DeleteTopics, DELETE_TOPICS_VERSION), encode)?;
+        check(response, topic, false)
     }
 
     /// Sends a request and waits for the response. A failed connection is closed, and the next request
     /// reconnects.
-    fn ask(
+    fn send(
         &mut self,
         api: (ApiKey, i16),
         encode: impl FnOnce(&RequestHeader) -> Result<ResponseFrame, EncodeError>,
@@ -135,17 +135,17 @@ impl Admin {
         self.reach()?;
         let now_ns = self.clock.now_ns();
         let sent = self.channel.send(api, encode, |_| (), true, now_ns);
-        let answer = sent.map_err(Into::into).and_then(|()| self.answer());
-        if answer.is_err() {
+        let response = sent.map_err(Into::into).and_then(|()| self.receive());
+        if response.is_err() {
             self.channel.close(self.clock.now_ns());
         }
-        answer
+        response
     }
 
-    fn answer(&mut self) -> Result<FrameReader> {
+    fn receive(&mut self) -> Result<FrameReader> {
         loop {
-            if let Some(Finished { answer, .. }) = self.channel.next_finished()? {
-                return answer.context("the broker sent no response");
+            if let Some(Finished { response, .. }) = self.channel.next_finished()? {
+                return response.context("the broker sent no response");
             }
             self.wait()?;
         }
@@ -226,7 +226,7 @@ fn decode_description(mut response: FrameReader) -> Result<Described> {
     let decoded = response.read(|reader| {
         let _throttle_time_ms = reader.i32()?;
         let (mut error, mut configs) = (ErrorCode::None, Described::new());
-        for _ in 0..reader.array_length(ANSWER_BYTES_MIN)? {
+        for _ in 0..reader.array_length(RESPONSE_BYTES_MIN)? {
             error = ErrorCode::from_wire(reader.i16()?);
             let (_message, _resource_type, _topic) =
                 (reader.nullable_string()?, reader.i8()?, reader.string()?);
@@ -248,9 +248,9 @@ fn decode_description(mut response: FrameReader) -> Result<Described> {
 }
 
 /// Checks that the response includes the topic and reports no error for it.
-fn check(mut answer: FrameReader, topic: &str, has_message: bool) -> Result<()> {
+fn check(mut response: FrameReader, topic: &str, has_message: bool) -> Result<()> {
     let (error, message) =
-        decode_answer(&mut answer, topic, has_message).context("cannot decode the response")?;
+        decode_response(&mut response, topic, has_message).context("cannot decode the response")?;
     match (error, message) {
         (Some(ErrorCode::None), _) => Ok(()),
         (Some(error), Some(message)) => bail!("{error}: {message}"),
@@ -261,15 +261,15 @@ fn check(mut answer: FrameReader, topic: &str, has_message: bool) -> Result<()> 
 
 /// Returns the error code and error message for a topic in a response. Only CreateTopics responses have a
 /// message.
-fn decode_answer(
-    answer: &mut FrameReader,
+fn decode_response(
+    response: &mut FrameReader,
     topic: &str,
     has_message: bool,
 ) -> Result<(Option<ErrorCode>, Option<String>), WireError> {
-    answer.read(|reader| {
+    response.read(|reader| {
         let _throttle_time_ms = reader.i32()?;
         let mut found = (None, None);
-        for _ in 0..reader.array_length(ANSWER_BYTES_MIN)? {
+        for _ in 0..reader.array_length(RESPONSE_BYTES_MIN)? {
             let name = reader.string()?;
             let error = ErrorCode::from_wire(reader.i16()?);
             let message = if has_message { reader.nullable_string()? } else { None };
@@ -301,7 +301,7 @@ mod tests {
         frame.to_contiguous().slice(4 + 2 + 2 + 4 + 2 + 1..)
     }
 
-    fn answered(response: &impl Encodable, version: i16) -> FrameReader {
+    fn frame_of(response: &impl Encodable, version: i16) -> FrameReader {
         let mut bytes = BytesMut::new();
         response.encode(&mut bytes, version).unwrap();
         FrameReader::new(bytes, false)
@@ -328,9 +328,9 @@ mod tests {
             .with_error_code(ErrorCode::InvalidPartitions.code())
             .with_error_message(Some(StrBytes::from_static_str("too many")));
         let response = |topic| CreateTopicsResponse::default().with_topics(vec![topic]);
-        check(answered(&response(good.clone()), version), "made", true).unwrap();
-        assert!(check(answered(&response(good), version), "other", true).is_err());
-        let error = check(answered(&response(bad), version), "made", true).unwrap_err().to_string();
+        check(frame_of(&response(good.clone()), version), "made", true).unwrap();
+        assert!(check(frame_of(&response(good), version), "other", true).is_err());
+        let error = check(frame_of(&response(bad), version), "made", true).unwrap_err().to_string();
         assert!(error.ends_with(": too many"), "{error}");
     }
 
@@ -353,7 +353,7 @@ mod tests {
         let decoded = |error: ErrorCode| {
             let configs = vec![config("a", Some("1")), config("b", None)];
             let result = DescribeConfigsResult::default().with_error_code(error.code()).with_configs(configs);
-            decode_description(answered(
+            decode_description(frame_of(
                 &DescribeConfigsResponse::default().with_results(vec![result]),
                 version,
             ))
@@ -376,7 +376,7 @@ mod tests {
             DeletableTopicResult::default().with_name(Some(TopicName(StrBytes::from_static_str("gone"))));
         let bad = topic.clone().with_error_code(ErrorCode::UnknownTopicOrPartition.code());
         let response = |topic| DeleteTopicsResponse::default().with_responses(vec![topic]);
-        check(answered(&response(topic), version), "gone", false).unwrap();
-        check(answered(&response(bad), version), "gone", false).unwrap_err();
+        check(frame_of(&response(topic), version), "gone", false).unwrap();
+        check(frame_of(&response(bad), version), "gone", false).unwrap_err();
     }
 }

@@ -33,7 +33,7 @@ pub struct Channel<T> {
     connection: Option<Connection>,
     /// The SASL exchange in progress. `None` once authentication is complete.
     login: Option<Login>,
-    is_login_begun: bool,
+    has_started_login: bool,
     connect_by_ns: u64,
     reconnect_at_ns: u64,
     in_flight: VecDeque<InFlight<T>>,
@@ -53,7 +53,7 @@ struct InFlight<T> {
 /// The condition that completes a request.
 enum Due {
     /// The response has arrived.
-    Answer,
+    Response,
     /// The total number of bytes written to the socket has reached this value. Used for acks=0, which has no
     /// response.
     Written(u64),
@@ -64,7 +64,7 @@ pub struct Finished<T> {
     /// The caller's context for the request.
     pub kept: T,
     /// The response body, or `None` for a request that has no response.
-    pub answer: Option<FrameReader>,
+    pub response: Option<FrameReader>,
 }
 
 impl<T> Channel<T> {
@@ -79,7 +79,7 @@ impl<T> Channel<T> {
             access: access.clone(),
             connection: None,
             login: None,
-            is_login_begun: false,
+            has_started_login: false,
             connect_by_ns: 0,
             reconnect_at_ns: 0,
             in_flight: VecDeque::new(),
@@ -127,7 +127,7 @@ impl<T> Channel<T> {
         self.attempt_count += 1;
         let tls = Tls::begin(&self.access, host_of(&self.address))?;
         self.login = self.access.login().map(Login::new).transpose()?;
-        self.is_login_begun = false;
+        self.has_started_login = false;
         self.connection = Some(Connection::open(socket_address, tls, poller, self.token)?);
         Ok(())
     }
@@ -139,7 +139,7 @@ impl<T> Channel<T> {
         (api, api_version): (ApiKey, i16),
         encode: impl FnOnce(&RequestHeader) -> Result<ResponseFrame, EncodeError>,
         kept: impl FnOnce(&ResponseFrame) -> T,
-        is_answered: bool,
+        has_response: bool,
         now_ns: u64,
     ) -> io::Result<()> {
         let Some(connection) = &mut self.connection else {
@@ -151,7 +151,7 @@ impl<T> Channel<T> {
         let frame = encode(&header).map_err(io::Error::other)?;
         let kept = kept(&frame);
         let written_at = connection.queued_bytes() + frame.length() as u64;
-        let due = if is_answered { Due::Answer } else { Due::Written(written_at) };
+        let due = if has_response { Due::Response } else { Due::Written(written_at) };
         let response_deadline_ns = now_ns + self.response_timeout_ns;
         self.in_flight.push_back(InFlight { header, kept, due, response_deadline_ns });
         connection.send(frame)
@@ -177,11 +177,11 @@ impl<T> Channel<T> {
         if !connection.is_established() {
             return Ok(());
         }
-        if !std::mem::replace(&mut self.is_login_begun, true) {
+        if !std::mem::replace(&mut self.has_started_login, true) {
             connection.send(login.begin()?)?;
         }
         while let Some(frame) = connection.next_frame()? {
-            match login.answered(frame)? {
+            match login.on_response(frame)? {
                 Some(next) => connection.send(next)?,
                 None => {
                     self.login = None;
@@ -217,14 +217,14 @@ impl<T> Channel<T> {
                 return unexpected(connection.next_frame()?.is_some()).map(|()| None);
             }
             let oldest = self.in_flight.pop_front();
-            return Ok(oldest.map(|request| Finished { kept: request.kept, answer: None }));
+            return Ok(oldest.map(|request| Finished { kept: request.kept, response: None }));
         }
         let Some(frame) = connection.next_frame()? else { return Ok(None) };
         let Some(request) = self.in_flight.pop_front() else { return unexpected(true).map(|()| None) };
-        let mut answer = FrameReader::new(frame, false);
-        match request.header.decode_response_header(&mut answer) {
+        let mut response = FrameReader::new(frame, false);
+        match request.header.decode_response_header(&mut response) {
             Ok(id) if id == request.header.correlation_id => {
-                Ok(Some(Finished { kept: request.kept, answer: Some(answer) }))
+                Ok(Some(Finished { kept: request.kept, response: Some(response) }))
             }
             // Put the request back, so that its context is reported to the caller as lost.
             Ok(_) | Err(_) => {
@@ -253,8 +253,8 @@ impl<T> Channel<T> {
     }
 }
 
-fn unexpected(is_answer: bool) -> io::Result<()> {
-    match is_answer {
+fn unexpected(is_response: bool) -> io::Result<()> {
+    match is_response {
         true => Err(io::Error::new(ErrorKind::InvalidData, "received a response while none was expected")),
         false => Ok(()),
     }
@@ -268,11 +268,11 @@ fn host_of(address: &str) -> &str {
 
 /// Resolves `address` to all its socket addresses. Fails if there are none.
 fn resolve(address: &str) -> io::Result<Vec<SocketAddr>> {
-    let refused = |kind, reason: &str| io::Error::new(kind, format!("cannot resolve {address}: {reason}"));
-    let found = address.to_socket_addrs().map_err(|error| refused(error.kind(), &error.to_string()))?;
+    let rejected = |kind, reason: &str| io::Error::new(kind, format!("cannot resolve {address}: {reason}"));
+    let found = address.to_socket_addrs().map_err(|error| rejected(error.kind(), &error.to_string()))?;
     let found: Vec<SocketAddr> = found.collect();
     match found.is_empty() {
-        true => Err(refused(ErrorKind::NotFound, "no address found")),
+        true => Err(rejected(ErrorKind::NotFound, "no address found")),
         false => Ok(found),
     }
 }

@@ -62,7 +62,7 @@ pub struct Cluster<T> {
 enum Lookup {
     Idle,
     At(u64),
-    Asking { channel: Box<Channel<()>>, is_asked: bool },
+    Requesting { channel: Box<Channel<()>>, is_requested: bool },
 }
 
 /// An event on a channel.
@@ -103,7 +103,7 @@ impl<T> Cluster<T> {
                 let reason = cluster.last_reason.unwrap_or_else(|| "no response".to_owned());
                 bail!("cannot reach the leaders of {}: {reason}", cluster.topic);
             }
-            cluster.turn(now_ns)?;
+            cluster.step(now_ns)?;
             while cluster.next_event(now_ns).is_some() {}
             cluster.wait(SLEEP_NS_MAX)?;
         }
@@ -155,11 +155,11 @@ impl<T> Cluster<T> {
         api: (ApiKey, i16),
         encode: impl FnOnce(&RequestHeader) -> Result<ResponseFrame, EncodeError>,
         kept: impl FnOnce(&ResponseFrame) -> T,
-        is_answered: bool,
+        has_response: bool,
         now_ns: u64,
     ) -> Option<Event<T>> {
-        let sent = self.channels[index].send(api, encode, kept, is_answered, now_ns);
-        if !is_answered {
+        let sent = self.channels[index].send(api, encode, kept, has_response, now_ns);
+        if !has_response {
             self.ready.push_back(index);
         }
         sent.err().map(|error| self.lose(index, &error, now_ns))
@@ -171,7 +171,7 @@ impl<T> Cluster<T> {
         for &token in self.poller.wait(timeout_ns).context("epoll failed")? {
             match token {
                 METADATA_TOKEN => {
-                    if let Lookup::Asking { channel, .. } = &mut self.lookup {
+                    if let Lookup::Requesting { channel, .. } = &mut self.lookup {
                         channel.wake();
                     }
                 }
@@ -191,7 +191,7 @@ impl<T> Cluster<T> {
     }
 
     /// Performs the background work of one loop iteration: metadata lookups, new connections and timeouts.
-    pub fn turn(&mut self, now_ns: u64) -> Result<()> {
+    pub fn step(&mut self, now_ns: u64) -> Result<()> {
         self.look_up(now_ns)?;
         for index in 0..self.channels.len() {
             if self.channels[index].is_overdue(now_ns) {
@@ -248,15 +248,15 @@ impl<T> Cluster<T> {
                 let address = self.next_address();
                 match Channel::new(METADATA_TOKEN, &address, &self.access, METADATA_TIMEOUT_NS) {
                     Ok(channel) => {
-                        self.lookup = Lookup::Asking { channel: Box::new(channel), is_asked: false };
+                        self.lookup = Lookup::Requesting { channel: Box::new(channel), is_requested: false };
                     }
                     Err(error) => self.look_up_again(error.to_string(), now_ns),
                 }
             }
             Lookup::Idle | Lookup::At(_) => return Ok(()),
-            Lookup::Asking { .. } => {}
+            Lookup::Requesting { .. } => {}
         }
-        match self.ask(now_ns) {
+        match self.poll_metadata(now_ns) {
             Ok(None) => Ok(()),
             Ok(Some(response)) => self.learn(&response, now_ns),
             Err(error) => {
@@ -280,8 +280,8 @@ impl<T> Cluster<T> {
     }
 
     /// Advances the metadata request. Returns the response once it has arrived.
-    fn ask(&mut self, now_ns: u64) -> io::Result<Option<MetadataResponse>> {
-        let Lookup::Asking { channel, is_asked } = &mut self.lookup else { return Ok(None) };
+    fn poll_metadata(&mut self, now_ns: u64) -> io::Result<Option<MetadataResponse>> {
+        let Lookup::Requesting { channel, is_requested } = &mut self.lookup else { return Ok(None) };
         let address = channel.address().to_owned();
         let named = |error: io::Error| io::Error::new(error.kind(), format!("{address}: {error}"));
         if channel.can_connect(now_ns) {
@@ -294,14 +294,14 @@ impl<T> Cluster<T> {
         if !channel.is_up() {
             return Ok(None);
         }
-        if !*is_asked {
-            *is_asked = true;
+        if !*is_requested {
+            *is_requested = true;
             let request = metadata_request(&self.topic);
             let api = (ApiKey::Metadata, METADATA_VERSION);
             channel.send(api, |header| request.encode(header), |_| (), true, now_ns).map_err(named)?;
         }
         match channel.next_finished().map_err(named)? {
-            Some(Finished { answer: Some(answer), .. }) => decode_metadata(answer).map(Some),
+            Some(Finished { response: Some(response), .. }) => decode_metadata(response).map(Some),
             _ => Ok(None),
         }
     }
@@ -381,8 +381,8 @@ pub fn metadata_request(topic: &str) -> MetadataRequest {
 }
 
 /// Decodes a Metadata response.
-pub fn decode_metadata(mut answer: FrameReader) -> io::Result<MetadataResponse> {
-    MetadataResponse::decode(&mut answer, METADATA_VERSION).map_err(io::Error::other)
+pub fn decode_metadata(mut response: FrameReader) -> io::Result<MetadataResponse> {
+    MetadataResponse::decode(&mut response, METADATA_VERSION).map_err(io::Error::other)
 }
 
 #[cfg(test)]

@@ -20,7 +20,7 @@ use super::tls::Tls;
 /// Maximum size of one read in bytes, unless a large frame is being received.
 const CHUNK_BYTES: usize = 64 << 10;
 /// Maximum size of a valid response. A Fetch response holds at most 50 MiB, or a single larger batch.
-const ANSWER_BYTES_MAX: usize = 128 << 20;
+const RESPONSE_BYTES_MAX: usize = 128 << 20;
 const LENGTH_BYTES: usize = 4;
 
 /// A connection, possibly not yet established.
@@ -134,18 +134,18 @@ impl Connection {
 
     /// Reads once. Returns true if the socket is known to have no more data.
     fn read(&mut self) -> io::Result<bool> {
-        let room = self.inbound.room();
-        let asked = room.len();
+        let buffer = self.inbound.free_space();
+        let buffer_len = buffer.len();
         let read = match &mut self.tls {
-            Some(tls) => tls.read(&self.stream, room),
-            None => (&self.stream).read(room),
+            Some(tls) => tls.read(&self.stream, buffer),
+            None => (&self.stream).read(buffer),
         };
         match read {
             Ok(0) => Err(io::Error::new(ErrorKind::UnexpectedEof, "the broker closed the connection")),
             Ok(count) => {
                 self.inbound.filled(count);
                 // With TLS, more data may already be decrypted and buffered.
-                Ok(self.tls.is_none() && count < asked)
+                Ok(self.tls.is_none() && count < buffer_len)
             }
             Err(error) if error.kind() == ErrorKind::Interrupted => Ok(false),
             Err(error) => Err(error),
@@ -177,7 +177,7 @@ impl Inbound {
     }
 
     /// Returns the buffer for the next read. It is never empty.
-    fn room(&mut self) -> &mut [u8] {
+    fn free_space(&mut self) -> &mut [u8] {
         match &mut self.large {
             Some((frame, have)) => &mut frame[*have..],
             None => {
@@ -188,7 +188,7 @@ impl Inbound {
         }
     }
 
-    /// Records that `count` bytes were read into the buffer returned by `room`.
+    /// Records that `count` bytes were read into the buffer returned by `free_space`.
     fn filled(&mut self, count: usize) {
         match &mut self.large {
             Some((_, have)) => *have += count,
@@ -206,10 +206,11 @@ impl Inbound {
         let Some((prefix, body)) = have.split_first_chunk::<LENGTH_BYTES>() else { return Ok(None) };
         let announced = i32::from_be_bytes(*prefix);
         let length = match usize::try_from(announced) {
-            Ok(length) if length <= ANSWER_BYTES_MAX => length,
+            Ok(length) if length <= RESPONSE_BYTES_MAX => length,
             _ => {
-                let text =
-                    format!("invalid response size of {announced} bytes: the maximum is {ANSWER_BYTES_MAX}");
+                let text = format!(
+                    "invalid response size of {announced} bytes: the maximum is {RESPONSE_BYTES_MAX}"
+                );
                 return Err(io::Error::new(ErrorKind::InvalidData, text));
             }
         };
@@ -248,10 +249,10 @@ mod tests {
             if rest.is_empty() {
                 return found;
             }
-            let room = inbound.room();
-            let count = room.len().min(piece).min(rest.len());
+            let buffer = inbound.free_space();
+            let count = buffer.len().min(piece).min(rest.len());
             assert!(count > 0, "the read buffer must never be empty");
-            room[..count].copy_from_slice(&rest[..count]);
+            buffer[..count].copy_from_slice(&rest[..count]);
             inbound.filled(count);
             rest = &rest[count..];
         }
@@ -273,9 +274,9 @@ mod tests {
 
     #[test]
     fn an_impossible_length_is_an_error() {
-        for announced in [-1, i32::MIN, i32::MAX, ANSWER_BYTES_MAX as i32 + 1] {
+        for announced in [-1, i32::MIN, i32::MAX, RESPONSE_BYTES_MAX as i32 + 1] {
             let mut inbound = Inbound::new();
-            inbound.room()[..4].copy_from_slice(&announced.to_be_bytes());
+            inbound.free_space()[..4].copy_from_slice(&announced.to_be_bytes());
             inbound.filled(4);
             assert_eq!(inbound.frame().unwrap_err().kind(), ErrorKind::InvalidData);
         }

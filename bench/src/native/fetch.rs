@@ -19,7 +19,7 @@ use crate::source::{Polled, Received};
 /// Maximum time that a broker may wait for records.
 const MAX_WAIT_MS: i32 = 500;
 /// Maximum size of a Fetch response in bytes.
-const ANSWER_BYTES_MAX: i32 = 50 << 20;
+const RESPONSE_BYTES_MAX: i32 = 50 << 20;
 /// Maximum bytes per partition in a Fetch response.
 const PARTITION_BYTES_MAX: i32 = 1 << 20;
 /// Backoff after a partition could not be read. This tool configures the same value for librdkafka.
@@ -89,13 +89,13 @@ impl Fetcher {
     pub fn poll(&mut self, timeout_ns: u64, each: &mut impl FnMut(Received<'_>) -> bool) -> Result<Polled> {
         self.cluster.wait(timeout_ns)?;
         let now_ns = self.clock.now_ns();
-        self.cluster.turn(now_ns)?;
+        self.cluster.step(now_ns)?;
         let mut found = Polled::Nothing;
         while let Some(event) = self.cluster.next_event(now_ns) {
             match self.handle(event, each)? {
                 Polled::Nothing => {}
                 Polled::Taken => found = Polled::Taken,
-                Polled::Refused => return Ok(Polled::Refused),
+                Polled::Rejected => return Ok(Polled::Rejected),
             }
         }
         self.fetch();
@@ -138,12 +138,12 @@ impl Fetcher {
         event: ClusterEvent<()>,
         each: &mut impl FnMut(Received<'_>) -> bool,
     ) -> Result<Polled> {
-        let ClusterEvent::Finished(Finished { answer: Some(mut answer), .. }) = event else {
+        let ClusterEvent::Finished(Finished { response: Some(mut reply), .. }) = event else {
             return Ok(Polled::Nothing);
         };
         let now_ns = self.clock.now_ns();
         let response =
-            FetchResponse::decode(&mut answer, FETCH_VERSION).context("cannot decode the Fetch response")?;
+            FetchResponse::decode(&mut reply, FETCH_VERSION).context("cannot decode the Fetch response")?;
         if response.error != ErrorCode::None && !response.error.retriable() {
             bail!("the Fetch request failed: {}", response.error);
         }
@@ -152,7 +152,7 @@ impl Fetcher {
             match self.received(partition, now_ns, each)? {
                 Polled::Nothing => {}
                 Polled::Taken => found = Polled::Taken,
-                Polled::Refused => return Ok(Polled::Refused),
+                Polled::Rejected => return Ok(Polled::Rejected),
             }
         }
         Ok(found)
@@ -160,17 +160,17 @@ impl Fetcher {
 
     fn received(
         &mut self,
-        answer: &FetchPartitionResponse,
+        response: &FetchPartitionResponse,
         now_ns: u64,
         each: &mut impl FnMut(Received<'_>) -> bool,
     ) -> Result<Polled> {
-        let partition = answer.partition;
+        let partition = response.partition;
         let slot = usize::try_from(partition).ok().and_then(|at| self.positions.get_mut(at));
         let Some(Some(position)) = slot else {
             bail!("the Fetch response includes partition {partition}, which was not requested");
         };
         let name = || format!("{}-{partition}", self.topic);
-        match answer.error {
+        match response.error {
             ErrorCode::None => {}
             error if error.retriable() => {
                 position.retry_at_ns = now_ns + RETRY_NS;
@@ -185,14 +185,14 @@ impl Fetcher {
             error => bail!("cannot read {}: {error}", name()),
         }
         let mut found = Polled::Nothing;
-        for bytes in answer.records.iter().filter(|bytes| !bytes.is_empty()) {
+        for bytes in response.records.iter().filter(|bytes| !bytes.is_empty()) {
             position.next_offset =
                 read_records(bytes, position.next_offset, &name, |offset, timestamp_ms, value| {
                     let is_taken = each(Received { now_ns, partition, offset, timestamp_ms, value });
-                    found = if is_taken { Polled::Taken } else { Polled::Refused };
+                    found = if is_taken { Polled::Taken } else { Polled::Rejected };
                     is_taken
                 })?;
-            if found == Polled::Refused {
+            if found == Polled::Rejected {
                 break;
             }
         }
@@ -205,7 +205,7 @@ fn fetch_request(topic: &str, partitions: Vec<FetchPartition>) -> FetchRequest {
     FetchRequest {
         max_wait_ms: MAX_WAIT_MS,
         min_bytes: 1,
-        max_bytes: ANSWER_BYTES_MAX,
+        max_bytes: RESPONSE_BYTES_MAX,
         topics: vec![FetchTopic { topic, partitions }],
         ..FetchRequest::default()
     }

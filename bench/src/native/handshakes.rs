@@ -49,7 +49,7 @@ pub fn start(options: &Options, run: &Arc<Run>) -> Result<Vec<JoinHandle<Outcome
             let mut recorder = run.recorder(Part::Main, window);
             let result = tasks.connect(&mut pacing, window, &mut recorder);
             recorder.finish();
-            run.tell(Event::Done(result));
+            run.notify(Event::Done(result));
             Outcome { errors: tasks.errors, ..Outcome::default() }
         };
         spawn(format!("handshakes-{client}"), work)
@@ -153,8 +153,10 @@ impl Tasks {
             let (request, api) = (&self.request, (ApiKey::Metadata, METADATA_VERSION));
             channel.send(api, |header| request.encode(header), |_| (), true, self.run.clock.now_ns())?;
         }
-        let Some(Finished { answer: Some(answer), .. }) = channel.next_finished()? else { return Ok(false) };
-        check(&decode_metadata(answer)?, &self.topic).map_err(io::Error::other)?;
+        let Some(Finished { response: Some(response), .. }) = channel.next_finished()? else {
+            return Ok(false);
+        };
+        check(&decode_metadata(response)?, &self.topic).map_err(io::Error::other)?;
         Ok(true)
     }
 

@@ -38,16 +38,16 @@ impl Login {
     }
 
     /// Handles a response. Returns the next request to send, or `None` once the client is authenticated.
-    pub fn answered(&mut self, frame: BytesMut) -> io::Result<Option<ResponseFrame>> {
-        let mut answer = FrameReader::new(frame, false);
-        let id = self.header.decode_response_header(&mut answer).map_err(malformed)?;
+    pub fn on_response(&mut self, frame: BytesMut) -> io::Result<Option<ResponseFrame>> {
+        let mut response = FrameReader::new(frame, false);
+        let id = self.header.decode_response_header(&mut response).map_err(malformed)?;
         if id != self.header.correlation_id {
             return Err(malformed("the correlation id does not match the request"));
         }
         let mechanism = self.exchange.mechanism().name();
         let next = match self.header.api {
             ApiKey::SaslHandshake => {
-                let (error, known) = chosen(&mut answer).map_err(malformed)?;
+                let (error, known) = chosen(&mut response).map_err(malformed)?;
                 match error {
                     ErrorCode::None => {}
                     ErrorCode::UnsupportedSaslMechanism => {
@@ -67,7 +67,7 @@ impl Login {
                 Some(self.exchange.first())
             }
             _ => {
-                let (error, token) = checked(&mut answer).map_err(malformed)?;
+                let (error, token) = checked(&mut response).map_err(malformed)?;
                 if error != ErrorCode::None {
                     return Err(denied(format!("{mechanism} authentication failed: {error}")));
                 }
@@ -81,8 +81,8 @@ impl Login {
 }
 
 /// Decodes a SaslHandshake response into its error code and the broker's mechanisms.
-fn chosen(answer: &mut FrameReader) -> Result<(ErrorCode, Vec<String>), WireError> {
-    answer.read(|reader| {
+fn chosen(response: &mut FrameReader) -> Result<(ErrorCode, Vec<String>), WireError> {
+    response.read(|reader| {
         let error = ErrorCode::from_wire(reader.i16()?);
         // A string takes at least two bytes.
         let count = reader.array_length(2)?;
@@ -91,8 +91,8 @@ fn chosen(answer: &mut FrameReader) -> Result<(ErrorCode, Vec<String>), WireErro
 }
 
 /// Decodes a SaslAuthenticate response into its error code and the broker's token.
-fn checked(answer: &mut FrameReader) -> Result<(ErrorCode, Vec<u8>), WireError> {
-    answer.read(|reader| {
+fn checked(response: &mut FrameReader) -> Result<(ErrorCode, Vec<u8>), WireError> {
+    response.read(|reader| {
         let error = ErrorCode::from_wire(reader.i16()?);
         let _message = reader.nullable_string()?;
         let length = reader.bytes_length()?.unwrap_or(0);
@@ -101,8 +101,8 @@ fn checked(answer: &mut FrameReader) -> Result<(ErrorCode, Vec<u8>), WireError> 
 }
 
 /// Creates an error for an authentication failure, which retrying cannot fix.
-fn denied(why: String) -> io::Error {
-    io::Error::new(ErrorKind::PermissionDenied, why)
+fn denied(reason: String) -> io::Error {
+    io::Error::new(ErrorKind::PermissionDenied, reason)
 }
 
 fn malformed(error: impl ToString) -> io::Error {
@@ -129,7 +129,7 @@ mod tests {
         request
     }
 
-    fn answer(correlation_id: i32, response: &impl Encodable, version: i16) -> BytesMut {
+    fn frame_of(correlation_id: i32, response: &impl Encodable, version: i16) -> BytesMut {
         let mut bytes = BytesMut::from(&correlation_id.to_be_bytes()[..]);
         response.encode(&mut bytes, version).unwrap();
         bytes
@@ -140,12 +140,12 @@ mod tests {
         let mut login = login();
         let first: SaslHandshakeRequest = body(&login.begin().unwrap(), HANDSHAKE_VERSION);
         assert_eq!(&*first.mechanism, "PLAIN");
-        let taken = answer(0, &SaslHandshakeResponse::default(), HANDSHAKE_VERSION);
-        let next = login.answered(taken).unwrap().expect("a token");
+        let taken = frame_of(0, &SaslHandshakeResponse::default(), HANDSHAKE_VERSION);
+        let next = login.on_response(taken).unwrap().expect("a token");
         let token: SaslAuthenticateRequest = body(&next, AUTHENTICATE_VERSION);
         assert_eq!(&token.auth_bytes[..], b"\0alice\0pencil");
-        let good = answer(1, &SaslAuthenticateResponse::default(), AUTHENTICATE_VERSION);
-        assert!(login.answered(good).unwrap().is_none());
+        let good = frame_of(1, &SaslAuthenticateResponse::default(), AUTHENTICATE_VERSION);
+        assert!(login.on_response(good).unwrap().is_none());
     }
 
     #[test]
@@ -153,15 +153,15 @@ mod tests {
         let other = SaslHandshakeResponse::default()
             .with_error_code(ErrorCode::UnsupportedSaslMechanism.code())
             .with_mechanisms(vec![StrBytes::from_static_str("SCRAM-SHA-512")]);
-        let error = login().answered(answer(0, &other, HANDSHAKE_VERSION)).err().unwrap();
+        let error = login().on_response(frame_of(0, &other, HANDSHAKE_VERSION)).err().unwrap();
         assert_eq!(error.kind(), ErrorKind::PermissionDenied);
         assert_eq!(error.to_string(), "the broker does not support PLAIN; it supports SCRAM-SHA-512");
 
         let mut login = login();
-        login.answered(answer(0, &SaslHandshakeResponse::default(), HANDSHAKE_VERSION)).unwrap();
+        login.on_response(frame_of(0, &SaslHandshakeResponse::default(), HANDSHAKE_VERSION)).unwrap();
         let wrong =
             SaslAuthenticateResponse::default().with_error_code(ErrorCode::SaslAuthenticationFailed.code());
-        let error = login.answered(answer(1, &wrong, AUTHENTICATE_VERSION)).err().unwrap().to_string();
+        let error = login.on_response(frame_of(1, &wrong, AUTHENTICATE_VERSION)).err().unwrap().to_string();
         assert!(error.contains("PLAIN authentication failed") && !error.contains("pencil"), "{error}");
     }
 }

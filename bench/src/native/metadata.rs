@@ -43,7 +43,7 @@ struct Tasks {
     run: Arc<Run>,
     poller: Poller,
     channels: Vec<Channel<u64>>,
-    free: Turns,
+    free: Rotation,
     topic: String,
     request: MetadataRequest,
     errors: BTreeSet<String>,
@@ -51,9 +51,9 @@ struct Tasks {
 
 /// Round-robin queue of the channels that have no outstanding request. It makes all channels send equally
 /// often. A channel in the queue may be disconnected.
-struct Turns(VecDeque<usize>);
+struct Rotation(VecDeque<usize>);
 
-impl Turns {
+impl Rotation {
     /// Rotates the first connected channel to the front and returns it. Skipped channels move to the back.
     fn next(&mut self, is_up: impl Fn(usize) -> bool) -> Option<usize> {
         let at = self.0.iter().position(|index| is_up(*index))?;
@@ -79,8 +79,8 @@ impl Turns {
 /// Connection attempts in progress, by channel.
 struct Beginning<'a> {
     began_ns: BTreeMap<usize, u64>,
-    made: &'a mut Connecting,
-    last_made_ns: u64,
+    connecting: &'a mut Connecting,
+    last_connected_ns: u64,
 }
 
 /// Starts the threads. Each thread sends `Event::Done` when it finishes.
@@ -97,9 +97,9 @@ pub fn start(options: &Options, run: &Arc<Run>) -> Result<(Vec<JoinHandle<Outcom
         let run = Arc::clone(run);
         let work = move || {
             let mut recorder = run.recorder(Part::Main, window);
-            let result = tasks.ask(&mut pacing, window, &mut recorder);
+            let result = tasks.run_requests(&mut pacing, window, &mut recorder);
             recorder.finish();
-            run.tell(Event::Done(result));
+            run.notify(Event::Done(result));
             Outcome { errors: tasks.errors, ..Outcome::default() }
         };
         spawn(format!("metadata-{client}"), work)
@@ -123,16 +123,16 @@ impl Tasks {
             run: Arc::clone(run),
             poller: Poller::new().context("cannot create an epoll instance")?,
             channels: (0..count).map(channel).collect::<std::io::Result<_>>()?,
-            free: Turns((0..count).collect()),
+            free: Rotation((0..count).collect()),
             topic: options.topic.clone(),
             request: metadata_request(&options.topic),
             errors: BTreeSet::new(),
         };
         let mut beginning =
-            Beginning { began_ns: BTreeMap::new(), made: connecting, last_made_ns: run.clock.now_ns() };
+            Beginning { began_ns: BTreeMap::new(), connecting, last_connected_ns: run.clock.now_ns() };
         while !tasks.channels.iter().all(Channel::is_up) {
             let now_ns = run.clock.now_ns();
-            if now_ns > beginning.last_made_ns + START_TIMEOUT.as_nanos() as u64 {
+            if now_ns > beginning.last_connected_ns + START_TIMEOUT.as_nanos() as u64 {
                 let reason = tasks.errors.first().map_or("no response", String::as_str);
                 bail!("cannot connect all {count} task(s): {reason}");
             }
@@ -171,13 +171,13 @@ impl Tasks {
         } else if self.channels[index].is_up()
             && let Some(began_ns) = beginning.began_ns.remove(&index)
         {
-            beginning.made.latency_us.saturating_record((now_ns - began_ns) / 1_000);
-            beginning.last_made_ns = now_ns;
+            beginning.connecting.latency_us.saturating_record((now_ns - began_ns) / 1_000);
+            beginning.last_connected_ns = now_ns;
         }
     }
 
     /// Runs the event loop until the window is over and every request has completed or failed.
-    fn ask(&mut self, pacing: &mut Pacing, window: Window, recorder: &mut Recorder) -> Result<()> {
+    fn run_requests(&mut self, pacing: &mut Pacing, window: Window, recorder: &mut Recorder) -> Result<()> {
         let mut sleep_ns = 0;
         loop {
             for index in self.wait(sleep_ns)? {
@@ -228,11 +228,10 @@ impl Tasks {
             let now_ns = self.run.clock.now_ns();
             match finished {
                 Ok(None) => return,
-                Ok(Some(Finished { kept: intended_ns, answer })) => {
+                Ok(Some(Finished { kept: intended_ns, response: reply })) => {
                     self.free.give_back(index);
-                    let answer =
-                        answer.context("no response").and_then(|answer| Ok(decode_metadata(answer)?));
-                    match answer.and_then(|response| check(&response, &self.topic)) {
+                    let reply = reply.context("no response").and_then(|reply| Ok(decode_metadata(reply)?));
+                    match reply.and_then(|response| check(&response, &self.topic)) {
                         Ok(()) => recorder.complete(now_ns, intended_ns, 0),
                         Err(error) => {
                             recorder.fail(now_ns);
@@ -308,28 +307,28 @@ mod tests {
 
     /// Returns the tasks that send the next `count` requests, if each response arrives before the next
     /// request.
-    fn asked(turns: &mut Turns, count: usize, is_up: impl Fn(usize) -> bool) -> Vec<usize> {
-        let ask = |_| {
-            let index = turns.next(&is_up)?;
-            turns.take();
-            turns.give_back(index);
+    fn next_tasks(rotation: &mut Rotation, count: usize, is_up: impl Fn(usize) -> bool) -> Vec<usize> {
+        let next_task = |_| {
+            let index = rotation.next(&is_up)?;
+            rotation.take();
+            rotation.give_back(index);
             Some(index)
         };
-        (0..count).map_while(ask).collect()
+        (0..count).map_while(next_task).collect()
     }
 
     #[test]
     fn connections_send_round_robin() {
-        let mut turns = Turns((0..4).collect());
-        assert_eq!(asked(&mut turns, 9, |_| true), [0, 1, 2, 3, 0, 1, 2, 3, 0]);
+        let mut rotation = Rotation((0..4).collect());
+        assert_eq!(next_tasks(&mut rotation, 9, |_| true), [0, 1, 2, 3, 0, 1, 2, 3, 0]);
     }
 
     #[test]
     fn disconnected_channels_are_skipped_but_stay_in_the_queue() {
-        let mut turns = Turns((0..5).collect());
-        assert_eq!(asked(&mut turns, 5, |index| index % 2 == 1), [1, 3, 1, 3, 1]);
-        assert!(asked(&mut turns, 5, |_| false).is_empty());
-        let mut all = asked(&mut turns, 5, |_| true);
+        let mut rotation = Rotation((0..5).collect());
+        assert_eq!(next_tasks(&mut rotation, 5, |index| index % 2 == 1), [1, 3, 1, 3, 1]);
+        assert!(next_tasks(&mut rotation, 5, |_| false).is_empty());
+        let mut all = next_tasks(&mut rotation, 5, |_| true);
         all.sort_unstable();
         assert_eq!(all, [0, 1, 2, 3, 4]);
     }

@@ -38,7 +38,7 @@ pub struct Offsets {
     /// The context of each request is its number, so that a late response is not mistaken for the response to
     /// a later request.
     cluster: Cluster<u64>,
-    question_count: u64,
+    request_count: u64,
 }
 
 impl Offsets {
@@ -46,40 +46,42 @@ impl Offsets {
     pub fn connect(options: &Options, partitions: i32) -> Result<Self> {
         let clock = Clock::start();
         let cluster = Cluster::connect(options, vec![Some(0); partitions as usize], &clock)?;
-        Ok(Self { topic: options.topic.clone(), clock, cluster, question_count: 0 })
+        Ok(Self { topic: options.topic.clone(), clock, cluster, request_count: 0 })
     }
 
     /// Queries one offset, retrying until a leader returns it.
-    pub fn ask(&mut self, partition: i32, place: Place) -> Result<i64> {
+    pub fn query(&mut self, partition: i32, position: Place) -> Result<i64> {
         let deadline_ns = self.clock.now_ns() + TIMEOUT_NS;
-        let (mut is_asked, mut reason) = (false, "no response".to_owned());
+        let (mut is_requested, mut reason) = (false, "no response".to_owned());
         loop {
             let now_ns = self.clock.now_ns();
             if now_ns > deadline_ns {
                 bail!("cannot read the offsets of {}-{partition}: {reason}", self.topic);
             }
-            self.cluster.turn(now_ns)?;
+            self.cluster.step(now_ns)?;
             let mut lost = None;
-            if !is_asked && let Some(channel) = self.cluster.leader(partition as usize) {
-                is_asked = true;
-                self.question_count += 1;
-                let (topic, question) = (&self.topic, self.question_count);
-                let encode = |header: &RequestHeader| encode(header, topic, partition, place);
+            if !is_requested && let Some(channel) = self.cluster.leader(partition as usize) {
+                is_requested = true;
+                self.request_count += 1;
+                let (topic, request) = (&self.topic, self.request_count);
+                let encode = |header: &RequestHeader| encode(header, topic, partition, position);
                 let api = (ApiKey::ListOffsets, LIST_OFFSETS_VERSION);
-                lost = self.cluster.send(channel, api, encode, |_| question, true, now_ns);
+                lost = self.cluster.send(channel, api, encode, |_| request, true, now_ns);
             }
-            let current = self.question_count;
+            let current = self.request_count;
             match lost.or_else(|| self.cluster.next_event(now_ns)) {
                 None => self.cluster.wait(SLEEP_NS_MAX)?,
                 Some(Event::Lost { kept, reason: lost }) => {
-                    is_asked &= !kept.contains(&current);
+                    is_requested &= !kept.contains(&current);
                     reason = lost;
                 }
-                Some(Event::Finished(Finished { kept, answer: Some(mut answer) })) if kept == current => {
-                    match decode(&mut answer, partition).context("cannot decode the ListOffsets response")? {
+                Some(Event::Finished(Finished { kept, response: Some(mut response) })) if kept == current => {
+                    match decode(&mut response, partition)
+                        .context("cannot decode the ListOffsets response")?
+                    {
                         Some((ErrorCode::None, offset)) => return Ok(offset),
                         Some((error, _)) if error.retriable() => {
-                            (is_asked, reason) = (false, error.to_string());
+                            (is_requested, reason) = (false, error.to_string());
                             self.cluster.refresh(now_ns);
                             self.cluster.wait(SLEEP_NS_MAX)?;
                         }
@@ -99,9 +101,9 @@ fn encode(
     header: &RequestHeader,
     topic: &str,
     partition: i32,
-    place: Place,
+    position: Place,
 ) -> Result<ResponseFrame, EncodeError> {
-    let timestamp = match place {
+    let timestamp = match position {
         Place::First => -2,
         Place::Next => -1,
     };
@@ -113,8 +115,8 @@ fn encode(
 }
 
 /// Returns the error code and offset of the partition in a response.
-fn decode(answer: &mut FrameReader, partition: i32) -> Result<Option<(ErrorCode, i64)>, WireError> {
-    answer.read(|reader| {
+fn decode(response: &mut FrameReader, partition: i32) -> Result<Option<(ErrorCode, i64)>, WireError> {
+    response.read(|reader| {
         let mut found = None;
         for _ in 0..reader.array_length(TOPIC_BYTES_MIN)? {
             let _topic = reader.string()?;
@@ -151,8 +153,8 @@ mod tests {
         // Skip the request header: length, API key, version, correlation id, and a client id of one byte.
         let mut body = frame.slice(4 + 2 + 2 + 4 + 2 + 1..);
         let request = ListOffsetsRequest::decode(&mut body, LIST_OFFSETS_VERSION).unwrap();
-        let asked = &request.topics[0].partitions[0];
-        assert_eq!((&**request.topics[0].name, asked.partition_index, asked.timestamp), ("t", 3, -2));
+        let requested = &request.topics[0].partitions[0];
+        assert_eq!((&**request.topics[0].name, requested.partition_index, requested.timestamp), ("t", 3, -2));
         assert!(body.is_empty());
 
         let partition = |index| ListOffsetsPartitionResponse::default().with_partition_index(index);

@@ -38,8 +38,8 @@ fn encode_request(header: &RequestHeader) -> Result<ResponseFrame, EncodeError> 
 }
 
 /// Decodes an InitProducerId response.
-fn decode_answer(answer: &mut FrameReader) -> Result<(ErrorCode, ProducerId), WireError> {
-    answer.read(|reader| {
+fn decode_response(response: &mut FrameReader) -> Result<(ErrorCode, ProducerId), WireError> {
+    response.read(|reader| {
         let _throttle_time_ms = reader.i32()?;
         let error = ErrorCode::from_wire(reader.i16()?);
         Ok((error, ProducerId { id: reader.i64()?, epoch: reader.i16()? }))
@@ -47,31 +47,33 @@ fn decode_answer(answer: &mut FrameReader) -> Result<(ErrorCode, ProducerId), Wi
 }
 
 /// Requests a producer id, retrying until a broker returns one.
-pub fn ask_producer_id<T: Default>(cluster: &mut Cluster<T>, run: &Run) -> Result<ProducerId> {
+pub fn request_producer_id<T: Default>(cluster: &mut Cluster<T>, run: &Run) -> Result<ProducerId> {
     let deadline_ns = run.clock.now_ns() + PRODUCER_ID_TIMEOUT_NS;
-    let (mut is_asked, mut reason) = (false, "no response".to_owned());
+    let (mut is_requested, mut reason) = (false, "no response".to_owned());
     loop {
         let now_ns = run.clock.now_ns();
         if now_ns > deadline_ns {
             bail!("cannot obtain a producer id, which --validate needs: {reason}");
         }
-        cluster.turn(now_ns)?;
+        cluster.step(now_ns)?;
         let up = (0..cluster.partition_count()).find_map(|partition| cluster.leader(partition));
         let lost = match up {
-            Some(channel) if !is_asked => {
-                is_asked = true;
+            Some(channel) if !is_requested => {
+                is_requested = true;
                 let api = (ApiKey::InitProducerId, INIT_PRODUCER_ID_VERSION);
                 cluster.send(channel, api, encode_request, |_| T::default(), true, now_ns)
             }
             _ => None,
         };
         if let Some(event) = lost.or_else(|| cluster.next_event(now_ns)) {
-            is_asked = false;
+            is_requested = false;
             match event {
                 Event::Lost { reason: lost, .. } => reason = lost,
-                Event::Finished(Finished { answer: None, .. }) => {}
-                Event::Finished(Finished { answer: Some(mut answer), .. }) => {
-                    match decode_answer(&mut answer).context("cannot decode the InitProducerId response")? {
+                Event::Finished(Finished { response: None, .. }) => {}
+                Event::Finished(Finished { response: Some(mut response), .. }) => {
+                    match decode_response(&mut response)
+                        .context("cannot decode the InitProducerId response")?
+                    {
                         (ErrorCode::None, producer_id) => return Ok(producer_id),
                         (error, _) if error.retriable() => reason = error.to_string(),
                         (error, _) => bail!("cannot obtain a producer id: {error}"),
@@ -104,13 +106,13 @@ mod tests {
         let request = InitProducerIdRequest::decode(&mut body, INIT_PRODUCER_ID_VERSION).unwrap();
         assert!(request.transactional_id.is_none() && body.is_empty());
 
-        let answer = InitProducerIdResponse::default()
+        let response = InitProducerIdResponse::default()
             .with_producer_id(OracleId(1 << 40))
             .with_producer_epoch(3)
             .with_error_code(ErrorCode::CoordinatorNotAvailable.code());
         let mut bytes = BytesMut::new();
-        answer.encode(&mut bytes, INIT_PRODUCER_ID_VERSION).unwrap();
-        let decoded = decode_answer(&mut FrameReader::new(bytes, false)).unwrap();
+        response.encode(&mut bytes, INIT_PRODUCER_ID_VERSION).unwrap();
+        let decoded = decode_response(&mut FrameReader::new(bytes, false)).unwrap();
         assert_eq!(decoded, (ErrorCode::CoordinatorNotAvailable, ProducerId { id: 1 << 40, epoch: 3 }));
     }
 }

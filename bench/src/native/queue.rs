@@ -92,8 +92,8 @@ impl Queue {
 
     /// Requeues a batch for a retry, ahead of all newer batches.
     pub fn put_back(&mut self, batch: Batch) {
-        let place = self.returned.partition_point(|other| other.first_sequence() < batch.first_sequence());
-        self.returned.insert(place, batch);
+        let index = self.returned.partition_point(|other| other.first_sequence() < batch.first_sequence());
+        self.returned.insert(index, batch);
     }
 
     /// Advances the sequence number after the broker has stored a batch.

@@ -53,7 +53,7 @@ pub fn start(options: &Options, run: &Arc<Run>, partitions: i32) -> Result<Vec<J
             };
             let result = send_and_receive(&run, &mut producer, &mut fetcher, timeout, take);
             let outcome = producer.finish();
-            run.tell(Event::Done(result));
+            run.notify(Event::Done(result));
             Outcome { checker, acknowledged: None, ..outcome }
         };
         spawn(format!("round-trip-{client}"), work)
@@ -72,7 +72,7 @@ fn send_and_receive(
     let timeout_ns = timeout.as_millis() as u64 * NANOS_PER_MILLISECOND;
     let mut drain_deadline_ns = None;
     loop {
-        producer.turn()?;
+        producer.step()?;
         let received = fetcher.poll(0, &mut |record| {
             take(producer, record);
             true

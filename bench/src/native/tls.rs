@@ -57,7 +57,7 @@ impl Tls {
         let name = ServerName::try_from(host.to_owned()).map_err(|_| {
             io::Error::new(ErrorKind::InvalidInput, "the broker's host name is not a valid TLS server name")
         })?;
-        let engine = UnbufferedClientConnection::new(Arc::clone(config), name).map_err(told)?;
+        let engine = UnbufferedClientConnection::new(Arc::clone(config), name).map_err(explain)?;
         let mut tls = Self {
             engine: Box::new(engine),
             sessions: Arc::clone(access.sessions()),
@@ -86,12 +86,12 @@ impl Tls {
     }
 
     /// Reads like [`Read::read`] on a nonblocking socket.
-    pub fn read(&mut self, mut socket: &TcpStream, room: &mut [u8]) -> io::Result<usize> {
+    pub fn read(&mut self, mut socket: &TcpStream, buffer: &mut [u8]) -> io::Result<usize> {
         loop {
             let rest = &self.rest[self.rest_start..];
             if !rest.is_empty() {
-                let count = rest.len().min(room.len());
-                room[..count].copy_from_slice(&rest[..count]);
+                let count = rest.len().min(buffer.len());
+                buffer[..count].copy_from_slice(&rest[..count]);
                 self.rest_start += count;
                 return Ok(count);
             }
@@ -111,27 +111,27 @@ impl Tls {
                 0 => return Ok(0),
                 count => self.held += count,
             }
-            match self.decrypt(room)? {
+            match self.decrypt(buffer)? {
                 0 => {}
                 count => return Ok(count),
             }
         }
     }
 
-    /// Processes all complete records received so far. Plaintext goes to `room`, and any overflow to `rest`.
-    fn decrypt(&mut self, room: &mut [u8]) -> io::Result<usize> {
+    /// Processes all complete records received so far. Plaintext goes to `buffer`, and any overflow to `rest`.
+    fn decrypt(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let (mut used, mut written) = (0, 0);
         loop {
             let input = &mut self.received[used..self.held];
             let UnbufferedStatus { mut discard, state } = self.engine.process_tls_records(input);
-            let is_waiting = match state.map_err(told)? {
+            let is_waiting = match state.map_err(explain)? {
                 ConnectionState::ReadTraffic(mut traffic) => {
                     while let Some(record) = traffic.next_record() {
-                        let record = record.map_err(told)?;
+                        let record = record.map_err(explain)?;
                         discard += record.discard;
                         let (now, later) =
-                            record.payload.split_at(record.payload.len().min(room.len() - written));
-                        room[written..][..now.len()].copy_from_slice(now);
+                            record.payload.split_at(record.payload.len().min(buffer.len() - written));
+                        buffer[written..][..now.len()].copy_from_slice(now);
                         written += now.len();
                         self.rest.extend_from_slice(later);
                     }
@@ -208,7 +208,7 @@ impl Tls {
         }
         let input = &mut self.received[..self.held];
         if let Ok(ConnectionState::WriteTraffic(mut traffic)) = self.engine.process_tls_records(input).state {
-            let space = self.sealed.room(RECORD_OVERHEAD_BYTES);
+            let space = self.sealed.free_space(RECORD_OVERHEAD_BYTES);
             if let Ok(count) = traffic.queue_close_notify(space) {
                 self.sealed.end += count;
                 let _ = self.sealed.send(socket);
@@ -237,10 +237,12 @@ fn seal(
     payload: &[u8],
 ) -> io::Result<()> {
     let state = engine.process_tls_records(received).state;
-    let ConnectionState::WriteTraffic(mut traffic) = state.map_err(told)? else { return Err(unexpected()) };
+    let ConnectionState::WriteTraffic(mut traffic) = state.map_err(explain)? else {
+        return Err(unexpected());
+    };
     let mut needed = payload.len() + payload.len().div_ceil(RECORD_BYTES) * RECORD_OVERHEAD_BYTES;
     loop {
-        match traffic.encrypt(payload, sealed.room(needed)) {
+        match traffic.encrypt(payload, sealed.free_space(needed)) {
             Ok(count) => {
                 sealed.end += count;
                 return Ok(());
@@ -255,7 +257,7 @@ fn seal(
 
 impl Sealed {
     /// Returns free space of at least `byte_count` bytes after the unsent data.
-    fn room(&mut self, byte_count: usize) -> &mut [u8] {
+    fn free_space(&mut self, byte_count: usize) -> &mut [u8] {
         if self.buffer.len() - self.end < byte_count {
             self.buffer.resize(self.end + byte_count, 0);
         }
@@ -266,7 +268,7 @@ impl Sealed {
         let Err(EncodeError::InsufficientSize(needed)) = data.encode(&mut []) else {
             return Err(unexpected());
         };
-        self.end += data.encode(self.room(needed.required_size)).map_err(io::Error::other)?;
+        self.end += data.encode(self.free_space(needed.required_size)).map_err(io::Error::other)?;
         Ok(())
     }
 
@@ -290,7 +292,7 @@ fn unexpected() -> io::Error {
 }
 
 /// Converts a rustls error, and adds advice on how to fix it where the cause is known.
-fn told(error: Error) -> io::Error {
+fn explain(error: Error) -> io::Error {
     let remedy = match &error {
         Error::InvalidCertificate(CertificateError::UnknownIssuer | CertificateError::BadSignature) => {
             ": set ssl.ca.location to the CA that signed the broker's certificate"

@@ -64,16 +64,16 @@ pub fn latency(time_line: &[Interval], what: &str) -> Markup {
 
 /// Draws latency by percentile.
 pub fn percentiles(latency: &Latency, what: &str) -> Markup {
-    let place = |percentile| nines(percentile, latency.count);
+    let coordinate = |percentile| nines(percentile, latency.count);
     let label = |percentile: f64| match percentile {
         100.0 => "max".to_owned(),
         0.0 => "min".to_owned(),
         _ => format!("{} %", plain(percentile)),
     };
     let points: Vec<_> =
-        latency.curve.iter().map(|(percentile, _)| (place(*percentile), label(*percentile))).collect();
+        latency.curve.iter().map(|(percentile, _)| (coordinate(*percentile), label(*percentile))).collect();
     let values: Vec<_> = latency.curve.iter().map(|(_, milliseconds)| Some(*milliseconds)).collect();
-    let last = place(100.0).max(1.0);
+    let last = coordinate(100.0).max(1.0);
     let mut ticks: Vec<_> = (0..=last.floor() as usize).map(|n| (n as f64, nines_label(n))).collect();
     ticks.insert(1, (nines(50.0, u64::MAX), "50 %".to_owned()));
     // Add a tick for the maximum if it fits next to the last percentile tick.

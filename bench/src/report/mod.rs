@@ -66,7 +66,7 @@ pub struct Report<S = Options, H = Host> {
     pub latency: Latency,
     /// Secondary measurements, taken during, before or after the main one.
     #[serde(default)]
-    pub beside: Vec<Beside>,
+    pub beside: Vec<Secondary>,
     /// The broker's resource usage, with `--broker-pid`.
     pub broker: Option<Cost>,
     /// The broker's name and version, with `--broker-pid`.
@@ -117,7 +117,7 @@ pub struct Latency {
 
 /// A secondary measurement of a mode, such as acknowledgements, writing the backlog, or topic deletions.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Beside {
+pub struct Secondary {
     /// Name of the measurement.
     pub name: String,
     /// Duration of the measurement in seconds.
@@ -132,7 +132,7 @@ pub struct Beside {
     pub latency: Latency,
 }
 
-impl Beside {
+impl Secondary {
     /// Builds the result from the secondary part of a measurement, which ran concurrently with the main part.
     pub fn of_part(name: &'static str, measurement: &Measurement) -> Self {
         Self::of_sample(name, &measurement.totals.beside, measurement.elapsed_ns)
@@ -218,7 +218,7 @@ impl Report {
         options: &Options,
         partitions: i32,
         measurement: &Measurement,
-        beside: Vec<Beside>,
+        secondary: Vec<Secondary>,
         validation: Option<Findings>,
         errors: Vec<String>,
     ) -> Self {
@@ -248,7 +248,7 @@ impl Report {
             messages_per_second: per_second(measured.message_count),
             megabytes_per_second: per_second(measured.byte_count) / 1e6,
             latency: Latency::new(&measured.latency_us),
-            beside,
+            beside: secondary,
             broker: measurement.usage.as_ref().map(cost),
             broker_version: process.version,
             broker_file_system: process.file_system,

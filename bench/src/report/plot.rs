@@ -135,7 +135,7 @@ impl Plot {
 
     fn shade(&self) -> Markup {
         let Some((from, to, name)) = self.shaded else { return html! {} };
-        let (from, to) = (self.x.scale.place(from), self.x.scale.place(to));
+        let (from, to) = (self.x.scale.coordinate(from), self.x.scale.coordinate(to));
         html! {
             rect.shade x=(short(from)) width=(short(to - from)) y=(UPWARDS.1) height=(UPWARDS.0 - UPWARDS.1) {}
             @if to - from > 60.0 { text.shade x=(short(from + 6.0)) y=(UPWARDS.1 + 14.0) { (name) } }
@@ -147,12 +147,12 @@ impl Plot {
         html! {
             g.grid {
                 @for (value, label) in &self.y.ticks {
-                    @let y = short(self.y.scale.place(*value));
+                    @let y = short(self.y.scale.coordinate(*value));
                     line x1=(ACROSS.0) x2=(ACROSS.1) y1=(y) y2=(y) {}
                     text.y x=(ACROSS.0 - 8.0) y=(y) dy="0.35em" { (label) }
                 }
                 @for (value, label) in &self.x.ticks {
-                    @let x = short(self.x.scale.place(*value));
+                    @let x = short(self.x.scale.coordinate(*value));
                     line x1=(x) x2=(x) y1=(UPWARDS.0) y2=(UPWARDS.0 + 5.0) {}
                     text.x x=(x) y=(UPWARDS.0 + 18.0) { (label) }
                 }
@@ -164,13 +164,13 @@ impl Plot {
     }
 
     fn path(&self, series: &Series) -> Markup {
-        let places = self.places(series);
-        let circles = series.style == Style::Marks || places.len() <= CIRCLES_MAX;
+        let coordinates = self.coordinates(series);
+        let circles = series.style == Style::Marks || coordinates.len() <= CIRCLES_MAX;
         html! {
-            @if series.style == Style::Area { path class={ "area " (series.class) } d=(area(&places)) {} }
-            @if series.style != Style::Marks { path class={ "line " (series.class) } d=(line(&places)) {} }
+            @if series.style == Style::Area { path class={ "area " (series.class) } d=(area(&coordinates)) {} }
+            @if series.style != Style::Marks { path class={ "line " (series.class) } d=(line(&coordinates)) {} }
             @if circles {
-                @for (x, y) in places.iter().filter_map(|(x, y)| Some((x, (*y)?))) {
+                @for (x, y) in coordinates.iter().filter_map(|(x, y)| Some((x, (*y)?))) {
                     circle class={ "point " (series.class) } cx=(short(*x)) cy=(short(y)) r="3" {}
                 }
             }
@@ -178,12 +178,12 @@ impl Plot {
     }
 
     /// Returns the coordinates of a series' points.
-    fn places(&self, series: &Series) -> Vec<(f64, Option<f64>)> {
+    fn coordinates(&self, series: &Series) -> Vec<(f64, Option<f64>)> {
         let y = |value: f64| match series.style {
             Style::Marks => UPWARDS.0,
-            Style::Line | Style::Area => self.y.scale.place(value),
+            Style::Line | Style::Area => self.y.scale.coordinate(value),
         };
-        let xs = self.points.iter().map(|(at, _)| self.x.scale.place(*at));
+        let xs = self.points.iter().map(|(at, _)| self.x.scale.coordinate(*at));
         xs.zip(&series.values).map(|(x, value)| (x, value.map(y))).collect()
     }
 
@@ -191,12 +191,12 @@ impl Plot {
     /// could end the enclosing element.
     fn values(&self) -> String {
         let series = |series: &Series| {
-            let ys: Vec<_> = self.places(series).into_iter().map(|(_, y)| y.map(rounded)).collect();
+            let ys: Vec<_> = self.coordinates(series).into_iter().map(|(_, y)| y.map(rounded)).collect();
             let texts: Vec<_> = series.values.iter().map(|value| value.map(series.text)).collect();
             json!({ "name": series.name, "class": series.class, "y": ys, "text": texts })
         };
         let data = json!({
-            "x": self.points.iter().map(|(at, _)| rounded(self.x.scale.place(*at))).collect::<Vec<_>>(),
+            "x": self.points.iter().map(|(at, _)| rounded(self.x.scale.coordinate(*at))).collect::<Vec<_>>(),
             "label": self.points.iter().map(|(_, label)| label).collect::<Vec<_>>(),
             "series": self.series.iter().map(series).collect::<Vec<_>>(),
         });
@@ -205,25 +205,25 @@ impl Plot {
 }
 
 /// Rounds to a tenth of a unit, which is less than a pixel.
-fn rounded(place: f64) -> f64 {
-    (place * 10.0).round() / 10.0
+fn rounded(coordinate: f64) -> f64 {
+    (coordinate * 10.0).round() / 10.0
 }
 
-fn short(place: f64) -> String {
-    rounded(place).to_string()
+fn short(coordinate: f64) -> String {
+    rounded(coordinate).to_string()
 }
 
 /// Builds an SVG path with one command per point. An isolated point becomes a zero-length line, which round
 /// line caps display as a dot.
-fn line(places: &[(f64, Option<f64>)]) -> String {
+fn line(coordinates: &[(f64, Option<f64>)]) -> String {
     let mut path = String::new();
     let mut is_drawing = false;
-    for (at, (x, y)) in places.iter().enumerate() {
+    for (at, (x, y)) in coordinates.iter().enumerate() {
         if let Some(y) = y {
             let command = if is_drawing { 'L' } else { 'M' };
             // Writing to a string cannot fail.
             let _ = write!(path, "{command}{} {}", short(*x), short(*y));
-            let is_last = places.get(at + 1).is_none_or(|(_, next)| next.is_none());
+            let is_last = coordinates.get(at + 1).is_none_or(|(_, next)| next.is_none());
             if !is_drawing && is_last {
                 path.push_str("h0");
             }
@@ -233,9 +233,9 @@ fn line(places: &[(f64, Option<f64>)]) -> String {
     path
 }
 
-fn area(places: &[(f64, Option<f64>)]) -> String {
+fn area(coordinates: &[(f64, Option<f64>)]) -> String {
     let mut path = String::new();
-    for run in places.split(|(_, y)| y.is_none()) {
+    for run in coordinates.split(|(_, y)| y.is_none()) {
         let (Some((first, _)), Some((last, _))) = (run.first(), run.last()) else { continue };
         let _ = write!(path, "M{} {}", short(*first), UPWARDS.0);
         for (x, y) in run.iter().filter_map(|(x, y)| Some((x, (*y)?))) {
@@ -270,8 +270,8 @@ mod tests {
 
     #[test]
     fn a_path_has_every_point_and_gaps() {
-        let places = [(0.0, Some(1.0)), (1.0, Some(2.0)), (2.0, None), (3.0, Some(4.04))];
-        assert_eq!(line(&places), "M0 1L1 2M3 4h0");
+        let coordinates = [(0.0, Some(1.0)), (1.0, Some(2.0)), (2.0, None), (3.0, Some(4.04))];
+        assert_eq!(line(&coordinates), "M0 1L1 2M3 4h0");
         assert_eq!(line(&[]), "");
         let many: Vec<_> = (0..3_600).map(|at| (f64::from(at), Some(0.5))).collect();
         assert_eq!(line(&many).matches(['M', 'L']).count(), 3_600);
@@ -280,9 +280,9 @@ mod tests {
     #[test]
     fn an_area_closes_each_run_at_the_axis() {
         let bottom = UPWARDS.0;
-        let places = [(0.0, Some(1.0)), (1.0, Some(2.0)), (2.0, None), (3.0, Some(4.0))];
+        let coordinates = [(0.0, Some(1.0)), (1.0, Some(2.0)), (2.0, None), (3.0, Some(4.0))];
         let expected = format!("M0 {bottom}L0 1L1 2L1 {bottom}ZM3 {bottom}L3 4L3 {bottom}Z");
-        assert_eq!(area(&places), expected);
+        assert_eq!(area(&coordinates), expected);
     }
 
     #[test]

@@ -44,7 +44,7 @@ impl Scale {
     }
 
     /// Returns the coordinate of a value.
-    pub fn place(&self, value: f64) -> f64 {
+    pub fn coordinate(&self, value: f64) -> f64 {
         let part = match self.logarithmic {
             false => (value - self.first) / (self.last - self.first),
             true => (value.max(self.first) / self.first).ln() / (self.last / self.first).ln(),
@@ -154,25 +154,25 @@ mod tests {
     #[test]
     fn maps_values_to_coordinates() {
         let linear = Scale::linear((0.0, 10.0), (100.0, 200.0));
-        assert_eq!([0.0, 5.0, 10.0].map(|value| linear.place(value)), [100.0, 150.0, 200.0]);
+        assert_eq!([0.0, 5.0, 10.0].map(|value| linear.coordinate(value)), [100.0, 150.0, 200.0]);
         // On a vertical axis, coordinates decrease as values increase.
         let logarithmic = Scale::logarithmic((0.1, 10.0), (200.0, 0.0));
-        assert!((logarithmic.place(1.0) - 100.0).abs() < 1e-9);
-        assert_eq!([0.1, 10.0].map(|value| logarithmic.place(value)), [200.0, 0.0]);
+        assert!((logarithmic.coordinate(1.0) - 100.0).abs() < 1e-9);
+        assert_eq!([0.1, 10.0].map(|value| logarithmic.coordinate(value)), [200.0, 0.0]);
     }
 
     #[test]
     fn values_outside_the_domain_are_clamped() {
         let linear = Scale::linear((0.0, 10.0), (0.0, 100.0));
-        assert_eq!([-5.0, 20.0].map(|value| linear.place(value)), [0.0, 100.0]);
+        assert_eq!([-5.0, 20.0].map(|value| linear.coordinate(value)), [0.0, 100.0]);
         let logarithmic = Scale::logarithmic((0.1, 10.0), (0.0, 100.0));
-        assert_eq!([0.0, -1.0, 1e9].map(|value| logarithmic.place(value)), [0.0, 0.0, 100.0]);
+        assert_eq!([0.0, -1.0, 1e9].map(|value| logarithmic.coordinate(value)), [0.0, 0.0, 100.0]);
     }
 
     #[test]
     fn no_domain_is_empty() {
-        assert!(Scale::linear((3.0, 3.0), (0.0, 1.0)).place(3.0).is_finite());
-        assert!(Scale::logarithmic((0.0, 0.0), (0.0, 1.0)).place(0.0).is_finite());
+        assert!(Scale::linear((3.0, 3.0), (0.0, 1.0)).coordinate(3.0).is_finite());
+        assert!(Scale::logarithmic((0.0, 0.0), (0.0, 1.0)).coordinate(0.0).is_finite());
     }
 
     #[test]

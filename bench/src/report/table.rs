@@ -40,9 +40,9 @@ pub fn render(report: &Report) -> String {
         rows.push(("TLS", text));
     }
     if let Some(found) = &report.validation {
-        let verdict = if found.is_clean() { "clean" } else { "WRONG" };
+        let result = if found.is_clean() { "clean" } else { "WRONG" };
         let text = format!(
-            "{verdict}: {} checked, {} damaged, {} out of order, {} duplicated, {} lost",
+            "{result}: {} checked, {} damaged, {} out of order, {} duplicated, {} lost",
             found.checked, found.damaged, found.out_of_order, found.duplicated, found.lost
         );
         rows.push(("validation", text));
@@ -139,10 +139,13 @@ fn results<'a>(report: &'a Report, rows: &mut Vec<(&'a str, String)>) {
     rows.push(("failed", report.failures.to_string()));
     rows.push((latency_name(report.settings.mode), curve(&report.latency)));
     rows.extend(report.notes.iter().map(|note| ("note", note.clone())));
-    for beside in &report.beside {
-        let rate = rate(report, beside.messages_per_second, beside.megabytes_per_second);
-        rows.push((&beside.name, format!("{} in {:.3} s, {rate}", beside.messages, beside.elapsed_seconds)));
-        rows.push(("  latency", curve(&beside.latency)));
+    for secondary in &report.beside {
+        let rate = rate(report, secondary.messages_per_second, secondary.megabytes_per_second);
+        rows.push((
+            &secondary.name,
+            format!("{} in {:.3} s, {rate}", secondary.messages, secondary.elapsed_seconds),
+        ));
+        rows.push(("  latency", curve(&secondary.latency)));
     }
 }
 

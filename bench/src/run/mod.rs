@@ -65,7 +65,7 @@ pub fn spawn<T: Send + 'static>(
 /// An event that a measuring thread sends to the reporter.
 pub enum Event {
     /// The run has begun, with this window.
-    Begun(Window),
+    Started(Window),
     /// A thread's sample.
     Sample(Box<Sample>),
     /// A thread has finished, with an error if it could not continue.
@@ -126,13 +126,13 @@ impl Run {
         let start_ns = begin_ns + self.durations_ns.0;
         let window = Window { start_ns, end_ns: start_ns + self.durations_ns.1 };
         if first.is_ok() {
-            self.tell(Event::Begun(window));
+            self.notify(Event::Started(window));
         }
         window
     }
 
     /// Returns whether any thread has begun the run.
-    pub fn has_begun(&self) -> bool {
+    pub fn has_started(&self) -> bool {
         self.begin_ns.load(Ordering::Acquire) != NEVER
     }
 
@@ -146,7 +146,7 @@ impl Run {
     }
 
     /// Sends an event to the reporter.
-    pub fn tell(&self, event: Event) {
+    pub fn notify(&self, event: Event) {
         let _ = self.events.send(event);
     }
 
@@ -259,11 +259,11 @@ mod tests {
     #[test]
     fn first_call_to_begin_fixes_the_window() {
         let (run, events) = run(&["-w", "3s", "-d", "10s"]);
-        assert!(!run.has_begun());
+        assert!(!run.has_started());
         let window = run.begin();
         assert_eq!(window.end_ns - window.start_ns, 10_000_000_000);
         assert_eq!(run.begin(), window);
-        assert!(matches!(events.try_recv(), Ok(Event::Begun(w)) if w == window));
+        assert!(matches!(events.try_recv(), Ok(Event::Started(w)) if w == window));
         assert!(events.try_recv().is_err());
     }
 

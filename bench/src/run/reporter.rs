@@ -75,14 +75,14 @@ impl<'a> Reporter<'a> {
         let mut running = thread_count;
         let mut failure = None;
         while running > 0 {
-            if self.heeds_signals && self.run.interrupted_ns().is_none() && interrupt::asked() {
+            if self.heeds_signals && self.run.interrupted_ns().is_none() && interrupt::is_requested() {
                 self.run.interrupt();
-                self.progress.say(
+                self.progress.print(
                     "interrupted: waiting for outstanding messages; interrupt again to exit immediately",
                 );
             }
             match events.recv_timeout(self.until_next()) {
-                Ok(Event::Begun(window)) => self.begun(window),
+                Ok(Event::Started(window)) => self.on_started(window),
                 Ok(Event::Sample(sample)) => {
                     self.totals.add(&sample);
                     self.live.inspect(|live| live.add(&sample));
@@ -110,7 +110,7 @@ impl<'a> Reporter<'a> {
         }
     }
 
-    fn begun(&mut self, window: Window) {
+    fn on_started(&mut self, window: Window) {
         self.window = Some(window);
         self.next_line = window.interval(self.run.clock.now_ns(), self.run.interval_ns);
     }
@@ -236,7 +236,7 @@ mod tests {
         }
         recorder.finish();
         ends(&run);
-        run.tell(Event::Done(Ok(())));
+        run.notify(Event::Done(Ok(())));
         Reporter::new(&options, &run, None).wait(&events, 1).unwrap()
     }
 

@@ -40,7 +40,7 @@ fn read(path: &Path) -> Value {
 
 /// Executes a run that must fail to start and returns its one-line error.
 #[track_caller]
-fn refusal(servers: &str, line: &str) -> String {
+fn rejection(servers: &str, line: &str) -> String {
     let output = command(servers, line).output().unwrap();
     assert_eq!(output.status.code(), Some(1), "{line}: {output:?}");
     let text = String::from_utf8(output.stderr).unwrap();
@@ -90,8 +90,8 @@ fn an_interrupted_run_reports_what_it_measured() {
 fn forward(first: TcpStream, listener: TcpListener, server: String) {
     let carry = move |client: TcpStream| {
         let broker = TcpStream::connect(&server).unwrap();
-        let ways = [(client.try_clone().unwrap(), broker.try_clone().unwrap()), (broker, client)];
-        for (mut from, mut to) in ways {
+        let directions = [(client.try_clone().unwrap(), broker.try_clone().unwrap()), (broker, client)];
+        for (mut from, mut to) in directions {
             // Either side may close the connection, which is not a failure.
             std::thread::spawn(move || drop(std::io::copy(&mut from, &mut to)));
         }
@@ -150,37 +150,37 @@ fn unreachable_broker_is_named_in_a_one_line_error() {
     std::thread::scope(|scope| {
         for mode in ["produce", "consume --client native", "connections", "topics"] {
             scope.spawn(move || {
-                let said = refusal("127.0.0.1:1", &format!("-m {mode} -d 1s"));
-                assert!(said.contains("no broker responds at 127.0.0.1:1"), "{said}");
+                let output = rejection("127.0.0.1:1", &format!("-m {mode} -d 1s"));
+                assert!(output.contains("no broker responds at 127.0.0.1:1"), "{output}");
             });
         }
     });
-    let said = refusal("127.0.0.1:1", "-m topics --client native");
-    assert!(said.contains("cannot connect to 127.0.0.1:1"), "{said}");
+    let output = rejection("127.0.0.1:1", "-m topics --client native");
+    assert!(output.contains("cannot connect to 127.0.0.1:1"), "{output}");
 }
 
 #[test]
 fn unusable_port_process_or_file_is_rejected_before_the_run() {
     // No broker listens here, so a run that started would report a connection error instead.
-    let refusal = |line: &str| refusal("127.0.0.1:1", line);
+    let rejection = |line: &str| rejection("127.0.0.1:1", line);
     let taken = TcpListener::bind("0.0.0.0:0").unwrap();
     let port = taken.local_addr().unwrap().port();
-    let said = refusal(&format!("--prometheus-port {port}"));
-    assert!(said.contains(&format!("cannot listen on port {port}")), "{said}");
-    let said = refusal("--broker-pid 4194305");
-    assert!(said.contains("--broker-pid 4194305: cannot read this process"), "{said}");
+    let output = rejection(&format!("--prometheus-port {port}"));
+    assert!(output.contains(&format!("cannot listen on port {port}")), "{output}");
+    let output = rejection("--broker-pid 4194305");
+    assert!(output.contains("--broker-pid 4194305: cannot read this process"), "{output}");
     let directory = tempfile::tempdir().unwrap();
     let here = directory.path().display();
     for flag in ["--csv-output", "--json-output", "--report"] {
         for path in [format!("{here}/none/file"), format!("{here}"), "/proc/none".to_owned()] {
-            let said = refusal(&format!("{flag} {path}"));
-            assert!(said.contains(&format!("cannot write {path}")), "{said}");
+            let output = rejection(&format!("{flag} {path}"));
+            assert!(output.contains(&format!("cannot write {path}")), "{output}");
         }
     }
     let foreign = directory.path().join("foreign.csv");
     std::fs::write(&foreign, "a,b\n1,2\n").unwrap();
-    let said = refusal(&format!("--csv-output {}", foreign.display()));
-    assert!(said.contains("its columns differ from those of this version"), "{said}");
+    let output = rejection(&format!("--csv-output {}", foreign.display()));
+    assert!(output.contains("its columns differ from those of this version"), "{output}");
     assert_eq!(
         std::fs::read_dir(directory.path()).unwrap().count(),
         1,
@@ -195,8 +195,11 @@ fn report_of_another_mode_cannot_be_compared() {
     let servers = cluster.bootstrap_servers();
     let line = format!("-c 4 -d 60s -n 50 --json-output {}", path.display());
     assert!(command(&servers, &line).output().unwrap().status.success());
-    let said = refusal(&servers, &format!("-m round-trip --compare {}", path.display()));
-    assert!(said.contains("the earlier run used produce mode, but this run uses round-trip mode"), "{said}");
+    let output = rejection(&servers, &format!("-m round-trip --compare {}", path.display()));
+    assert!(
+        output.contains("the earlier run used produce mode, but this run uses round-trip mode"),
+        "{output}"
+    );
 }
 
 #[test]
@@ -248,8 +251,8 @@ fn brokers_come_from_the_environment_and_the_clients_log_is_shown_on_request() {
 #[test]
 fn missing_topic_is_an_error_if_creation_is_disabled() {
     let cluster = cluster();
-    let said = refusal(&cluster.bootstrap_servers(), "-t none --create-topic false -d 1s");
-    assert!(said.contains("there is no topic none"), "{said}");
+    let output = rejection(&cluster.bootstrap_servers(), "-t none --create-topic false -d 1s");
+    assert!(output.contains("there is no topic none"), "{output}");
 }
 
 /// The summary gives advice if --linger-ms, --concurrency and --rate-limit are incompatible.

@@ -98,8 +98,8 @@ fn rate_limit_and_message_count_are_respected() {
     // Latency covers every message scheduled in the measured second, even if it completes later. Throughput
     // may also include warm-up messages that complete during that second.
     assert_eq!(rated["latency"]["count"], 500, "{rated}");
-    let answered = rated["messages"].as_u64().unwrap() + rated["stragglers"].as_u64().unwrap();
-    assert!((500..=600).contains(&answered), "{rated}");
+    let responded = rated["messages"].as_u64().unwrap() + rated["stragglers"].as_u64().unwrap();
+    assert!((500..=600).contains(&responded), "{rated}");
     // A single task cannot reach this rate, and the summary reports that.
     let behind = bench(&cluster, "-t t -c 1 -d 1s -w 0 --rate-limit 1000000");
     assert!(String::from_utf8_lossy(&behind.stdout).contains("of 1000000 messages per second"), "{behind:?}");
@@ -154,12 +154,12 @@ fn latency_is_measured_end_to_end_while_producing() {
     for client in CLIENTS {
         let line = "-t t -m end-to-end -c 8 --clients 2 -d 1s -w 200ms --rate-limit 500 --validate";
         let report = report(&cluster, &format!("{client} {line}"));
-        let beside = &report["beside"][0];
-        let (received, acknowledged) = (&report["latency"]["count"], &beside["latency"]["count"]);
+        let secondary = &report["beside"][0];
+        let (received, acknowledged) = (&report["latency"]["count"], &secondary["latency"]["count"]);
         // Both counts cover the same messages: those scheduled during the measurement.
         assert_eq!(received, acknowledged, "{report}");
         assert_eq!(received, 500, "{report}");
-        assert_eq!((&beside["name"], &report["validation"]["lost"]), (&"acknowledged".into(), &0.into()));
+        assert_eq!((&secondary["name"], &report["validation"]["lost"]), (&"acknowledged".into(), &0.into()));
     }
 }
 
@@ -215,12 +215,12 @@ fn serves_prometheus_metrics_during_the_run() {
         .stderr(std::process::Stdio::null())
         .spawn()
         .unwrap();
-    let ask = |path: &str| -> std::io::Result<String> {
+    let get = |path: &str| -> std::io::Result<String> {
         let mut stream = std::net::TcpStream::connect(("127.0.0.1", port))?;
         write!(stream, "GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")?;
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer)?;
-        Ok(answer)
+        let mut response = String::new();
+        stream.read_to_string(&mut response)?;
+        Ok(response)
     };
     let measured = |text: &str| {
         let line = text.lines().find(|line| line.starts_with("chronik_bench_messages_total{"))?;
@@ -228,14 +228,14 @@ fn serves_prometheus_metrics_during_the_run() {
     };
     let deadline = std::time::Instant::now() + std::time::Duration::from_secs(50);
     let text = loop {
-        let text = ask("/metrics").unwrap_or_default();
+        let text = get("/metrics").unwrap_or_default();
         if measured(&text).is_some_and(|count| count > 0) && text.contains("quantile=\"0.99\"") {
             break text;
         }
         assert!(std::time::Instant::now() < deadline, "no metrics of the run: {text}");
         std::thread::sleep(std::time::Duration::from_millis(100));
     };
-    let elsewhere = ask("/").unwrap();
+    let elsewhere = get("/").unwrap();
     run.kill().unwrap();
     run.wait().unwrap();
     assert!(text.starts_with("HTTP/1.1 200") && text.contains("application/openmetrics-text"), "{text}");
@@ -247,13 +247,13 @@ fn serves_prometheus_metrics_during_the_run() {
 fn connections_mode_holds_connections_and_sends_periodic_requests() {
     let cluster = cluster("t", 1);
     let report = report(&cluster, "-t t -m connections -c 300 --clients 2 -d 1s -w 0 --rate-limit 200");
-    let made = &report["beside"][0];
-    assert_eq!((&made["name"], &made["messages"]), (&"connected".into(), &300.into()));
-    assert_eq!(made["latency"]["count"], 300);
+    let created = &report["beside"][0];
+    assert_eq!((&created["name"], &created["messages"]), (&"connected".into(), &300.into()));
+    assert_eq!(created["latency"]["count"], 300);
     // Every response belongs to a scheduled request.
     assert!((100..=200).contains(&report["latency"]["count"].as_u64().unwrap()), "{report}");
-    let refused = bench(&cluster, "-t t -m connections -c 4 -d 1s --validate");
-    assert_eq!(refused.status.code(), Some(1));
+    let rejected = bench(&cluster, "-t t -m connections -c 4 -d 1s --validate");
+    assert_eq!(rejected.status.code(), Some(1));
 }
 
 #[test]

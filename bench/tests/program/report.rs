@@ -91,15 +91,15 @@ fn file_problems_are_reported_before_the_run() {
     let [other, page] = [&other, &page].map(|path| path.to_str().unwrap());
     std::fs::write(other, "{}").unwrap();
     // No broker listens here, so a run that started would report a connection error instead.
-    let refusal = |arguments: &[&str]| {
+    let rejection = |arguments: &[&str]| {
         let output = bench("127.0.0.1:1", arguments);
         assert_eq!(output.status.code(), Some(1), "{output:?}");
         String::from_utf8(output.stderr).unwrap()
     };
-    let said = refusal(&["--compare", other]);
-    assert!(said.contains(other) && said.contains("not a report that chronik-bench wrote"), "{said}");
-    let said = refusal(&["--report", page]);
-    assert!(said.contains(page) && said.contains("an existing directory"), "{said}");
+    let text = rejection(&["--compare", other]);
+    assert!(text.contains(other) && text.contains("not a report that chronik-bench wrote"), "{text}");
+    let text = rejection(&["--report", page]);
+    assert!(text.contains(page) && text.contains("an existing directory"), "{text}");
 }
 
 #[test]

@@ -39,5 +39,5 @@ fn check() -> Result<SocketAddr, String> {
     TcpStream::connect_timeout(&kafka, TIMEOUT).map_err(|error| {
         format!("no node accepts Kafka connections on {kafka} ({error}); the server log says why")
     })?;
-    own.and_then(|(_, admin)| waiting::why_not_live(*admin)).map_or(Ok(kafka), Err)
+    own.and_then(|(_, admin)| waiting::liveness_failure(*admin)).map_or(Ok(kafka), Err)
 }

@@ -79,11 +79,11 @@ impl StoreView {
         Self::read_from(brokers, topics, |_| true)
     }
 
-    /// Like [`Self::read`], for the nodes that `is_asked` selects.
+    /// Like [`Self::read`], for the nodes that `is_requested` selects.
     pub(crate) fn read_from(
         brokers: &mut Brokers,
         topics: Option<&[(&str, Vec<i32>)]>,
-        is_asked: impl Fn(i32) -> bool,
+        is_requested: impl Fn(i32) -> bool,
     ) -> Result<Self, Failure> {
         let named = |(name, partitions): &(&str, Vec<i32>)| {
             DescribableLogDirTopic::default().with_topic(topic_name(name)).with_partitions(partitions.clone())
@@ -92,7 +92,7 @@ impl StoreView {
             .with_topics(topics.map(|topics| topics.iter().map(named).collect()))
             .with_unknown_tagged_field(tags::STORE, Bytes::new());
         let mut view = Self::default();
-        for node in brokers.nodes()?.into_iter().filter(|node| is_asked(*node)) {
+        for node in brokers.nodes()?.into_iter().filter(|node| is_requested(*node)) {
             let Ok(response) =
                 brokers.ask::<_, DescribeLogDirsResponse>(node, ApiKey::DescribeLogDirs, &request)
             else {

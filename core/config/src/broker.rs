@@ -225,7 +225,7 @@ pub fn check_together(layers: &BrokerLayers) -> Result<(), ConfigError> {
 
 fn check(definition: &'static ConfigDefinition, value: &str) -> Result<String, ConfigError> {
     let value = definition.check(value)?;
-    let refuse =
+    let reject =
         |reason: String| Err(ConfigError::BadValue { name: definition.name, value: value.clone(), reason });
     let number = match definition.kind {
         Kind::Int | Kind::Short | Kind::Long => value.parse::<i64>().unwrap_or(0),
@@ -233,7 +233,7 @@ fn check(definition: &'static ConfigDefinition, value: &str) -> Result<String, C
     };
     match definition.name {
         "message.max.bytes" if number > i64::from(MESSAGE_BYTES_MAX) => {
-            refuse(format!("Value must be no more than {MESSAGE_BYTES_MAX}"))
+            reject(format!("Value must be no more than {MESSAGE_BYTES_MAX}"))
         }
         "num.partitions"
         | "offsets.topic.num.partitions"
@@ -241,30 +241,30 @@ fn check(definition: &'static ConfigDefinition, value: &str) -> Result<String, C
         | "share.coordinator.state.topic.num.partitions"
             if number > i64::from(PARTITIONS_MAX) =>
         {
-            refuse(format!("Value must be no more than {PARTITIONS_MAX}"))
+            reject(format!("Value must be no more than {PARTITIONS_MAX}"))
         }
-        "default.replication.factor" if number < 1 => refuse("Value must be at least 1".to_owned()),
+        "default.replication.factor" if number < 1 => reject("Value must be at least 1".to_owned()),
         // Kafka allows any size for internal segments. In chronik every segment is at least 1 MiB.
         "offsets.topic.segment.bytes"
         | "transaction.state.log.segment.bytes"
         | "share.coordinator.state.topic.segment.bytes"
             if number < 1 << 20 =>
         {
-            refuse("Value must be at least 1048576".to_owned())
+            reject("Value must be at least 1048576".to_owned())
         }
         "log.retention.ms" | "log.retention.minutes" | "log.retention.hours"
             if number < -1 || number == 0 =>
         {
-            refuse("Value must be -1 (unlimited) or at least 1".to_owned())
+            reject("Value must be -1 (unlimited) or at least 1".to_owned())
         }
         "authorizer.class.name" if !value.is_empty() && value != STANDARD_AUTHORIZER => {
-            refuse(format!("Java classes are not loaded; {STANDARD_AUTHORIZER} is built in"))
+            reject(format!("Java classes are not loaded; {STANDARD_AUTHORIZER} is built in"))
         }
         "sasl.server.max.receive.size" if number < LOGIN_BYTES_MIN => {
-            refuse(format!("Value must be at least {LOGIN_BYTES_MIN}"))
+            reject(format!("Value must be at least {LOGIN_BYTES_MIN}"))
         }
-        "log.roll.ms" if number < 1 => refuse("Value must be at least 1".to_owned()),
-        "log.roll.jitter.ms" if number < 0 => refuse("Value must be at least 0".to_owned()),
+        "log.roll.ms" if number < 1 => reject("Value must be at least 1".to_owned()),
+        "log.roll.jitter.ms" if number < 0 => reject("Value must be at least 0".to_owned()),
         _ => Ok(value),
     }
 }

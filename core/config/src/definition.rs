@@ -336,7 +336,7 @@ impl ConfigDefinition {
     fn check_support(&self, value: &str) -> Result<(), ConfigError> {
         match self.support {
             Support::Honoured | Support::Accepted => Ok(()),
-            Support::Node(place) => Err(ConfigError::Elsewhere { name: self.name, place }),
+            Support::Node(location) => Err(ConfigError::Elsewhere { name: self.name, place: location }),
             Support::Unsupported if self.default == Some(value) => Ok(()),
             Support::Unsupported => Err(ConfigError::Unsupported {
                 name: self.name,

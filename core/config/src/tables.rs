@@ -209,22 +209,22 @@ mod tests {
 
     #[test]
     fn invalid_values_are_rejected_with_kafkas_messages() {
-        let refused =
+        let rejected =
             |name: &str, value: &str| topic_config(name).unwrap().check(value).unwrap_err().to_string();
         assert_eq!(
-            refused("retention.ms", "soon"),
+            rejected("retention.ms", "soon"),
             "Invalid value soon for configuration retention.ms: Not a number of type LONG"
         );
         assert_eq!(
-            refused("retention.ms", "-2"),
+            rejected("retention.ms", "-2"),
             "Invalid value -2 for configuration retention.ms: Value must be at least -1"
         );
-        assert!(refused("compression.type", "brotli").contains("must be one of: uncompressed, zstd"));
-        assert!(refused("cleanup.policy", "delete,shred").contains("must be one of"));
-        assert!(refused("unclean.leader.election.enable", "maybe").contains("true or false"));
-        assert!(refused("preallocate", "yes").contains("either true or false"));
-        assert!(refused("segment.bytes", "9999999999").contains("Not a number of type INT"));
-        assert!(refused("leader.replication.throttled.replicas", "1-2").contains("partitionId"));
+        assert!(rejected("compression.type", "brotli").contains("must be one of: uncompressed, zstd"));
+        assert!(rejected("cleanup.policy", "delete,shred").contains("must be one of"));
+        assert!(rejected("unclean.leader.election.enable", "maybe").contains("true or false"));
+        assert!(rejected("preallocate", "yes").contains("either true or false"));
+        assert!(rejected("segment.bytes", "9999999999").contains("Not a number of type INT"));
+        assert!(rejected("leader.replication.throttled.replicas", "1-2").contains("partitionId"));
         let gzip = topic_config("compression.gzip.level").unwrap();
         assert!(gzip.check("0").is_err() && gzip.check("10").is_err() && gzip.check("-1").is_ok());
         let unknown = topic_config("retenton.ms").unwrap_err().to_string();

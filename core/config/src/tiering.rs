@@ -108,7 +108,7 @@ impl TieringConfig {
 }
 
 /// Checks a change of a topic's own configs, each of which is valid by itself. `before` is empty for a new
-/// topic. `obstacle` is the reason why the cluster cannot use tiered storage, if there is one.
+/// topic. `blocked_reason` is the reason why the cluster cannot use tiered storage, if there is one.
 ///
 /// # Errors
 /// If the configs contradict each other, or the change would delete tiered records without consent.
@@ -116,9 +116,9 @@ pub fn check_change(
     before: &ConfigMap,
     after: &ConfigMap,
     layers: &BrokerLayers,
-    obstacle: Option<&str>,
+    blocked_reason: Option<&str>,
 ) -> Result<(), ConfigError> {
-    let reject = |why: String| Err(ConfigError::Contradiction(why));
+    let reject = |reason: String| Err(ConfigError::Contradiction(reason));
     let values = Values(after, layers);
     if !values.flag(ENABLE) {
         if Values(before, layers).flag(ENABLE) && !values.flag(DELETE_ON_DISABLE) {
@@ -129,8 +129,8 @@ pub fn check_change(
         }
         return Ok(());
     }
-    if let Some(why) = obstacle.filter(|_| !Values(before, layers).flag(ENABLE)) {
-        return reject(why.to_owned());
+    if let Some(reason) = blocked_reason.filter(|_| !Values(before, layers).flag(ENABLE)) {
+        return reject(reason.to_owned());
     }
     // Replicas compact independently, and old objects would bring deleted keys back (rule 28).
     if is_compacting(&values.text("cleanup.policy")) {

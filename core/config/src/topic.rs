@@ -290,7 +290,7 @@ mod tests {
 
     #[test]
     fn invalid_and_unsupported_values_are_rejected() {
-        let refused = [
+        let rejected = [
             ("cleanup.policy", "shred"),
             ("remote.storage.enable", "1"),
             ("local.retention.ms", "-3"),
@@ -302,7 +302,7 @@ mod tests {
             ("follower.replication.throttled.replicas", "0:1,*"),
             ("no.such.key", "1"),
         ];
-        for (name, value) in refused {
+        for (name, value) in rejected {
             assert!(check_topic_config(name, value).is_err(), "{name}={value}");
         }
         for (name, value) in [

@@ -217,7 +217,7 @@ impl GroupRequest {
         let code = error.code();
         let response = match &self.kind {
             RequestKind::Modern(request, _) => {
-                GroupResponse::Modern(request.refused(ErrorCode::from_wire(code)))
+                GroupResponse::Modern(request.rejected(ErrorCode::from_wire(code)))
             }
             RequestKind::JoinGroup(request) => {
                 GroupResponse::JoinGroup(join_error(request.member_id.clone(), error))
@@ -239,9 +239,9 @@ impl GroupRequest {
             }
             RequestKind::OffsetFetch(request) => {
                 let groups = fetch_groups(request, self.version);
-                let refused =
+                let rejected =
                     groups.iter().map(|group| fetch_group_error(group, error, self.version)).collect();
-                GroupResponse::OffsetFetch(fetch_response(refused, self.version))
+                GroupResponse::OffsetFetch(fetch_response(rejected, self.version))
             }
             RequestKind::OffsetDelete(_) => {
                 GroupResponse::OffsetDelete(OffsetDeleteResponse::default().with_error_code(code))
@@ -250,17 +250,17 @@ impl GroupRequest {
                 GroupResponse::ListGroups(ListGroupsResponse::default().with_error_code(code))
             }
             RequestKind::DescribeGroups(request) => {
-                let refuse = |group: &kafka_protocol::messages::GroupId| {
+                let reject = |group: &kafka_protocol::messages::GroupId| {
                     DescribedGroup::default().with_group_id(group.clone()).with_error_code(code)
                 };
-                let groups = request.groups.iter().map(refuse).collect();
+                let groups = request.groups.iter().map(reject).collect();
                 GroupResponse::DescribeGroups(DescribeGroupsResponse::default().with_groups(groups))
             }
             RequestKind::DeleteGroups(request) => {
-                let refuse = |group: &kafka_protocol::messages::GroupId| {
+                let reject = |group: &kafka_protocol::messages::GroupId| {
                     DeletableGroupResult::default().with_group_id(group.clone()).with_error_code(code)
                 };
-                let results = request.groups_names.iter().map(refuse).collect();
+                let results = request.groups_names.iter().map(reject).collect();
                 GroupResponse::DeleteGroups(DeleteGroupsResponse::default().with_results(results))
             }
         };
@@ -356,8 +356,8 @@ impl GroupResponse {
                 // These clients treat COORDINATOR_LOAD_IN_PROGRESS as fatal.
                 let loading = ResponseError::CoordinatorLoadInProgress.code();
                 let partitions = response.topics.iter_mut().flat_map(|topic| &mut topic.partitions);
-                let refused = partitions.filter(|partition| partition.error_code == loading);
-                refused.for_each(|row| row.error_code = ResponseError::CoordinatorNotAvailable.code());
+                let rejected = partitions.filter(|partition| partition.error_code == loading);
+                rejected.for_each(|row| row.error_code = ResponseError::CoordinatorNotAvailable.code());
             }
             _ => {}
         }
@@ -421,20 +421,20 @@ pub(super) fn fetch_group_error(
     error: ResponseError,
     version: i16,
 ) -> OffsetFetchResponseGroup {
-    let answer = OffsetFetchResponseGroup::default().with_group_id(group.group_id.clone());
+    let response = OffsetFetchResponseGroup::default().with_group_id(group.group_id.clone());
     let has_moved = matches!(error, ResponseError::NotCoordinator | ResponseError::CoordinatorNotAvailable);
     if version < 2 {
-        answer.with_topics(refused_topics(group, error))
+        response.with_topics(rejected_topics(group, error))
     } else if version >= UNSTABLE_FROM && has_moved {
-        let topics = refused_topics(group, ResponseError::UnstableOffsetCommit);
-        answer.with_error_code(error.code()).with_topics(topics)
+        let topics = rejected_topics(group, ResponseError::UnstableOffsetCommit);
+        response.with_error_code(error.code()).with_topics(topics)
     } else {
-        answer.with_error_code(error.code())
+        response.with_error_code(error.code())
     }
 }
 
 /// Returns the requested topics, with `error` on every partition.
-fn refused_topics(group: &OffsetFetchRequestGroup, error: ResponseError) -> Vec<OffsetFetchResponseTopics> {
+fn rejected_topics(group: &OffsetFetchRequestGroup, error: ResponseError) -> Vec<OffsetFetchResponseTopics> {
     let topics = group.topics.iter().flatten().map(|topic| {
         let partitions = topic.partition_indexes.iter().map(|index| {
             OffsetFetchResponsePartitions::default()

@@ -98,14 +98,14 @@ impl GroupCoordinator {
         let result = append.failed.map_or(result, Err);
         self.complete(append.completion, result);
         append.modern.into_iter().for_each(|record| self.modern.store(record.key, record.value));
-        self.answer_held(append.held, Ok(()));
+        self.respond_to_held(append.held, Ok(()));
         if result.is_err() {
             self.remove_uncommitted_groups(&keys);
         }
         for (call, request) in append.fetches {
             let waiter = Waiter { call, version: request.version };
             if let RequestKind::OffsetFetch(fetch) = request.kind {
-                self.answer_fetch(waiter, &fetch);
+                self.respond_to_fetch(waiter, &fetch);
             }
         }
     }
@@ -171,7 +171,7 @@ impl GroupCoordinator {
         self.in_flight.entry(token).or_insert(append)
     }
 
-    pub(super) fn answer_held(
+    pub(super) fn respond_to_held(
         &mut self,
         held: Vec<(Waiter, GroupResponse)>,
         result: Result<(), ResponseError>,
@@ -222,11 +222,11 @@ impl GroupCoordinator {
             }
             _ => std::mem::replace(&mut append.completion, Completion::Nothing),
         };
-        self.answer_held(held, Err(ResponseError::CoordinatorNotAvailable));
+        self.respond_to_held(held, Err(ResponseError::CoordinatorNotAvailable));
         match follow_up {
             Completion::GroupsDeleted { reply, .. } => {
-                let answer = Completion::GroupsDeleted { reply, groups: Vec::new() };
-                self.complete(answer, Err(AppendError::TimedOut));
+                let result = Completion::GroupsDeleted { reply, groups: Vec::new() };
+                self.complete(result, Err(AppendError::TimedOut));
             }
             other => self.complete(other, Err(AppendError::TimedOut)),
         }
@@ -267,7 +267,7 @@ impl GroupCoordinator {
 
     /// Sends `error` to the client waiting for an abandoned append. The caller has already responded to
     /// waiting group members.
-    pub(super) fn refuse_completion(&mut self, completion: Completion, error: ResponseError) {
+    pub(super) fn reject_completion(&mut self, completion: Completion, error: ResponseError) {
         match completion {
             Completion::Reply { waiter, response } => self.reply(waiter, response.failed(error)),
             Completion::GroupsDeleted { reply: Some((waiter, response)), .. } => {

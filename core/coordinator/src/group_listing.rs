@@ -52,8 +52,8 @@ impl GroupCoordinator {
         // Describe each group only once, so that repeating a group id cannot make the response many times
         // larger than the request.
         let mut named = BTreeSet::new();
-        let asked = request.groups.iter().filter(|group_id| named.insert(group_id.as_str()));
-        let groups = asked.map(|group_id| {
+        let requested = request.groups.iter().filter(|group_id| named.insert(group_id.as_str()));
+        let groups = requested.map(|group_id| {
             let group = self.groups.get(group_id.as_str());
             match group.filter(|group| group.is_committed && group.state != State::Dead) {
                 Some(group) => described(group),
@@ -164,13 +164,13 @@ fn described(group: &Group) -> DescribedGroup {
 }
 
 fn missing(group_id: &GroupId, version: i16) -> DescribedGroup {
-    let answer = DescribedGroup::default()
+    let response = DescribedGroup::default()
         .with_group_id(group_id.clone())
         .with_group_state(StrBytes::from_static_str(State::Dead.name()));
     if version < VERSION_WITH_GROUP_ID_NOT_FOUND {
-        return answer;
+        return response;
     }
-    answer
+    response
         .with_error_code(ResponseError::GroupIdNotFound.code())
         .with_error_message(Some(StrBytes::from_string(format!("Group {} not found.", group_id.as_str()))))
 }

@@ -58,7 +58,7 @@ impl GroupCoordinator {
         let joining = Joining { waiter, client_id, client_host, request };
         let allowed = self.config.min_session_timeout_ms..=self.config.max_session_timeout_ms;
         if !allowed.contains(&request.session_timeout_ms) {
-            return self.refuse_join(&joining, ResponseError::InvalidSessionTimeout);
+            return self.reject_join(&joining, ResponseError::InvalidSessionTimeout);
         }
         let Some(mut group) = self.take(&request.group_id) else {
             return self.join_new_group(&joining);
@@ -69,10 +69,10 @@ impl GroupCoordinator {
 
     fn join_new_group(&mut self, joining: &Joining<'_>) {
         if !joining.request.member_id.is_empty() {
-            return self.refuse_join(joining, ResponseError::UnknownMemberId);
+            return self.reject_join(joining, ResponseError::UnknownMemberId);
         }
         if self.groups.len() >= GROUPS_MAX {
-            return self.refuse_join(joining, ResponseError::CoordinatorNotAvailable);
+            return self.reject_join(joining, ResponseError::CoordinatorNotAvailable);
         }
         let mut group = Group::new(joining.request.group_id.as_str().into(), self.clock.wall_ms);
         let value = group.to_record(&Default::default());
@@ -89,14 +89,14 @@ impl GroupCoordinator {
 
     fn join_existing_group(&mut self, group: &mut Group, joining: &Joining<'_>) {
         let member_id = joining.request.member_id.as_str();
-        if !self.has_room(group, member_id) {
+        if !self.has_capacity(group, member_id) {
             if let Some(member) = group.remove(member_id) {
                 self.end_session(group, member_id);
                 self.fail_pending_requests(member, ResponseError::GroupMaxSizeReached);
                 self.complete_join_if_all_joined(group);
             }
-            let refused = join_error(StrBytes::new(), ResponseError::GroupMaxSizeReached);
-            return self.reply_join(joining.waiter, refused);
+            let rejected = join_error(StrBytes::new(), ResponseError::GroupMaxSizeReached);
+            return self.reply_join(joining.waiter, rejected);
         }
         if member_id.is_empty() {
             self.join_new_member(group, joining);
@@ -110,7 +110,7 @@ impl GroupCoordinator {
         usize::try_from(self.config.max_size).unwrap_or(0)
     }
 
-    fn has_room(&self, group: &Group, member_id: &str) -> bool {
+    fn has_capacity(&self, group: &Group, member_id: &str) -> bool {
         match group.state {
             State::Empty | State::Dead => true,
             // Count the members that have rejoined, not those of the last generation. If the limit was
@@ -126,7 +126,7 @@ impl GroupCoordinator {
         }
     }
 
-    fn refuse_join(&mut self, joining: &Joining<'_>, error: ResponseError) {
+    fn reject_join(&mut self, joining: &Joining<'_>, error: ResponseError) {
         self.reply_join(joining.waiter, join_error(joining.request.member_id.clone(), error));
     }
 
@@ -134,10 +134,10 @@ impl GroupCoordinator {
     fn join_new_member(&mut self, group: &mut Group, joining: &Joining<'_>) {
         let request = joining.request;
         if group.state == State::Dead {
-            return self.refuse_join(joining, ResponseError::CoordinatorNotAvailable);
+            return self.reject_join(joining, ResponseError::CoordinatorNotAvailable);
         }
         if !group.supports(&request.protocol_type, &protocols_of(&request.protocols)) {
-            return self.refuse_join(joining, ResponseError::InconsistentGroupProtocol);
+            return self.reject_join(joining, ResponseError::InconsistentGroupProtocol);
         }
         let prefix = joining.instance_id().unwrap_or(joining.client_id);
         let member_id: Name = format!("{prefix}-{}", self.random_id()).into();
@@ -151,13 +151,13 @@ impl GroupCoordinator {
             return self.add_member(group, joining, member_id);
         }
         if group.pending_members.len() >= PENDING_MEMBERS_MAX {
-            return self.refuse_join(joining, ResponseError::CoordinatorNotAvailable);
+            return self.reject_join(joining, ResponseError::CoordinatorNotAvailable);
         }
-        let answer = join_error(wire(&member_id), ResponseError::MemberIdRequired);
+        let response = join_error(wire(&member_id), ResponseError::MemberIdRequired);
         group.pending_members.insert(member_id.clone());
         let session_timeout_ms = u64::try_from(request.session_timeout_ms).unwrap_or(0);
         self.schedule_session(group, &member_id, session_timeout_ms);
-        self.reply_join(joining.waiter, answer);
+        self.reply_join(joining.waiter, response);
     }
 
     /// Handles a JoinGroup with a member id.
@@ -165,20 +165,20 @@ impl GroupCoordinator {
         let request = joining.request;
         let protocols = protocols_of(&request.protocols);
         if group.state == State::Dead {
-            return self.refuse_join(joining, ResponseError::CoordinatorNotAvailable);
+            return self.reject_join(joining, ResponseError::CoordinatorNotAvailable);
         }
         if !group.supports(&request.protocol_type, &protocols) {
-            return self.refuse_join(joining, ResponseError::InconsistentGroupProtocol);
+            return self.reject_join(joining, ResponseError::InconsistentGroupProtocol);
         }
         if group.pending_members.contains(request.member_id.as_str()) {
             if joining.instance_id().is_some() {
                 // Static members are never pending. Kafka fails this request with an internal error.
-                return self.refuse_join(joining, ResponseError::UnknownMemberId);
+                return self.reject_join(joining, ResponseError::UnknownMemberId);
             }
             return self.add_member(group, joining, request.member_id.as_str().into());
         }
         if let Err(error) = group.check_member(&request.member_id, joining.instance_id()) {
-            return self.refuse_join(joining, error);
+            return self.reject_join(joining, error);
         }
         let Some(member) = group.members.get(request.member_id.as_str()) else { return };
         let has_changed = member.protocols != protocols;
@@ -196,7 +196,7 @@ impl GroupCoordinator {
                 let response = joined(group, &request.member_id).with_members(members);
                 self.reply_join(joining.waiter, response);
             }
-            State::Empty | State::Dead => self.refuse_join(joining, ResponseError::UnknownMemberId),
+            State::Empty | State::Dead => self.reject_join(joining, ResponseError::UnknownMemberId),
         }
     }
 
@@ -296,14 +296,14 @@ impl GroupCoordinator {
         // response when the join phase ends.
         if is_waiting && group.state == State::Stable {
             match result {
-                Ok(()) => self.answer_static_rejoin(&mut group, &rejoin),
+                Ok(()) => self.respond_to_static_rejoin(&mut group, &rejoin),
                 Err(error) => self.revert_static_rejoin(&mut group, rejoin, error.client_error()),
             }
         }
         self.put(group);
     }
 
-    fn answer_static_rejoin(&mut self, group: &mut Group, rejoin: &StaticRejoin) {
+    fn respond_to_static_rejoin(&mut self, group: &mut Group, rejoin: &StaticRejoin) {
         let is_leader = group.is_leader(&rejoin.new_id);
         let mut response = joined(group, &rejoin.new_id);
         if rejoin.waiter.version >= VERSION_WITH_SKIP_ASSIGNMENT {

@@ -64,7 +64,7 @@ impl GroupCoordinator {
         };
         if let Err(error) = checked {
             let mut response = commit_error(request, error);
-            refuse_unknown(&mut response, &topics);
+            reject_unknown(&mut response, &topics);
             return self.reply(waiter, GroupResponse::OffsetCommit(response));
         }
         let name: Name = request.group_id.as_str().into();
@@ -156,7 +156,7 @@ impl GroupCoordinator {
                 };
             }
             let mut response = commit_error(&commit, error);
-            refuse_unknown(&mut response, &topics);
+            reject_unknown(&mut response, &topics);
             return self.reply(waiter, in_transaction(response));
         }
         let name: Name = request.group_id.as_str().into();
@@ -238,20 +238,20 @@ impl GroupCoordinator {
             let mut partitions = Vec::with_capacity(topic.partitions.len());
             for partition in &topic.partitions {
                 let index = partition.partition_index;
-                let answer = OffsetCommitResponsePartition::default().with_partition_index(index);
+                let response = OffsetCommitResponsePartition::default().with_partition_index(index);
                 let known = match with_partition(named, index) {
                     Ok(known) => known,
                     Err(error) => {
-                        partitions.push(answer.with_error_code(error.code()));
+                        partitions.push(response.with_error_code(error.code()));
                         continue;
                     }
                 };
                 if self.is_metadata_too_large(partition) {
                     let error = ResponseError::OffsetMetadataTooLarge;
-                    partitions.push(answer.with_error_code(error.code()));
+                    partitions.push(response.with_error_code(error.code()));
                     continue;
                 }
-                partitions.push(answer);
+                partitions.push(response);
                 changes.push(Change::Offset {
                     group: name.clone(),
                     topic: known.name.clone(),
@@ -287,7 +287,7 @@ impl GroupCoordinator {
         let is_unsettled = request.require_stable
             && fetch_groups(&request, waiter.version).iter().any(|group| self.is_unsettled(&group.group_id));
         if !is_unsettled {
-            return self.answer_fetch(waiter, &request);
+            return self.respond_to_fetch(waiter, &request);
         }
         // Wait for the commits in flight. Otherwise a consumer that takes over a partition could start from
         // an older offset than the one that the previous owner is about to commit successfully.
@@ -295,7 +295,7 @@ impl GroupCoordinator {
         if let Some(GroupRequest { kind: RequestKind::OffsetFetch(request), .. }) =
             self.await_in_flight(waiter.call, waiting)
         {
-            self.answer_fetch(waiter, &request);
+            self.respond_to_fetch(waiter, &request);
         }
     }
 
@@ -304,20 +304,20 @@ impl GroupCoordinator {
         topics.is_some_and(|topics| topics.values().flat_map(|topic| topic.values()).any(Slot::is_pending))
     }
 
-    pub(super) fn answer_fetch(&mut self, waiter: Waiter, request: &OffsetFetchRequest) {
+    pub(super) fn respond_to_fetch(&mut self, waiter: Waiter, request: &OffsetFetchRequest) {
         let groups = fetch_groups(request, waiter.version);
-        let answers = groups.iter().map(|group| self.fetched_group(group, waiter.version));
-        let mut answers: Vec<OffsetFetchResponseGroup> = answers.collect();
+        let responses = groups.iter().map(|group| self.fetched_group(group, waiter.version));
+        let mut responses: Vec<OffsetFetchResponseGroup> = responses.collect();
         if request.require_stable {
-            answers.iter_mut().for_each(|group| self.refuse_unstable(group));
+            responses.iter_mut().for_each(|group| self.reject_unstable(group));
         }
-        let response = fetch_response(answers, waiter.version);
+        let response = fetch_response(responses, waiter.version);
         self.reply(waiter, GroupResponse::OffsetFetch(response));
     }
 
     /// Sets UNSTABLE_OFFSET_COMMIT on partitions with an offset in an open transaction, so that a partition's
     /// new owner waits for the previous owner's transaction.
-    fn refuse_unstable(&self, group: &mut OffsetFetchResponseGroup) {
+    fn reject_unstable(&self, group: &mut OffsetFetchResponseGroup) {
         for topic in &mut group.topics {
             let by_id = || self.topics.topic_by_id(&topic.topic_id).map(|known| known.name);
             let name = if topic.name.is_empty() { by_id() } else { Some(topic.name.as_str().into()) };
@@ -381,8 +381,8 @@ impl GroupCoordinator {
             let partitions: Vec<_> = slots.iter().filter_map(committed).collect();
             if !partitions.is_empty() {
                 let name = TopicName(wire(topic));
-                let answer = OffsetFetchResponseTopics::default().with_name(name).with_topic_id(known.id);
-                topics.push(answer.with_partitions(partitions));
+                let response = OffsetFetchResponseTopics::default().with_name(name).with_topic_id(known.id);
+                topics.push(response.with_partitions(partitions));
             }
         }
         topics
@@ -391,12 +391,12 @@ impl GroupCoordinator {
     pub(super) fn delete_offsets(&mut self, waiter: Waiter, request: &OffsetDeleteRequest) {
         let name: Name = request.group_id.as_str().into();
         let group = self.groups.get(&name);
-        let refusal = match group {
+        let rejection = match group {
             None if self.modern.keeps_offsets(&name) => None,
             None => Some(ResponseError::GroupIdNotFound),
             Some(group) => check_offset_delete(group),
         };
-        if let Some(error) = refusal {
+        if let Some(error) = rejection {
             let response = OffsetDeleteResponse::default().with_error_code(error.code());
             return self.reply(waiter, GroupResponse::OffsetDelete(response));
         }
@@ -479,7 +479,7 @@ pub(super) fn in_transaction(response: OffsetCommitResponse) -> GroupResponse {
 
 /// Sets the unknown-topic or unknown-partition error on each partition that does not exist, regardless of the
 /// result for the other partitions.
-fn refuse_unknown(response: &mut OffsetCommitResponse, topics: &[Named]) {
+fn reject_unknown(response: &mut OffsetCommitResponse, topics: &[Named]) {
     for (topic, named) in response.topics.iter_mut().zip(topics) {
         for row in &mut topic.partitions {
             if let Err(error) = with_partition(named, row.partition_index) {
@@ -505,13 +505,13 @@ fn check_offset_delete(group: &Group) -> Option<ResponseError> {
 }
 
 fn fetched_partition(index: i32, value: Option<&OffsetAndMetadata>) -> OffsetFetchResponsePartitions {
-    let answer = OffsetFetchResponsePartitions::default().with_partition_index(index);
+    let response = OffsetFetchResponsePartitions::default().with_partition_index(index);
     match value {
-        Some(value) => answer
+        Some(value) => response
             .with_committed_offset(value.offset)
             .with_committed_leader_epoch(value.leader_epoch.max(-1))
             .with_metadata(Some(wire(&value.metadata))),
-        None => answer
+        None => response
             .with_committed_offset(-1)
             .with_committed_leader_epoch(-1)
             .with_metadata(Some(StrBytes::new())),

@@ -85,7 +85,7 @@ impl GroupCoordinator {
             );
             return;
         }
-        self.answer_joins(group);
+        self.respond_to_joins(group);
         let deadline_ms = self.deadline_in(group.rebalance_timeout_ms());
         self.timers.schedule(TimerKey::Sync(group.id.clone()), deadline_ms);
     }
@@ -105,7 +105,7 @@ impl GroupCoordinator {
         }
     }
 
-    fn answer_joins(&mut self, group: &mut Group) {
+    fn respond_to_joins(&mut self, group: &mut Group) {
         let member_ids: Vec<Name> = group.members.keys().cloned().collect();
         for member_id in member_ids {
             let members = if group.is_leader(&member_id) { group.joined_members() } else { Vec::new() };

@@ -63,14 +63,14 @@ impl GroupCoordinator {
         let mut groups: Vec<GroupReport> =
             classic.take(limit).chain(self.modern.reports(after).take(limit)).collect();
         groups.sort_by(|one, other| one.id.cmp(&other.id));
-        let mut room = offsets_max;
+        let mut capacity = offsets_max;
         let report = |mut report: GroupReport| {
             let id = &report.id.clone();
             let mut positions = self.modern.positions(id);
-            report.offsets.extend(positions.by_ref().take(room));
-            (room, report.offsets_left_out) = (room - report.offsets.len(), positions.count());
+            report.offsets.extend(positions.by_ref().take(capacity));
+            (capacity, report.offsets_left_out) = (capacity - report.offsets.len(), positions.count());
             for (topic, partitions) in self.store.offsets_of(id).into_iter().flatten() {
-                if room == 0 {
+                if capacity == 0 {
                     report.offsets_left_out += partitions.len();
                     continue;
                 }
@@ -80,11 +80,11 @@ impl GroupCoordinator {
                     else {
                         continue;
                     };
-                    if room == 0 {
+                    if capacity == 0 {
                         report.offsets_left_out += 1;
                         continue;
                     }
-                    room -= 1;
+                    capacity -= 1;
                     let topic = topic.clone();
                     report.offsets.push(CommittedOffset {
                         topic,

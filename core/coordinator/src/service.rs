@@ -200,8 +200,8 @@ impl GroupCoordinator {
             }
         }
         for (_, append) in std::mem::take(&mut self.in_flight) {
-            self.refuse_completion(append.completion, error);
-            self.answer_held(append.held, Err(error));
+            self.reject_completion(append.completion, error);
+            self.respond_to_held(append.held, Err(error));
             for (call, request) in append.fetches {
                 let response = request.refused(error);
                 self.reply(Waiter { call, version: request.version }, response);
@@ -227,7 +227,7 @@ impl GroupCoordinator {
     pub fn handle(&mut self, call: CallId, request: GroupRequest, now_ms: u64, wall_ms: i64) {
         self.clock = Clock { now_ms, wall_ms };
         let waiter = Waiter { call, version: request.version };
-        if let Some(response) = self.refusal(&request) {
+        if let Some(response) = self.rejection(&request) {
             return self.reply(waiter, response);
         }
         if self.serves_classic_member(waiter, &request) {
@@ -248,7 +248,7 @@ impl GroupCoordinator {
             RequestKind::DescribeGroups(request) => self.describe_groups(waiter, &request),
             RequestKind::DeleteGroups(request) => self.delete_groups(waiter, &request),
             RequestKind::Modern(request, sight) => self.handle_modern(
-                &Sender { waiter, client_id: &client_id, client_host: &client_host, sight },
+                &Sender { waiter, client_id: &client_id, client_host: &client_host, visible_topics: sight },
                 &request,
             ),
         }
@@ -267,7 +267,7 @@ impl GroupCoordinator {
                 TimerKey::ModernExpiry => self.expire_modern(),
                 TimerKey::Member { group, member_id } => self.member_is_due(&group, &member_id),
                 TimerKey::ShareCoordinatorRequest(number) => self.on_share_request_timer(number),
-                TimerKey::Call(call) => self.refuse_call(call, ResponseError::CoordinatorNotAvailable),
+                TimerKey::Call(call) => self.reject_call(call, ResponseError::CoordinatorNotAvailable),
                 TimerKey::Positions(group) => self.positions_are_due(&group),
             }
         }
@@ -339,7 +339,7 @@ impl GroupCoordinator {
         counts
     }
 
-    fn refusal(&self, request: &GroupRequest) -> Option<GroupResponse> {
+    fn rejection(&self, request: &GroupRequest) -> Option<GroupResponse> {
         match self.phase {
             Phase::Loading if matches!(request.kind, RequestKind::Heartbeat(_)) => {
                 // As in Kafka, the heartbeat succeeds, so that no member loses its session while the

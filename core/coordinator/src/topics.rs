@@ -127,8 +127,8 @@ impl GroupCoordinator {
                     topic.partitions.iter().any(|row| with_partition(&named, row.partition_index).is_err())
                 }),
                 RequestKind::Modern(request, _) => match &**request {
-                    ModernRequest::AlterShareGroupOffsets(asked) => {
-                        asked.topics.iter().any(|topic| self.topics.topic(&topic.topic_name).is_none())
+                    ModernRequest::AlterShareGroupOffsets(requested) => {
+                        requested.topics.iter().any(|topic| self.topics.topic(&topic.topic_name).is_none())
                     }
                     _ => false,
                 },

@@ -77,8 +77,8 @@ impl<K: Ord + Clone, V: Clone> ChunkMap<K, V> {
             self.len += 1;
             return None;
         }
-        let place = chunks.partition_point(|chunk| chunk[0].0 <= key).saturating_sub(1);
-        let chunk = Arc::make_mut(&mut chunks[place]);
+        let index = chunks.partition_point(|chunk| chunk[0].0 <= key).saturating_sub(1);
+        let chunk = Arc::make_mut(&mut chunks[index]);
         match chunk.binary_search_by(|(k, _)| k.cmp(&key)) {
             Ok(at) => Some(std::mem::replace(&mut chunk[at].1, value)),
             Err(at) => {
@@ -86,7 +86,7 @@ impl<K: Ord + Clone, V: Clone> ChunkMap<K, V> {
                 self.len += 1;
                 if chunk.len() > CHUNK_ENTRIES_MAX {
                     let upper = chunk.split_off(CHUNK_ENTRIES_MAX / 2);
-                    chunks.insert(place + 1, Arc::new(upper));
+                    chunks.insert(index + 1, Arc::new(upper));
                 }
                 None
             }
@@ -98,13 +98,13 @@ impl<K: Ord + Clone, V: Clone> ChunkMap<K, V> {
     where
         K: std::borrow::Borrow<Q>,
     {
-        let place = self.chunk_of(key)?;
-        let at = self.chunks[place].binary_search_by(|(k, _)| k.borrow().cmp(key)).ok()?;
+        let index = self.chunk_of(key)?;
+        let at = self.chunks[index].binary_search_by(|(k, _)| k.borrow().cmp(key)).ok()?;
         let chunks = Arc::make_mut(&mut self.chunks);
-        let chunk = Arc::make_mut(&mut chunks[place]);
+        let chunk = Arc::make_mut(&mut chunks[index]);
         let (_, value) = chunk.remove(at);
         if chunk.is_empty() {
-            chunks.remove(place);
+            chunks.remove(index);
         }
         self.len -= 1;
         Some(value)
@@ -115,9 +115,9 @@ impl<K: Ord + Clone, V: Clone> ChunkMap<K, V> {
     where
         K: std::borrow::Borrow<Q>,
     {
-        let place = self.chunk_of(key)?;
-        let at = self.chunks[place].binary_search_by(|(k, _)| k.borrow().cmp(key)).ok()?;
-        let chunk = Arc::make_mut(&mut Arc::make_mut(&mut self.chunks)[place]);
+        let index = self.chunk_of(key)?;
+        let at = self.chunks[index].binary_search_by(|(k, _)| k.borrow().cmp(key)).ok()?;
+        let chunk = Arc::make_mut(&mut Arc::make_mut(&mut self.chunks)[index]);
         Some(&mut chunk[at].1)
     }
 
@@ -136,9 +136,9 @@ impl<K: Ord + Clone, V: Clone> ChunkMap<K, V> {
     where
         K: std::borrow::Borrow<Q>,
     {
-        let place = self.chunk_of(from).unwrap_or(0);
-        let skipped = self.chunks.get(place).map_or(0, |c| c.partition_point(|(k, _)| k.borrow() < from));
-        let from_there = self.chunks[place..].iter().flat_map(|chunk| chunk.iter());
+        let index = self.chunk_of(from).unwrap_or(0);
+        let skipped = self.chunks.get(index).map_or(0, |c| c.partition_point(|(k, _)| k.borrow() < from));
+        let from_there = self.chunks[index..].iter().flat_map(|chunk| chunk.iter());
         from_there.skip(skipped).map(|(key, value)| (key, value))
     }
 

@@ -110,7 +110,7 @@ impl<'a> Fields<'a> {
                 )
             };
             let (key, value) = field.split_once('=').ok_or_else(unknown)?;
-            let place = match key {
+            let location = match key {
                 "name" => &mut fields.name,
                 "password" => &mut fields.password,
                 "salt" => &mut fields.salt,
@@ -119,7 +119,7 @@ impl<'a> Fields<'a> {
                 _ => return Err(unknown()),
             };
             let unquoted = value.strip_prefix('"').and_then(|value| value.strip_suffix('"'));
-            if place.replace(unquoted.unwrap_or(value)).is_some() {
+            if location.replace(unquoted.unwrap_or(value)).is_some() {
                 return Err(format!("has {key} twice"));
             }
         }
@@ -142,7 +142,7 @@ mod tests {
 
     const SHA_512: Mechanism = Mechanism::ScramSha512;
 
-    fn refusal(text: &str) -> String {
+    fn rejection(text: &str) -> String {
         match parse(text) {
             Ok(changes) => panic!("{text} was accepted: {changes:?}"),
             Err(error) => error,
@@ -198,11 +198,11 @@ mod tests {
             ("SCRAM-SHA-512=[name=admin,password=secret,iterations=4294967295]", "from 4096 to 16384"),
             ("SCRAM-SHA-512=[name=admin,salt=YQ==,saltedpassword=YQ==,iterations=1]", "from 4096 to 16384"),
         ] {
-            let error = refusal(&format!("\n{line}"));
+            let error = rejection(&format!("\n{line}"));
             assert!(error.starts_with("line 2: ") && error.contains(problem), "{line}: {error}");
             assert!(!error.contains("secret"), "{error}");
         }
         let twice = "SCRAM-SHA-512=[name=a,password=b]\nSCRAM-SHA-512=[name=a,password=c]";
-        assert_eq!(refusal(twice), "line 2: user a already has a password for SCRAM-SHA-512");
+        assert_eq!(rejection(twice), "line 2: user a already has a password for SCRAM-SHA-512");
     }
 }

@@ -130,7 +130,7 @@ mod tests {
 
     #[test]
     fn out_of_bounds_errors_name_the_bounding_config() {
-        for (name, value, told) in [
+        for (name, value, reported) in [
             (
                 "consumer.session.timeout.ms",
                 "6000",
@@ -141,7 +141,7 @@ mod tests {
             ("share.isolation.levels", "", "did you mean share.isolation.level?"),
         ] {
             let error = check_group_config(name, value, &BrokerLayers::default()).unwrap_err().to_string();
-            assert!(error.contains(told), "{error}");
+            assert!(error.contains(reported), "{error}");
         }
         let layers = BrokerLayers {
             fixed: map(&[("group.share.heartbeat.interval.ms", "100")]),

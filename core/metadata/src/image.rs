@@ -34,7 +34,7 @@ use super::command::{
 use super::mirror::MirrorChange;
 use super::names::collision_key;
 use super::security::{SecurityState, UserKey};
-use super::state::{AnsweredRequests, Broker, Departed, MetadataReplicas, MetadataState, Partition, Topic};
+use super::state::{Broker, CompletedRequests, Departed, MetadataReplicas, MetadataState, Partition, Topic};
 use super::store::{StoreImage, StoreState};
 
 const MAGIC: &[u8; 8] = b"CHRNKMDI";
@@ -216,7 +216,7 @@ pub fn decode(bytes: &[u8]) -> Result<MetadataState, ImageError> {
         last_group: image.last_group,
         last_peer: image.last_peer,
         next_producer_id: image.next_producer_id,
-        requests: Arc::new(AnsweredRequests {
+        requests: Arc::new(CompletedRequests {
             set: image.requests.iter().copied().collect(),
             order: image.requests.into(),
         }),
@@ -287,7 +287,7 @@ fn add_topic(state: &mut MetadataState, topic: ImageTopic) {
         leader: partition.leader,
         in_sync: partition.in_sync.into(),
     };
-    let made = Topic {
+    let created = Topic {
         id: topic.id,
         name: Arc::clone(&name),
         configs: Arc::new(topic.configs),
@@ -297,5 +297,5 @@ fn add_topic(state: &mut MetadataState, topic: ImageTopic) {
         state.collisions.insert(key, Arc::clone(&name));
     }
     state.names.insert(topic.id, Arc::clone(&name));
-    state.topics.insert(name, Arc::new(made));
+    state.topics.insert(name, Arc::new(created));
 }

@@ -72,9 +72,11 @@ pub fn compile<'a>(patterns: impl IntoIterator<Item = &'a String>) -> Result<Reg
     let mut anchored = Vec::new();
     for pattern in patterns {
         if let Err(error) = build(std::slice::from_ref(pattern)) {
-            let why = error.to_string();
-            let why = why.lines().last().unwrap_or_default().trim_start_matches("error: ");
-            return Err(format!("'{pattern}' is not a regular expression ({why}); '.*' matches every name"));
+            let reason = error.to_string();
+            let reason = reason.lines().last().unwrap_or_default().trim_start_matches("error: ");
+            return Err(format!(
+                "'{pattern}' is not a regular expression ({reason}); '.*' matches every name"
+            ));
         }
         anchored.push(format!("^(?:{pattern})$"));
     }

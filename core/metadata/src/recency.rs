@@ -102,9 +102,9 @@ impl Freshness {
 pub struct Survey {
     /// Distinguishes the replies to this survey from those to other surveys.
     number: u64,
-    asked_ms: u64,
+    requested_ms: u64,
     repeated_ms: u64,
-    asked: BTreeSet<NodeId>,
+    requested: BTreeSet<NodeId>,
     /// The last log index that each replica reported.
     ends: BTreeMap<PeerId, RaftIndex>,
 }
@@ -114,9 +114,9 @@ impl Survey {
     pub fn new(number: u64, now_ms: u64, own: PeerId, end: RaftIndex) -> Self {
         Self {
             number,
-            asked_ms: now_ms,
+            requested_ms: now_ms,
             repeated_ms: now_ms,
-            asked: BTreeSet::new(),
+            requested: BTreeSet::new(),
             ends: BTreeMap::from([(own, end)]),
         }
     }
@@ -129,17 +129,17 @@ impl Survey {
     /// Returns the start time of the survey. A successful survey proves that the metadata was current at that
     /// time.
     pub fn asked_ms(&self) -> u64 {
-        self.asked_ms
+        self.requested_ms
     }
 
     /// Whether the next survey is due.
     pub fn is_over(&self, now_ms: u64) -> bool {
-        now_ms >= self.asked_ms + SURVEY_EVERY_MS
+        now_ms >= self.requested_ms + SURVEY_EVERY_MS
     }
 
     /// Records that the request is sent to a node. Returns false if it had already been sent.
     pub fn mark_requested(&mut self, node: NodeId) -> bool {
-        self.asked.insert(node)
+        self.requested.insert(node)
     }
 
     /// Allows the request to be resent to all nodes, unless that was done very recently. The survey keeps its
@@ -147,14 +147,14 @@ impl Survey {
     pub fn repeat(&mut self, now_ms: u64) {
         if now_ms >= self.repeated_ms + REPEAT_MS {
             self.repeated_ms = now_ms;
-            self.asked.clear();
+            self.requested.clear();
         }
     }
 
     /// Allows the request to be resent to a node whose peer connection broke, since the request or the reply
     /// may have been lost.
     pub fn lost(&mut self, node: NodeId) {
-        self.asked.remove(&node);
+        self.requested.remove(&node);
     }
 
     /// Records the last log index reported by a replica.
@@ -182,15 +182,15 @@ mod tests {
 
     #[test]
     fn permissions_expire_a_fixed_time_after_the_last_confirmation() {
-        let recency = Freshness::new(true);
+        let freshness = Freshness::new(true);
         assert!(
-            !recency.holds(0) && !recency.holds(STALENESS_MAX_MS),
+            !freshness.holds(0) && !freshness.holds(STALENESS_MAX_MS),
             "metadata that was never confirmed must not count as fresh"
         );
-        recency.confirm(5_000);
-        assert!(recency.holds(5_000 + STALENESS_MAX_MS - 1) && !recency.holds(5_000 + STALENESS_MAX_MS));
-        recency.mark_always_fresh();
-        assert!(recency.holds(u64::MAX - 1) && recency.is_always_fresh());
+        freshness.confirm(5_000);
+        assert!(freshness.holds(5_000 + STALENESS_MAX_MS - 1) && !freshness.holds(5_000 + STALENESS_MAX_MS));
+        freshness.mark_always_fresh();
+        assert!(freshness.holds(u64::MAX - 1) && freshness.is_always_fresh());
         assert!(Freshness::new(false).holds(1 << 60), "freshness is not needed without authorization");
     }
 

@@ -47,7 +47,7 @@ impl Shard {
         }
         self.caching.advanced = advanced;
         for (node, reports) in reports {
-            self.context.tell(node, PeerMessage::Cached(reports));
+            self.context.send_to_node(node, PeerMessage::Cached(reports));
         }
     }
 

@@ -78,7 +78,7 @@ pub(crate) struct CommitPacing {
     sample_from_ms: u64,
     sample: Sample,
     /// Number of WAL writes since the last stall.
-    calm_writes: u64,
+    writes_since_stall: u64,
     previous: Sample,
     /// The end and the longest write of the last two samples with a stall, the older one first.
     stalls: [(u64, u64); 2],
@@ -102,10 +102,11 @@ impl CommitPacing {
         self.sample.writes += 1;
         self.sample.longest_ms = self.sample.longest_ms.max(now_ms - self.written_at_ms);
         self.sample.elapsed_ms = now_ms - self.sample_from_ms;
-        self.calm_writes = if now_ms - self.written_at_ms < STALL_MS { self.calm_writes + 1 } else { 0 };
+        self.writes_since_stall =
+            if now_ms - self.written_at_ms < STALL_MS { self.writes_since_stall + 1 } else { 0 };
         // Just after a stall, the records that it held up are not counted yet.
         let periods =
-            if self.calm_writes < CATCH_UP_WRITES { 4 } else { 1 + u64::from(self.spacing.is_some()) };
+            if self.writes_since_stall < CATCH_UP_WRITES { 4 } else { 1 + u64::from(self.spacing.is_some()) };
         let is_complete = self.sample.elapsed_ms >= periods * SAMPLE_MS;
         if is_complete || self.has_collapsed() {
             let sample = std::mem::take(&mut self.sample);
@@ -133,7 +134,7 @@ impl CommitPacing {
         let [(older_at_ms, older_ms), (_, newer_ms)] = self.stalls;
         let (before, stall_ms) = (previous.plus(sample), older_ms.min(newer_ms));
         let is_throttled = stall_ms >= STALL_MS && now_ms - older_at_ms <= REPEATED_WITHIN_MS;
-        if self.calm_writes >= FORGIVEN_AFTER_WRITES {
+        if self.writes_since_stall >= FORGIVEN_AFTER_WRITES {
             (self.backoff_ms, self.retry_at_ms) = (0, 0);
         }
         let interval_ms = (stall_ms / STALL_PART).clamp(*INTERVAL_MS.start(), *INTERVAL_MS.end());

@@ -46,7 +46,7 @@ impl Shard {
 
     fn replica_conditions(&self, found: &mut Conditions) {
         let context = &self.context;
-        for identity in context.damaged.values().map(|damaged| &damaged.identity) {
+        for identity in context.corrupt.values().map(|damaged| &damaged.identity) {
             found.add_partition(
                 Kind::ReplicaCorrupt,
                 context.node.0,

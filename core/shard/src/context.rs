@@ -28,7 +28,7 @@ use super::events::{Event, Job, JobId, JobOwner, Now, Outputs, ShardLimits, Time
 use super::fitness::ClusterFitness;
 use super::memory::MemoryUse;
 use super::message::{Call, LeaderEvent, LeaderHint, PeerMessage, PeerOut, ProduceOutcome, Reply};
-use super::open::Damaged;
+use super::open::CorruptReplica;
 use super::partition::{Partition, Waiter, Waiting};
 use super::remote::Remote;
 use super::replication::replaced_replicas;
@@ -70,7 +70,7 @@ pub(crate) struct ShardContext {
     pub(super) wal: ShardWal,
     pub(super) partitions: BTreeMap<RaftGroupId, Partition>,
     /// Partitions of this shard whose log is corrupt. They are not served.
-    pub(super) damaged: BTreeMap<RaftGroupId, Damaged>,
+    pub(super) corrupt: BTreeMap<RaftGroupId, CorruptReplica>,
     pub(super) lost_files: BTreeMap<RaftGroupId, LostFiles>,
     pub(super) snapshot: Arc<Snapshot>,
     /// Nodes whose peer connections are up.
@@ -125,7 +125,7 @@ impl ShardContext {
     }
 
     /// Sends a message to the shard that owns the partition on `node`, which may be this node.
-    pub(super) fn tell(&mut self, node: NodeId, message: PeerMessage) {
+    pub(super) fn send_to_node(&mut self, node: NodeId, message: PeerMessage) {
         match &message {
             PeerMessage::Transaction { group, .. }
             | PeerMessage::Share { group, .. }
@@ -157,8 +157,8 @@ impl ShardContext {
     }
 
     /// Reports a fatal error. The pump then terminates the process.
-    pub(super) fn fail(&mut self, why: String) {
-        self.out.fatal.get_or_insert(why);
+    pub(super) fn fail(&mut self, reason: String) {
+        self.out.fatal.get_or_insert(reason);
     }
 
     /// Makes a request wait until an entry is applied.
@@ -186,7 +186,7 @@ impl ShardContext {
     }
 
     /// Returns the partition and the current term if this replica is the leader and may serve requests.
-    pub(super) fn led(&self, group: RaftGroupId) -> Result<(&Partition, Term), ErrorCode> {
+    pub(super) fn leader_partition(&self, group: RaftGroupId) -> Result<(&Partition, Term), ErrorCode> {
         let partition = self.partitions.get(&group).ok_or_else(|| self.absence(group))?;
         match self.driver.leadership(group) {
             Some(Leadership::Leader { .. }) if partition.is_being_restored() => {
@@ -245,7 +245,7 @@ impl ShardContext {
 
     /// Returns the error code for a partition that this shard does not have.
     pub(super) fn absence(&self, group: RaftGroupId) -> ErrorCode {
-        match self.damaged.contains_key(&group) {
+        match self.corrupt.contains_key(&group) {
             true => ErrorCode::KafkaStorageError,
             false => ErrorCode::UnknownTopicOrPartition,
         }
@@ -285,13 +285,13 @@ impl ShardContext {
         if configured <= voter_count {
             return configured;
         }
-        let placed = self.placement(group).map_or(0, |view| view.replicas.len() - view.adding.len());
-        configured.min(placed.max(voter_count))
+        let assigned = self.placement(group).map_or(0, |view| view.replicas.len() - view.adding.len());
+        configured.min(assigned.max(voter_count))
     }
 
     /// Records that a follower has responded. Produce requests may be waiting for more replicas than a
     /// quorum.
-    pub(super) fn follower_heard(&mut self, group: RaftGroupId) {
+    pub(super) fn on_follower_response(&mut self, group: RaftGroupId) {
         if self.partitions.get(&group).is_some_and(|partition| !partition.lagging_waiters.is_empty()) {
             self.changed.progressed.insert(group);
         }
@@ -344,10 +344,10 @@ impl ShardContext {
     }
 
     /// Applies a partition's new replica assignment. Raft does not wait for new members on unreachable nodes.
-    pub(super) fn apply_assignment(&mut self, group: RaftGroupId, placed: Vec<Replica>) {
+    pub(super) fn apply_assignment(&mut self, group: RaftGroupId, assigned: Vec<Replica>) {
         let Some(partition) = self.partitions.get_mut(&group) else { return };
-        let before = std::mem::replace(&mut partition.members, placed);
-        self.tell_unreachable(group, &before);
+        let before = std::mem::replace(&mut partition.members, assigned);
+        self.report_unreachable(group, &before);
     }
 
     /// Tells Raft which members are unreachable, skipping those in `known`.
@@ -355,7 +355,7 @@ impl ShardContext {
     /// A leader lets its Raft group become quiescent without waiting for such a member, until the member's
     /// peer connection comes up. Replicas that have been replaced are also reported as unreachable. Otherwise
     /// the leader would wait for them, and keep the Raft group active while their replacements catch up.
-    pub(super) fn tell_unreachable(&mut self, group: RaftGroupId, known: &[Replica]) {
+    pub(super) fn report_unreachable(&mut self, group: RaftGroupId, known: &[Replica]) {
         let Some(partition) = self.partitions.get_mut(&group) else { return };
         let gone = replaced_replicas(&partition.members);
         let before = std::mem::replace(&mut partition.gone, gone);
@@ -385,7 +385,7 @@ impl ShardContext {
         before: KafkaOffset,
         who: Waiting,
     ) -> Option<Result<KafkaOffset, ErrorCode>> {
-        let partition = match self.led(group) {
+        let partition = match self.leader_partition(group) {
             Ok((partition, _)) => partition,
             Err(error) => return Some(Err(error)),
         };

@@ -24,17 +24,17 @@ use super::context::ShardContext;
 pub(super) const CREATED_PER_STEP_MAX: usize = 64;
 /// When a shard has this many young Raft groups, it creates a queued replica only when a message arrives for
 /// that replica.
-const YOUNG_MAX: usize = 256;
+const STARTING_MAX: usize = 256;
 /// While a shard has fewer young Raft groups than this, it creates replicas without waiting for a message
 /// from the first candidate.
-const YOUNG_FEW: usize = 64;
+const STARTING_FEW: usize = 64;
 /// Time after which a Raft group stops counting as young. The limit is needed because a group that receives
 /// writes may never become quiescent.
-const YOUNG_MS: u64 = 1_000;
+const STARTING_MS: u64 = 1_000;
 /// Maximum time that a replica waits for a message from the first candidate before it is created anyway.
-const HEARD_WITHIN_MS: u64 = 1_000;
+const CANDIDATE_WAIT_MS: u64 = 1_000;
 /// Interval between checks whether more partitions may be created.
-const LOOK_AGAIN_MS: u64 = 10;
+const RECHECK_MS: u64 = 10;
 
 /// A partition that is queued for creation.
 #[derive(Clone, Copy, Debug)]
@@ -52,11 +52,11 @@ pub struct PartitionCreation {
     waiting: BTreeMap<RaftGroupId, Waiting>,
     /// The queued replicas that campaign first, in arrival order. Entries that were created in the meantime
     /// are skipped.
-    standing: VecDeque<RaftGroupId>,
+    candidates: VecDeque<RaftGroupId>,
     /// The other queued replicas, also in arrival order.
     following: VecDeque<RaftGroupId>,
     /// Recently created Raft groups, with their creation times.
-    young: VecDeque<(RaftGroupId, u64)>,
+    starting: VecDeque<(RaftGroupId, u64)>,
 }
 
 impl PartitionCreation {
@@ -72,7 +72,7 @@ impl PartitionCreation {
         let waiting = Waiting { topic, number, campaigns_first, queued_at_ms: context.now.mono_ms };
         if self.waiting.insert(group, waiting).is_none() {
             match campaigns_first {
-                true => self.standing.push_back(group),
+                true => self.candidates.push_back(group),
                 false => self.following.push_back(group),
             }
         }
@@ -85,33 +85,33 @@ impl PartitionCreation {
 
     /// Returns whether queued partitions may be created. Also stops counting quiescent Raft groups as young, so
     /// that more partitions can be created.
-    pub(super) fn begin_turn(&mut self, context: &ShardContext) -> bool {
+    pub(super) fn begin_step(&mut self, context: &ShardContext) -> bool {
         if self.waiting.is_empty() || context.driver.is_overloaded() {
             return false;
         }
         let (driver, now_ms) = (&context.driver, context.now.mono_ms);
-        let is_young = |group: RaftGroupId, made_ms: u64| {
-            made_ms + YOUNG_MS > now_ms && driver.contains(group) && !driver.is_resting(group)
+        let is_young = |group: RaftGroupId, created_ms: u64| {
+            created_ms + STARTING_MS > now_ms && driver.contains(group) && !driver.is_resting(group)
         };
-        self.young.retain(|(group, made_ms)| is_young(*group, *made_ms));
+        self.starting.retain(|(group, created_ms)| is_young(*group, *created_ms));
         true
     }
 
     /// Returns the next partition that may be created.
     pub(super) fn next(&mut self, now_ms: u64) -> Option<RaftGroupId> {
-        if self.young.len() >= YOUNG_MAX {
+        if self.starting.len() >= STARTING_MAX {
             return None;
         }
-        for queue in [&mut self.standing, &mut self.following] {
+        for queue in [&mut self.candidates, &mut self.following] {
             while queue.front().is_some_and(|group| !self.waiting.contains_key(group)) {
                 queue.pop_front();
             }
         }
-        if let Some(group) = self.standing.pop_front() {
+        if let Some(group) = self.candidates.pop_front() {
             return Some(group);
         }
         let first = self.waiting.get(self.following.front()?)?;
-        let is_due = first.queued_at_ms + HEARD_WITHIN_MS <= now_ms || self.young.len() < YOUNG_FEW;
+        let is_due = first.queued_at_ms + CANDIDATE_WAIT_MS <= now_ms || self.starting.len() < STARTING_FEW;
         if is_due { self.following.pop_front() } else { None }
     }
 
@@ -121,12 +121,12 @@ impl PartitionCreation {
     }
 
     /// Records that the Raft group was created.
-    pub(super) fn made(&mut self, group: RaftGroupId, now_ms: u64) {
-        self.young.push_back((group, now_ms));
+    pub(super) fn on_created(&mut self, group: RaftGroupId, now_ms: u64) {
+        self.starting.push_back((group, now_ms));
     }
 
     /// Returns when to check the queue again.
     pub(super) fn due_ms(&self, now_ms: u64) -> Option<u64> {
-        (!self.waiting.is_empty()).then_some(now_ms + LOOK_AGAIN_MS)
+        (!self.waiting.is_empty()).then_some(now_ms + RECHECK_MS)
     }
 }

@@ -377,7 +377,7 @@ pub(crate) enum JobOwner {
 pub(crate) enum Timer {
     Produce(u64),
     /// The coordinator did not verify a producer's transaction in time.
-    Admission(RaftGroupId, i64),
+    Verification(RaftGroupId, i64),
     Fetch(u64),
     /// A request has waited too long for batches to be committed that write caching had already acknowledged.
     Commit(Call),

@@ -1,5 +1,5 @@
-//! Modules that earlier releases exported, kept for existing callers. Only re-exports, which chronik's own code does
-//! not use.
+//! Modules and methods that earlier releases exported, kept for existing callers. Only re-exports and wrappers, which
+//! chronik's own code does not use.
 
 pub use crate::controller::{elections, formation, forward, registration};
 
@@ -57,4 +57,11 @@ pub mod recycle {
 
 pub mod write_behind {
     pub use crate::storage::write_behind::WriteBehind;
+}
+
+#[doc(hidden)]
+impl crate::Shard {
+    pub fn turn(&mut self, now: crate::Now) -> bool {
+        self.step(now)
+    }
 }

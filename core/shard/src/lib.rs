@@ -74,11 +74,11 @@ use chronik_wal::partition::FileCache;
 use chronik_wal::types::{NodeId, RaftGroupId};
 
 use self::caching::Caching;
-use self::clients::{ClientRequests, MarkerAsker};
+use self::clients::{ClientRequests, MarkerRequester};
 use self::commit_pacing::CommitPacing;
 use self::context::ShardContext;
 use self::controller::ControllerHost;
-use self::coordinators::{AllCoordinators, Asker, MetadataWait};
+use self::coordinators::{AllCoordinators, MetadataWait, Requester};
 use self::creation::PartitionCreation;
 pub use self::events::{Event, Job, JobDone, JobId, Now, Outputs, ShardLimits};
 pub(crate) use self::events::{JobOwner, Timer};
@@ -124,7 +124,7 @@ pub struct Shard {
 
 impl Shard {
     /// Handles one event. Its effects are available from [`Shard::take_outputs`] after the next
-    /// [`Shard::turn`].
+    /// [`Shard::step`].
     pub fn handle(&mut self, event: Event, now: Now) {
         self.context.now = now;
         // Tick before serving anything, so that a leader that was suspended steps down first
@@ -132,17 +132,17 @@ impl Shard {
         self.context.driver.tick(now.mono_ms);
         match event {
             Event::Request { call, request } => self.request(call, request),
-            Event::TurnDurable(turn) => {
-                self.context.wal.turn_done(turn);
+            Event::TurnDurable(write_number) => {
+                self.context.wal.turn_done(write_number);
                 self.fitness.disk.write_done(now.mono_ms - self.pacing.written_at_ms);
                 self.pacing.write_done(now.mono_ms);
                 self.context.metrics.wal_writes_spaced.add(u64::from(self.pacing.interval_ms() > 0));
-                self.context.driver.on_durable(turn);
-                self.clients.turn_durable();
-                self.storage.turn_durable(&mut self.context, turn);
+                self.context.driver.on_durable(write_number);
+                self.clients.on_wal_durable();
+                self.storage.on_wal_durable(&mut self.context, write_number);
             }
             Event::TurnRefused => {
-                self.fitness.disk.is_write_refused = true;
+                self.fitness.disk.is_write_rejected = true;
                 self.context.wal.turn_refused();
             }
             Event::JobDone(id, done) => self.job_done(id, done),
@@ -155,7 +155,7 @@ impl Shard {
             },
             Event::Metadata(snapshot, changes) => self.adopt(snapshot, &changes),
             Event::AskMetadata(wait) => {
-                self.on_controller(|controller, context| controller.metadata_asked(context, wait))
+                self.on_controller(|controller, context| controller.request_metadata(context, wait))
             }
             Event::MetadataKnown(wait, is_known) => {
                 self.coordinators.metadata_known(&mut self.context, wait, is_known);
@@ -171,7 +171,7 @@ impl Shard {
                 self.on_controller(|controller, _| controller.shard_count_known(node, count));
             }
             Event::NodeUp(node) => self.node_up(node),
-            Event::NodeDown { node, refused } => self.node_down(node, refused),
+            Event::NodeDown { node, refused: rejected } => self.node_down(node, rejected),
             Event::IncomingDown { node, source, shard_count } => {
                 self.replication.incoming_down(&mut self.context, node, source, shard_count)
             }
@@ -241,11 +241,11 @@ impl Shard {
             }
             Request::TransferLeader { group, to } => {
                 let is_full = self.clients.is_full(&self.context);
-                self.replication.transfer_asked(&mut self.context, call, group, to, is_full);
+                self.replication.request_transfer(&mut self.context, call, group, to, is_full);
             }
             Request::Objects => {
-                let figures = self.tiering.figures(&self.context).map(Box::new);
-                self.context.reply(call, Reply::Objects(self.tiering.objects(&self.context), figures));
+                let stats = self.tiering.stats(&self.context).map(Box::new);
+                self.context.reply(call, Reply::Objects(self.tiering.objects(&self.context), stats));
             }
             Request::MirrorPositions(queries) => {
                 self.clients.mirror_positions(&mut self.context, call, &queries)
@@ -266,8 +266,8 @@ impl Shard {
             }
             Request::Transaction { partition, request } => {
                 let transactions = &mut self.coordinators.transactions;
-                let wait = transactions.request(&mut self.context, Asker::One(call), partition, *request);
-                self.ask_for(wait);
+                let wait = transactions.request(&mut self.context, Requester::One(call), partition, *request);
+                self.request_metadata_for(wait);
             }
             Request::TransactionAll(request) => {
                 self.coordinators.transactions.request_to_all(&mut self.context, call, &request);
@@ -295,14 +295,14 @@ impl Shard {
 
     fn serve_group(&mut self, call: Call, partition: RaftGroupId, request: GroupRequest) {
         let groups = &mut self.coordinators.groups;
-        let wait = groups.request(&mut self.context, Asker::One(call), partition, request);
-        self.ask_for(wait);
+        let wait = groups.request(&mut self.context, Requester::One(call), partition, request);
+        self.request_metadata_for(wait);
     }
 
     /// Requests newer metadata if a coordinator is waiting for it.
-    fn ask_for(&mut self, wait: Option<MetadataWait>) {
+    fn request_metadata_for(&mut self, wait: Option<MetadataWait>) {
         if let Some(wait) = wait {
-            self.ask_for_metadata(wait);
+            self.request_metadata(wait);
         }
     }
 
@@ -312,18 +312,19 @@ impl Shard {
             TransactionMessage::MayBegin(candidate) => {
                 let transactions = &mut self.coordinators.transactions;
                 let wait = transactions.may_begin(&mut self.context, from, group, candidate);
-                self.ask_for(wait);
+                self.request_metadata_for(wait);
             }
             TransactionMessage::Begin { producer_id, number, error } => {
                 let context = &mut self.context;
-                let admitted = self.clients.verification_answered(context, group, producer_id, number, error);
+                let admitted =
+                    self.clients.on_verification_response(context, group, producer_id, number, error);
                 for (call, partition, request) in admitted {
                     self.serve_group(call, partition, *request);
                 }
             }
             TransactionMessage::End { coordinator, order, token } => {
-                let asker = MarkerAsker::Coordinator { node: from, group: coordinator, token };
-                self.clients.write_marker(&mut self.context, order, asker);
+                let requester = MarkerRequester::Coordinator { node: from, group: coordinator, token };
+                self.clients.write_marker(&mut self.context, order, requester);
             }
             TransactionMessage::Ended { token, error } => {
                 self.coordinators.transactions.marker_written(&self.context, group, token, error);
@@ -337,22 +338,24 @@ impl Shard {
         let context = &mut self.context;
         match (message.is_answer, message.operation) {
             (true, Operation::Read | Operation::Write | Operation::DeadLetters) => {
-                self.shares.answered(context, group, message)
+                self.shares.on_response(context, group, message)
             }
-            (true, _) if group == RaftGroupId::METADATA => self.watermarks.answered(context, from, &message),
-            (true, _) => self.coordinators.groups.share_answered(context, group, &message),
+            (true, _) if group == RaftGroupId::METADATA => {
+                self.watermarks.on_response(context, from, &message)
+            }
+            (true, _) => self.coordinators.groups.on_share_response(context, group, &message),
             (false, Operation::DeadLetters) => self.clients.produce_letters(context, from, group, message),
-            (false, Operation::End) => ShareLeaders::tell_end(context, from, group, &message),
+            (false, Operation::End) => ShareLeaders::report_high_watermark(context, from, group, &message),
             (false, _) => {
-                let wait = self.coordinators.shares.request(context, Asker::Node(from), group, message);
-                self.ask_for(wait);
+                let wait = self.coordinators.shares.request(context, Requester::Node(from), group, message);
+                self.request_metadata_for(wait);
             }
         }
     }
 
     /// Handles a message from a shard of another node.
     fn peer_message(&mut self, from: NodeId, message: PeerMessage) {
-        self.fitness.heard(from);
+        self.fitness.on_message(from);
         match message {
             PeerMessage::Status(body) => self.fitness.status_received(&mut self.context, from, &body),
             PeerMessage::Repair { group, body } => {
@@ -365,7 +368,9 @@ impl Shard {
                 }
             }
             PeerMessage::Leaders(events) => {
-                self.on_controller(|controller, context| controller.leaders_told(context, from, events));
+                self.on_controller(|controller, context| {
+                    controller.on_leaders_announced(context, from, events)
+                });
             }
             PeerMessage::Compacted { group, peer, up_to } => {
                 self.storage.compacted_elsewhere(&mut self.context, from, group, peer, up_to);
@@ -381,12 +386,13 @@ impl Shard {
             PeerMessage::Transaction { group, message } => self.transaction_message(from, group, message),
             PeerMessage::Share { group, message } => self.share_message(from, group, message),
             PeerMessage::Ask { id, body } => {
-                let transfers =
-                    self.on_controller(|controller, context| controller.asked(context, from, id, &body));
+                let transfers = self.on_controller(|controller, context| {
+                    controller.on_peer_request(context, from, id, &body)
+                });
                 self.hand_over(&transfers);
             }
             PeerMessage::Answer { id, body } => {
-                self.on_controller(|controller, context| controller.answered(context, from, id, &body));
+                self.on_controller(|controller, context| controller.on_response(context, from, id, &body));
             }
         }
     }
@@ -399,7 +405,7 @@ impl Shard {
             return self.replication.keep_early(&mut self.context, from, group, message);
         }
         if self.creation.is_waiting(group) {
-            self.make_partition(group);
+            self.create_partition(group);
         }
         self.replication.step(&mut self.context, from, group, message);
     }
@@ -416,15 +422,17 @@ impl Shard {
     fn node_up(&mut self, node: NodeId) {
         self.replication.node_up(&mut self.context, node);
         self.fitness.connection_changed(&mut self.context, node);
-        self.storage.tell_compacted_again();
+        self.storage.report_compacted_again();
         self.on_controller(|controller, context| controller.reachable_changed(context, node, true, false));
     }
 
-    /// Handles a node becoming unreachable. `refused` means that its process is known to be down.
-    fn node_down(&mut self, node: NodeId, refused: bool) {
-        self.replication.node_down(&mut self.context, node, refused);
+    /// Handles a node becoming unreachable. `rejected` means that its process is known to be down.
+    fn node_down(&mut self, node: NodeId, rejected: bool) {
+        self.replication.node_down(&mut self.context, node, rejected);
         self.fitness.connection_changed(&mut self.context, node);
-        self.on_controller(|controller, context| controller.reachable_changed(context, node, false, refused));
+        self.on_controller(|controller, context| {
+            controller.reachable_changed(context, node, false, rejected)
+        });
     }
 
     fn job_done(&mut self, id: JobId, done: JobDone) {

@@ -11,7 +11,7 @@
 //!
 //! Entries from the leader of the metadata quorum, heartbeats, votes and snapshots are small and are never
 //! rejected. Writes by coordinators and the controller count against the budget like produced batches, with
-//! one exception: see `has_room_for_plan`.
+//! one exception: see `has_capacity_for_plan`.
 //!
 //! **No deadlock.** An entry in memory waits either for this node's disk or for other replicas to commit it.
 //! While any entry waits for the disk, the budget is enforced, because memory is freed when the disk catches
@@ -26,7 +26,7 @@ use super::context::ShardContext;
 
 /// Leaders are told to resume sending once 1/N of the budget is free, where N is this constant. This avoids a
 /// notification after every batch that is written.
-const ROOM_AGAIN_PART: u64 = 8;
+const RESUME_FRACTION: u64 = 8;
 
 /// Memory that the shard's components hold outside the partition tails, and the state of partition file
 /// writes. Each component updates its own fields.
@@ -53,7 +53,7 @@ impl Shard {
     #[must_use]
     pub fn backlog_percent(&self) -> u64 {
         let context = &self.context;
-        if self.waits_for_room() || !context.serves() || context.space.is_low() {
+        if self.waits_for_capacity() || !context.serves() || context.space.is_low() {
             return 100;
         }
         // Write-behind keeps the tails at half the budget, and producers wait at three quarters.
@@ -65,21 +65,21 @@ impl Shard {
 
 impl ShardContext {
     /// Returns whether `bytes` more bytes may be proposed.
-    pub(super) fn has_room(&self, bytes: u64) -> bool {
+    pub(super) fn has_capacity(&self, bytes: u64) -> bool {
         let (in_memory, budget) = (self.memory_bytes(), self.limits.tail_bytes_max);
         let led = self.driver.led_bytes() as u64 + self.pending_produce_bytes();
         let fits = in_memory + bytes <= budget && led + bytes <= share(budget);
-        let has_wal_room = self.has_wal_room(bytes);
-        if !has_wal_room {
+        let has_wal_space = self.has_wal_space(bytes);
+        if !has_wal_space {
             self.wal.hurry();
         }
-        (fits || self.may_exceed_budget(bytes, in_memory)) && has_wal_room
+        (fits || self.may_exceed_budget(bytes, in_memory)) && has_wal_space
     }
 
     /// Returns whether the controller may propose `bytes` more bytes. A WAL that is retained after corruption
     /// can be freed only by a metadata change, so the controller does not wait for space in that case.
-    pub(super) fn has_room_for_plan(&self, bytes: u64) -> bool {
-        self.has_room(bytes) || (self.wal.is_pinned() && !self.wal.disk_is_full())
+    pub(super) fn has_capacity_for_plan(&self, bytes: u64) -> bool {
+        self.has_capacity(bytes) || (self.wal.is_pinned() && !self.wal.disk_is_full())
     }
 
     pub(super) fn disk_is_full(&self) -> bool {
@@ -90,11 +90,11 @@ impl ShardContext {
     pub(super) fn follower_capacity(&self, wanted: u64) -> Room {
         let (in_memory, budget) = (self.memory_bytes(), self.limits.tail_bytes_max);
         let followed = in_memory - self.driver.led_bytes() as u64 - self.pending_produce_bytes();
-        let room = budget.saturating_sub(in_memory).min(share(budget).saturating_sub(followed));
+        let free_bytes = budget.saturating_sub(in_memory).min(share(budget).saturating_sub(followed));
         let space = self.space_to_follow();
-        let allowed = room.min(space).min(wanted);
+        let allowed = free_bytes.min(space).min(wanted);
         let mut bytes = allowed;
-        while bytes > 0 && !self.has_wal_room(bytes) {
+        while bytes > 0 && !self.has_wal_space(bytes) {
             bytes /= 2;
         }
         // A WAL in low-traffic mode has little space and grows only under load. Make it grow now, because
@@ -105,7 +105,7 @@ impl ShardContext {
         // Whenever a batch larger than the budget would be accepted from a client, one entry of any size is
         // accepted from a leader.
         let may_exceed_budget =
-            !self.disk_is_full() && self.may_exceed_budget(budget, in_memory) && self.has_wal_room(1);
+            !self.disk_is_full() && self.may_exceed_budget(budget, in_memory) && self.has_wal_space(1);
         let takes_one = may_exceed_budget || !(self.waits_for_disk() || self.wal.is_overdrawn());
         Room { bytes, takes_one: takes_one && space > 0 }
     }
@@ -121,9 +121,9 @@ impl ShardContext {
     /// Tells paused leaders to resume sending once enough of the budget is free.
     pub(super) fn let_leaders_send(&mut self) {
         if self.driver.is_short() {
-            let wanted = self.limits.tail_bytes_max / ROOM_AGAIN_PART;
-            let room = self.follower_capacity(wanted);
-            if room.takes_one || room.bytes >= wanted {
+            let wanted = self.limits.tail_bytes_max / RESUME_FRACTION;
+            let free_bytes = self.follower_capacity(wanted);
+            if free_bytes.takes_one || free_bytes.bytes >= wanted {
                 self.driver.room_again();
             }
         }
@@ -144,7 +144,7 @@ impl ShardContext {
         memory.proposed_bytes + memory.held_bytes + memory.opening_bytes
     }
 
-    fn has_wal_room(&self, bytes: u64) -> bool {
+    fn has_wal_space(&self, bytes: u64) -> bool {
         let unseen =
             self.memory.proposed_bytes + self.driver.taken_bytes() as u64 + self.memory.opening_bytes;
         self.wal.has_room(usize::try_from(unseen + bytes).unwrap_or(usize::MAX))

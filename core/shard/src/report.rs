@@ -275,7 +275,7 @@ impl Shard {
         ShardReport {
             shard: self.context.id,
             totals: self.totals(),
-            obstacle: self.controller.as_ref().and_then(|host| host.obstacle.clone()),
+            obstacle: self.controller.as_ref().and_then(|host| host.blocked_reason.clone()),
             metadata: self.controller.as_ref().map(|host| MetadataReport {
                 is_joining: host.is_joining(self.context.node),
                 raft: self.raft_report(RaftGroupId::METADATA),
@@ -285,9 +285,9 @@ impl Shard {
             incoming: IncomingReport::default(),
             damaged: self
                 .context
-                .damaged
+                .corrupt
                 .iter()
-                .map(|(group, damaged)| (*group, damaged.reason.clone()))
+                .map(|(group, corrupt)| (*group, corrupt.reason.clone()))
                 .collect(),
             partitions,
             groups: scope
@@ -319,7 +319,7 @@ impl Shard {
     pub(crate) fn totals(&self) -> Totals {
         let requests = self.clients.counts();
         let mut totals = Totals {
-            offline: self.context.damaged.len(),
+            offline: self.context.corrupt.len(),
             raft: *self.context.driver.counters(),
             tail_bytes: self.context.driver.tail_bytes() as u64,
             wal_used_bytes: self.context.wal.used_bytes(),
@@ -330,10 +330,10 @@ impl Shard {
             fetches: requests.fetches,
             jobs: self.context.jobs.len(),
             group_states: self.coordinators.groups.group_counts(),
-            shares: self.shares.figures(),
+            shares: self.shares.stats(),
             coordinators_loading: self.coordinators.loading_count(),
-            transactions: self.coordinators.transactions.figures(self.context.now.wall_ms),
-            tiering: self.tiering.figures(&self.context),
+            transactions: self.coordinators.transactions.stats(self.context.now.wall_ms),
+            tiering: self.tiering.stats(&self.context),
             conditions: self.conditions(),
             ..Totals::default()
         };

@@ -110,7 +110,7 @@ impl ShardContext {
     /// Returns whether produce requests for a partition that this shard leads are rejected, because this
     /// node, or a follower needed for acknowledgement, is low on disk space.
     pub(super) fn lacks_space_for(&self, group: RaftGroupId) -> bool {
-        if !self.is_any_disk_low() || self.led(group).is_err() {
+        if !self.is_any_disk_low() || self.leader_partition(group).is_err() {
             return false;
         }
         let Some(partition) = self.partitions.get(&group) else { return false };
@@ -205,7 +205,7 @@ impl ShardContext {
         if is_low && (has_changed || self.id.0 == 0) {
             for node in self.nodes_up.clone() {
                 if !self.is_older_than(node, DISK_SPACE_FROM) {
-                    self.tell(node, PeerMessage::DiskLow);
+                    self.send_to_node(node, PeerMessage::DiskLow);
                 }
             }
         }
@@ -227,14 +227,14 @@ impl ShardContext {
             return;
         }
         for (group, peer) in self.replicas_on(node) {
-            let Ok((partition, _)) = self.led(group) else { continue };
+            let Ok((partition, _)) = self.leader_partition(group) else { continue };
             let offset = partition.log_start;
             let lags = || {
                 let members = self.driver.progress(group);
                 members.iter().any(|member| member.peer == peer && member.matched < partition.applied)
             };
             if group != RaftGroupId::METADATA && offset > KafkaOffset(0) && lags() {
-                self.tell(node, PeerMessage::LogStart { group, offset });
+                self.send_to_node(node, PeerMessage::LogStart { group, offset });
             }
         }
     }
@@ -246,8 +246,9 @@ impl ShardContext {
         group: RaftGroupId,
         offset: KafkaOffset,
     ) -> Option<KafkaOffset> {
-        let leader =
-            self.leader_hint(group).filter(|_| group != RaftGroupId::METADATA && self.led(group).is_err())?;
+        let leader = self
+            .leader_hint(group)
+            .filter(|_| group != RaftGroupId::METADATA && self.leader_partition(group).is_err())?;
         let partition = self.partitions.get_mut(&group).filter(|_| leader.node == from)?;
         let offset = offset.min(partition.high_watermark);
         partition.move_log_start(offset).then_some(offset)

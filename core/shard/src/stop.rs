@@ -36,7 +36,7 @@ impl Shard {
 
     fn drain(&mut self) {
         self.context.stopping = Stopping::Draining;
-        self.clients.answer_fetches(&mut self.context);
+        self.clients.complete_fetches(&mut self.context);
         self.clients.searches_timed_out(&mut self.context, None);
         self.shares.stop(&mut self.context);
     }
@@ -125,7 +125,7 @@ impl Shard {
     /// Returns whether partition files are written. During shutdown they are written only if the WAL needs to
     /// recycle a segment, or requests in flight wait for memory.
     pub(crate) fn writes_files(&self) -> bool {
-        self.context.serves() || self.context.wal.waits_for_release() || self.clients.waits_for_room()
+        self.context.serves() || self.context.wal.waits_for_release() || self.clients.waits_for_capacity()
     }
 
     /// Returns whether a client request, a job or a WAL write is in flight.
@@ -137,7 +137,7 @@ impl Shard {
     }
 
     /// Returns whether clients or leaders on other nodes are waiting for memory.
-    pub(super) fn waits_for_room(&self) -> bool {
-        self.clients.waits_for_room() || self.context.driver.is_short()
+    pub(super) fn waits_for_capacity(&self) -> bool {
+        self.clients.waits_for_capacity() || self.context.driver.is_short()
     }
 }

@@ -4,7 +4,7 @@ use chronik_wal::identity::shard_of;
 use chronik_wal::types::{NodeId, RaftGroupId, ShardId, Term};
 
 use super::context::ShardContext;
-use super::controller::forward::Asker;
+use super::controller::forward::Requester;
 use super::controller::{ControllerHost, ControllerRequest};
 use super::coordinators::MetadataWait;
 use super::message::{Call, LeaderEvent, Request};
@@ -36,19 +36,19 @@ impl Shard {
     }
 
     /// Requests a metadata change without waiting for a reply. Success is visible only in the metadata.
-    pub(super) fn ask_controller(&mut self, request: ControllerRequest, timeout_ms: u32) {
+    pub(super) fn send_to_controller(&mut self, request: ControllerRequest, timeout_ms: u32) {
         let call = Call { origin: self.context.id, id: 0 };
         if let Some(controller) = &mut self.controller {
-            return controller.submit(&mut self.context, Asker::Client(call), request, timeout_ms);
+            return controller.submit(&mut self.context, Requester::Client(call), request, timeout_ms);
         }
         let request = Request::Controller { request: Box::new(request), timeout_ms };
         self.context.out.messages.push((ShardId(0), Event::Request { call, request }));
     }
 
     /// Requests the latest metadata for a waiting coordinator of this shard.
-    pub(super) fn ask_for_metadata(&mut self, wait: MetadataWait) {
+    pub(super) fn request_metadata(&mut self, wait: MetadataWait) {
         match &mut self.controller {
-            Some(controller) => controller.metadata_asked(&mut self.context, wait),
+            Some(controller) => controller.request_metadata(&mut self.context, wait),
             None => self.context.out.messages.push((ShardId(0), Event::AskMetadata(wait))),
         }
     }
@@ -73,7 +73,7 @@ impl Shard {
     }
 
     /// Reports the collected leader changes to the controller.
-    pub(super) fn tell_leaders(&mut self) {
+    pub(super) fn report_leaders(&mut self) {
         if self.context.changed.leaders.is_empty() {
             return;
         }
@@ -93,7 +93,7 @@ impl Shard {
             let owner = shard_of(*group, self.context.shard_count);
             if owner == self.context.id {
                 let is_full = self.clients.is_full(&self.context);
-                self.replication.transfer_asked(&mut self.context, call, *group, Some(*to), is_full);
+                self.replication.request_transfer(&mut self.context, call, *group, Some(*to), is_full);
             } else {
                 let request = Request::TransferLeader { group: *group, to: Some(*to) };
                 self.context.out.messages.push((owner, Event::Request { call, request }));

@@ -56,9 +56,9 @@ impl Shard {
                     newest = newest.max(topic.partitions.iter().map(|partition| partition.group).max());
                 }
                 Change::TopicDeleted(topic) => self.topic_deleted(topic),
-                Change::ReplicasPlaced(topic, number) => self.replicas_placed(topic, *number),
-                Change::BrokerReturned(_, placed) => {
-                    placed.iter().for_each(|(topic, number)| self.replicas_placed(topic, *number));
+                Change::ReplicasPlaced(topic, number) => self.on_replicas_assigned(topic, *number),
+                Change::BrokerReturned(_, assigned) => {
+                    assigned.iter().for_each(|(topic, number)| self.on_replicas_assigned(topic, *number));
                 }
                 Change::ConfigsChanged(ConfigScope::Topic(id)) => {
                     if let Some(topic) = self.context.snapshot.topic_by_id(id).cloned() {
@@ -79,7 +79,7 @@ impl Shard {
         self.context.store_rates_changed(&before);
         self.replication.free_needed_leaders(&mut self.context);
         if let Some(newest) = newest {
-            self.make_partitions();
+            self.create_partitions();
             self.groups_known(newest);
         }
     }
@@ -91,26 +91,26 @@ impl Shard {
             if self.context.own_replica(partition).is_none() {
                 continue;
             }
-            let placed = usize::try_from(number).ok().and_then(|at| topic.partitions.get(at));
-            let campaigns_first = placed.is_some_and(|placed| placed.first_leader == self.context.node);
+            let assigned = usize::try_from(number).ok().and_then(|at| topic.partitions.get(at));
+            let campaigns_first = assigned.is_some_and(|assigned| assigned.first_leader == self.context.node);
             self.creation.queue(&self.context, partition.group, topic.id, number, campaigns_first);
         }
     }
 
     /// Creates as many queued partitions as one step allows. Returns true if more may be created immediately.
-    pub(super) fn make_partitions(&mut self) -> bool {
-        if !self.creation.begin_turn(&self.context) {
+    pub(super) fn create_partitions(&mut self) -> bool {
+        if !self.creation.begin_step(&self.context) {
             return false;
         }
         for _ in 0..CREATED_PER_STEP_MAX {
             let Some(group) = self.creation.next(self.context.now.mono_ms) else { return false };
-            self.make_partition(group);
+            self.create_partition(group);
         }
         true
     }
 
     /// Creates a queued partition.
-    pub(super) fn make_partition(&mut self, group: RaftGroupId) {
+    pub(super) fn create_partition(&mut self, group: RaftGroupId) {
         let Some(waiting) = self.creation.take(group) else { return };
         let Some(view) = self.context.snapshot.topic_by_id(&waiting.topic).cloned() else { return };
         let Ok(at) = usize::try_from(waiting.number) else { return };
@@ -118,7 +118,7 @@ impl Shard {
             return;
         }
         self.add_partition(&view, at);
-        self.creation.made(group, self.context.now.mono_ms);
+        self.creation.on_created(group, self.context.now.mono_ms);
         if waiting.campaigns_first {
             self.context.driver.campaign(group);
         }
@@ -126,12 +126,12 @@ impl Shard {
 
     /// Applies a changed replica assignment: the local replica is added, removed, or updated with the new
     /// members.
-    fn replicas_placed(&mut self, topic: &Topic, number: i32) {
+    fn on_replicas_assigned(&mut self, topic: &Topic, number: i32) {
         let Some(view) = self.context.snapshot.topic_by_id(&topic.id).cloned() else { return };
         let Ok(at) = usize::try_from(number) else { return };
         let Some(partition) = view.partitions.get(at) else { return };
         let (group, own) = (partition.group, self.context.own_replica(partition));
-        if own.is_some() && self.context.damaged.get(&group).map(|damaged| damaged.peer) == own {
+        if own.is_some() && self.context.corrupt.get(&group).map(|corrupt| corrupt.peer) == own {
             // Only other replicas changed. This corrupt replica waits for a new peer id: it has lost its log
             // and its vote, so it must not restart under the old id.
             return;
@@ -151,7 +151,7 @@ impl Shard {
     pub(crate) fn add_partition(&mut self, topic: &TopicView, number: usize) {
         let partition = &topic.partitions[number];
         let Some(peer) = self.context.own_replica(partition) else { return };
-        if self.context.damaged.contains_key(&partition.group) {
+        if self.context.corrupt.contains_key(&partition.group) {
             return;
         }
         // If old files are still being deleted, the replica is created when the deletion finishes.
@@ -185,16 +185,16 @@ impl Shard {
             file_limits(topic),
         );
         let name = partition_name(topic, number as i32);
-        let mut made =
+        let mut created =
             Partition::new(name, partition.group, topic.config.clone(), files, &self.context.config);
-        made.members = partition.replicas.to_vec();
+        created.members = partition.replicas.to_vec();
         if let Some((start, data)) = restored {
-            made.install(start, &data, producer_limits(&self.context.config), self.context.now.wall_ms);
-            made.logged_start = (start.offset, self.context.wal.filling_turn());
+            created.install(start, &data, producer_limits(&self.context.config), self.context.now.wall_ms);
+            created.logged_start = (start.offset, self.context.wal.filling_turn());
         }
-        self.context.partitions.insert(partition.group, made);
+        self.context.partitions.insert(partition.group, created);
         self.configure_replica(partition.group);
-        self.context.tell_unreachable(partition.group, &[]);
+        self.context.report_unreachable(partition.group, &[]);
         self.add_coordinator(&topic.name, partition.group, number as i32);
     }
 
@@ -271,9 +271,9 @@ impl Shard {
     }
 
     pub(super) fn remove_partition(&mut self, group: RaftGroupId, removal: Removal) {
-        if let Some(damaged) = self.context.damaged.remove(&group) {
+        if let Some(corrupt) = self.context.corrupt.remove(&group) {
             self.context.wal.put_removed(group);
-            self.storage.delete_damaged_replica(&mut self.context, group, damaged, removal);
+            self.storage.delete_corrupt_replica(&mut self.context, group, corrupt, removal);
         }
         if !self.context.partitions.contains_key(&group) {
             return;
@@ -289,7 +289,7 @@ impl Shard {
         let mark = self.context.wal.filling_turn();
         self.storage.keep_while_written(&self.context, group, mark);
         self.replication.throttle_ends(&mut self.context, group);
-        self.quorum_heard(group);
+        self.on_quorum_contact(group);
         self.clients.reject_verifications(&mut self.context, group);
         self.clients.partition_removed(&mut self.context, &mut partition);
         self.storage.delete_replica(&mut self.context, group, partition, removal);

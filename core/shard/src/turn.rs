@@ -40,32 +40,32 @@ const PACED_BYTES_MAX: usize = 256 << 10;
 impl Shard {
     /// Runs one shard step, which does the work that earlier events have triggered. Returns true if more work
     /// is ready immediately.
-    pub fn turn(&mut self, now: Now) -> bool {
+    pub fn step(&mut self, now: Now) -> bool {
         self.context.now = now;
         // ORDER: replay missed ticks before anything is answered or expires, so that a leader that was
         // suspended steps down (core/docs/safety.md, rule 22).
         self.context.driver.tick(now.mono_ms);
-        self.clients.answer_local(&mut self.context);
+        self.clients.acknowledge_local(&mut self.context);
         self.fire_timers();
         self.context.let_leaders_send();
         self.clients.retry_held(&mut self.context);
         self.clients.retry_stalled(&mut self.context);
         self.coordinators.retry_appends();
-        let waits_for_commits = self.clients.waits_for_room() && !self.context.has_space_to_produce();
-        let makes_more = self.make_partitions();
+        let waits_for_commits = self.clients.waits_for_capacity() && !self.context.has_space_to_produce();
+        let makes_more = self.create_partitions();
         let mut more = true;
         let visits_before = self.context.driver.counters().visits;
         for _ in 0..PASSES_MAX {
             let mut output = DriverOutput::default();
             more = self.context.driver.run_ready(&mut self.context.wal, &mut output);
             self.context.memory.proposed_bytes = 0;
-            self.take_in(output);
+            self.handle_output(output);
             self.run_coordinators();
             if self.controller.is_some() {
-                self.tell_leaders();
+                self.report_leaders();
             }
-            let is_image_under_way = self.storage.is_being_reset(RaftGroupId::METADATA);
-            self.on_controller(|controller, context| controller.run(context, is_image_under_way));
+            let is_image_in_progress = self.storage.is_being_reset(RaftGroupId::METADATA);
+            self.on_controller(|controller, context| controller.run(context, is_image_in_progress));
             // New proposals from coordinators and the controller must be handled in this step, because
             // nothing else would wake the shard for them.
             more |= self.context.driver.has_work() || self.coordinators.has_work();
@@ -78,7 +78,7 @@ impl Shard {
         if !more {
             self.context.memory.proposed_bytes = 0;
         }
-        self.clients.settle_lagging(&mut self.context);
+        self.clients.recheck_lagging(&mut self.context);
         self.fill_cache();
         self.wake_touched();
         more |= self.run_tiering();
@@ -88,14 +88,14 @@ impl Shard {
             self.storage.proceed_compaction(&mut self.context);
             self.storage.proceed_repairs(&mut self.context);
             if self.writes_files() {
-                let is_short = self.waits_for_room();
+                let is_short = self.waits_for_capacity();
                 self.storage.write_files(&mut self.context, is_short);
             }
             self.storage.recycle(&mut self.context);
             self.storage.bound_recovery_time(&mut self.context);
         }
         self.proceed_stop();
-        self.tell_leaders();
+        self.report_leaders();
         self.on_controller(|controller, context| controller.announce_changes(context));
         self.context.watch_space();
         self.context.wal.idle_tick(now.mono_ms);
@@ -103,14 +103,14 @@ impl Shard {
             self.context.start_job(JobOwner::Wal, Job::Wal(job));
         }
         if self.write_delayed_until_ms().is_none()
-            && let Some(turn) = self.context.wal.start_turn()
+            && let Some(wal_write) = self.context.wal.start_turn()
         {
             self.pacing.written_at_ms = now.mono_ms;
-            self.fitness.disk.write_started(turn.written_len());
-            self.context.metrics.wal_bytes.add(turn.padded_len as u64);
-            self.context.metrics.file_bytes.add(turn.placed_len() as u64);
-            self.storage.placed(turn.placed_len());
-            self.context.out.turn = Some(turn);
+            self.fitness.disk.write_started(wal_write.written_len());
+            self.context.metrics.wal_bytes.add(wal_write.padded_len as u64);
+            self.context.metrics.file_bytes.add(wal_write.placed_len() as u64);
+            self.storage.count_direct_bytes(wal_write.placed_len());
+            self.context.out.turn = Some(wal_write);
         }
         more |= makes_more || self.clients.has_read_ahead_due();
         more || (waits_for_commits && self.context.has_space_to_produce())
@@ -155,8 +155,8 @@ impl Shard {
     /// Returns when the WAL may need its next closing mark, or `None` if nothing was written since the last
     /// one.
     fn wal_idle_ms(&self) -> Option<u64> {
-        const LOOK_AGAIN_MS: u64 = 100;
-        (!self.context.wal.is_closed()).then_some(self.context.now.mono_ms + LOOK_AGAIN_MS)
+        const RECHECK_MS: u64 = 100;
+        (!self.context.wal.is_closed()).then_some(self.context.now.mono_ms + RECHECK_MS)
     }
 
     fn fire_timers(&mut self) {
@@ -167,7 +167,7 @@ impl Shard {
             self.context.timers.pop_first();
             match timer {
                 Timer::Produce(slice) => self.clients.produce_timed_out(&mut self.context, slice),
-                Timer::Admission(group, producer_id) => {
+                Timer::Verification(group, producer_id) => {
                     self.clients.verification_timed_out(&mut self.context, group, producer_id);
                 }
                 Timer::Fetch(fetch) => self.clients.fetch_due(&mut self.context, fetch),
@@ -186,9 +186,9 @@ impl Shard {
                     self.on_controller(|controller, context| controller.forward_timed_out(context, sequence));
                 }
                 Timer::Controller => {
-                    let is_image_under_way = self.storage.is_being_reset(RaftGroupId::METADATA);
+                    let is_image_in_progress = self.storage.is_being_reset(RaftGroupId::METADATA);
                     self.on_controller(|controller, context| {
-                        controller.run_periodic_tasks(context, is_image_under_way);
+                        controller.run_periodic_tasks(context, is_image_in_progress);
                     });
                 }
                 Timer::Coordinator(group) => self.coordinators.timer_due(&self.context, group),
@@ -203,7 +203,7 @@ impl Shard {
                     while let Some((request, ms)) =
                         self.replication.proceed_round(&mut self.context, &mut round)
                     {
-                        self.ask_controller(request, ms);
+                        self.send_to_controller(request, ms);
                     }
                 }
                 Timer::CatchUp => self.replication.catch_up_due(&mut self.context),
@@ -216,7 +216,7 @@ impl Shard {
         }
     }
 
-    fn take_in(&mut self, output: DriverOutput) {
+    fn handle_output(&mut self, output: DriverOutput) {
         for installed in &output.installed {
             self.snapshot_installed(installed);
         }
@@ -229,10 +229,10 @@ impl Shard {
             self.leadership_changed(group, leadership);
         }
         for group in output.contacts {
-            self.quorum_heard(group);
-            self.clients.contact_heard(group);
+            self.on_quorum_contact(group);
+            self.clients.on_quorum_contact(group);
         }
-        self.clients.answer_local(&mut self.context);
+        self.clients.acknowledge_local(&mut self.context);
         let mut messages = output.messages;
         for Outgoing { to, group, message } in messages.iter_mut().filter(|out| out.message.has_snapshot()) {
             if let Some(node) = self.context.reachable(*group, *to) {
@@ -254,7 +254,7 @@ impl Shard {
     /// Runs the coordinators that have pending work.
     pub(super) fn run_coordinators(&mut self) {
         let waits = self.coordinators.run(&mut self.context);
-        waits.into_iter().for_each(|wait| self.ask_for_metadata(wait));
+        waits.into_iter().for_each(|wait| self.request_metadata(wait));
     }
 
     /// Runs the tasks that are due every second, regardless of activity.
@@ -269,11 +269,11 @@ impl Shard {
         self.fitness.check(&mut self.context);
         self.proceed_lost_files();
         self.storage.announce_corruption(&mut self.context);
-        let asks = self.replication.renew_damaged(&self.context);
-        asks.into_iter().for_each(|(request, ms)| self.ask_controller(request, ms));
+        let asks = self.replication.renew_corrupt(&self.context);
+        asks.into_iter().for_each(|(request, ms)| self.send_to_controller(request, ms));
         self.coordinators.retry_loading();
         let waits = self.coordinators.wait_again(&mut self.context);
-        waits.into_iter().for_each(|wait| self.ask_for_metadata(wait));
+        waits.into_iter().for_each(|wait| self.request_metadata(wait));
         self.storage.check_retention(&mut self.context);
         self.storage.scrub_due(&mut self.context);
         if self.context.limits.tiering.is_some() {
@@ -345,7 +345,7 @@ impl Shard {
             return;
         }
         let image = self.on_controller(|controller, _| controller.metadata_image());
-        self.storage.metadata_image_made(&mut self.context, image, offset, at);
+        self.storage.on_metadata_image(&mut self.context, image, offset, at);
     }
 
     fn apply(&mut self, group: RaftGroupId, entries: &[LogEntry]) {
@@ -394,7 +394,7 @@ impl Shard {
 
     /// Resumes everything that waited for quorum contact. Called when the Raft group's quorum has responded
     /// or this replica has lost leadership.
-    pub(super) fn quorum_heard(&mut self, group: RaftGroupId) {
+    pub(super) fn on_quorum_contact(&mut self, group: RaftGroupId) {
         self.clients.retry_out_of_sequence(&mut self.context, group);
         if group == RaftGroupId::METADATA
             && matches!(self.context.driver.leadership(group), Some(Leadership::Leader { .. }))
@@ -402,7 +402,7 @@ impl Shard {
             self.on_controller(|controller, context| controller.leadership_confirmed(context));
         }
         for number in self.clients.waiting_for(group) {
-            if let Some((call, request)) = self.clients.take_heard(number, group) {
+            if let Some((call, request)) = self.clients.take_confirmed(number, group) {
                 self.serve(call, request);
             }
         }
@@ -457,12 +457,12 @@ impl Shard {
             false => self.coordinators.end(&mut self.context, group),
         }
         if !leads {
-            self.quorum_heard(group);
+            self.on_quorum_contact(group);
         }
         if group == RaftGroupId::METADATA {
-            let is_image_under_way = self.storage.is_being_reset(group);
+            let is_image_in_progress = self.storage.is_being_reset(group);
             self.on_controller(|controller, context| match leads {
-                true => controller.lead(context, is_image_under_way),
+                true => controller.lead(context, is_image_in_progress),
                 false => controller.resign(context),
             });
         }

@@ -7,7 +7,7 @@
 //! this shard.
 //!
 //! Invariants: a query is answered within [`WAIT_MS`], with the results known by then. Each query has at most
-//! [`UNDER_WAY_MAX`] requests in flight per node. The requests therefore do not crowd Raft frames out of a
+//! [`IN_FLIGHT_MAX`] requests in flight per node. The requests therefore do not crowd Raft frames out of a
 //! peer connection, and an unresponsive node does not delay the requests to other nodes.
 
 use std::collections::BTreeMap;
@@ -24,7 +24,7 @@ use super::message::{Call, PeerMessage, Reply};
 /// Maximum time that a query waits for an unresponsive leader.
 const WAIT_MS: u64 = 500;
 /// Maximum number of unanswered requests per query and node.
-const UNDER_WAY_MAX: usize = 64;
+const IN_FLIGHT_MAX: usize = 64;
 /// Maximum number of concurrent queries.
 const QUERIES_MAX: usize = 64;
 
@@ -42,13 +42,13 @@ struct Query {
     /// The high watermarks received so far, in request order.
     found: Vec<Option<KafkaOffset>>,
     /// Requests not yet sent, by leader node.
-    unsent: BTreeMap<NodeId, Vec<Question>>,
+    unsent: BTreeMap<NodeId, Vec<PendingQuery>>,
     /// Requests in flight, by the partition's index in the query.
-    under_way: BTreeMap<u32, ShareKey>,
+    in_progress: BTreeMap<u32, ShareKey>,
 }
 
-struct Question {
-    place: u32,
+struct PendingQuery {
+    index: u32,
     group: RaftGroupId,
     key: ShareKey,
 }
@@ -66,21 +66,21 @@ impl WatermarkQueries {
             ends_ms: context.now.mono_ms + WAIT_MS,
             found: vec![None; partitions.len()],
             unsent: BTreeMap::new(),
-            under_way: BTreeMap::new(),
+            in_progress: BTreeMap::new(),
         };
-        for (place, &(topic_id, partition)) in (0..).zip(partitions) {
+        for (index, &(topic_id, partition)) in (0..).zip(partitions) {
             let Some(view) = context.snapshot.partition(&topic_id, partition) else { continue };
-            let answers =
+            let responses =
                 |node: &NodeId| context.nodes_up.contains(node) && !context.is_older_than(*node, GROUPS_FROM);
-            if let Some(node) = view.leader.map(|leader| leader.node).filter(answers) {
+            if let Some(node) = view.leader.map(|leader| leader.node).filter(responses) {
                 let key = ShareKey { topic_id, partition, ..ShareKey::default() };
-                query.unsent.entry(node).or_default().push(Question { place, group: view.group, key });
+                query.unsent.entry(node).or_default().push(PendingQuery { index, group: view.group, key });
             }
         }
         for node in query.unsent.keys().copied().collect::<Vec<_>>() {
-            query.ask(context, node, UNDER_WAY_MAX);
+            query.send(context, node, IN_FLIGHT_MAX);
         }
-        if query.under_way.is_empty() {
+        if query.in_progress.is_empty() {
             return context.reply(call, Reply::Watermarks(query.found));
         }
         context.set_timer(query.ends_ms, Timer::Watermarks(query.number));
@@ -88,17 +88,17 @@ impl WatermarkQueries {
     }
 
     /// Handles one response from a node, and sends that node the next request.
-    pub(super) fn answered(&mut self, context: &mut ShardContext, from: NodeId, answer: &ShareMessage) {
-        let (number, place) = ((answer.number >> 32) as u32, answer.number as u32);
+    pub(super) fn on_response(&mut self, context: &mut ShardContext, from: NodeId, response: &ShareMessage) {
+        let (number, index) = ((response.number >> 32) as u32, response.number as u32);
         // Query numbers restart when this node restarts. A late response to the previous process may
         // therefore have the same number but be about another partition, so compare the key too.
-        let is_awaited = |query: &&mut Query| query.under_way.get(&place) == Some(&answer.key);
+        let is_awaited = |query: &&mut Query| query.in_progress.get(&index) == Some(&response.key);
         let Some(query) = self.open.get_mut(&number).filter(is_awaited) else { return };
-        query.under_way.remove(&place);
-        query.found[place as usize] =
-            (answer.code() == ErrorCode::None).then_some(KafkaOffset(answer.end_offset));
-        query.ask(context, from, 1);
-        if query.under_way.is_empty() {
+        query.in_progress.remove(&index);
+        query.found[index as usize] =
+            (response.code() == ErrorCode::None).then_some(KafkaOffset(response.end_offset));
+        query.send(context, from, 1);
+        if query.in_progress.is_empty() {
             self.finish(context, number);
         }
     }
@@ -113,18 +113,18 @@ impl WatermarkQueries {
 
 impl Query {
     /// Sends up to `count` of the unsent requests for a node.
-    fn ask(&mut self, context: &mut ShardContext, node: NodeId, count: usize) {
+    fn send(&mut self, context: &mut ShardContext, node: NodeId, count: usize) {
         let Some(unsent) = self.unsent.get_mut(&node) else { return };
-        for Question { place, group, key } in unsent.drain(unsent.len().saturating_sub(count)..) {
-            self.under_way.insert(place, key.clone());
+        for PendingQuery { index, group, key } in unsent.drain(unsent.len().saturating_sub(count)..) {
+            self.in_progress.insert(index, key.clone());
             let message = ShareMessage {
                 asker: RaftGroupId::METADATA.0.cast_signed(),
-                number: (i64::from(self.number) << 32) | i64::from(place),
+                number: (i64::from(self.number) << 32) | i64::from(index),
                 operation: Operation::End,
                 key,
                 ..ShareMessage::default()
             };
-            context.tell(node, PeerMessage::Share { group, message });
+            context.send_to_node(node, PeerMessage::Share { group, message });
         }
     }
 }

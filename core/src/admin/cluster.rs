@@ -4,18 +4,18 @@ use chronik_wal::types::NodeId;
 use serde_json::{Value, json};
 
 use super::NodeView;
-use super::inspect::{Answers, inspect};
+use super::inspect::{Replies, inspect};
 use super::request::Response;
 use crate::metadata::snapshot::Snapshot;
 use crate::shard::report::{LinkReport, MemberReport, MetadataReport, RaftReport, ReportScope};
 
 /// `/v1/cluster`.
 pub(super) fn cluster(view: &NodeView) -> Response {
-    let answers = inspect(view, &ReportScope::default());
+    let responses = inspect(view, &ReportScope::default());
     let snapshot = view.snapshot.load();
-    let metadata = metadata(&answers);
+    let metadata = metadata(&responses);
     let obstacles: Vec<&str> =
-        answers.reports.iter().filter_map(|report| report.obstacle.as_deref()).collect();
+        responses.reports.iter().filter_map(|report| report.obstacle.as_deref()).collect();
     let nodes: Vec<Value> = snapshot.brokers.keys().map(|id| node(&snapshot, view.node, *id)).collect();
     let body = json!({
         "cluster_id": snapshot.cluster_id.as_deref(),
@@ -24,15 +24,15 @@ pub(super) fn cluster(view: &NodeView) -> Response {
         "not_formed_because": obstacles,
         "nodes": nodes,
         "metadata_group": metadata.map(|metadata| raft(&metadata.raft)),
-        "links": links(&answers),
-        "silent_shards": answers.silent.iter().map(|shard| shard.0).collect::<Vec<_>>(),
+        "links": links(&responses),
+        "silent_shards": responses.silent.iter().map(|shard| shard.0).collect::<Vec<_>>(),
     });
     Response::json(200, &body)
 }
 
 /// Returns shard 0's report on the metadata quorum.
-pub(super) fn metadata(answers: &Answers) -> Option<&MetadataReport> {
-    answers.reports.iter().find_map(|report| report.metadata.as_ref())
+pub(super) fn metadata(responses: &Replies) -> Option<&MetadataReport> {
+    responses.reports.iter().find_map(|report| report.metadata.as_ref())
 }
 
 fn node(snapshot: &Snapshot, own: NodeId, id: NodeId) -> Value {
@@ -72,9 +72,9 @@ pub(super) fn raft(report: &RaftReport) -> Value {
     })
 }
 
-fn links(answers: &Answers) -> Vec<Value> {
+fn links(responses: &Replies) -> Vec<Value> {
     let all =
-        answers.reports.iter().flat_map(|report| report.links.iter().map(move |link| (report.shard, link)));
+        responses.reports.iter().flat_map(|report| report.links.iter().map(move |link| (report.shard, link)));
     let one = |(shard, link): (chronik_wal::types::ShardId, &LinkReport)| {
         json!({
             "shard": shard.0,

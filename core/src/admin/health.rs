@@ -17,7 +17,7 @@ use chronik_wal::types::NodeId;
 use serde_json::{Value, json};
 
 use super::collector::Families;
-use super::inspect::{Answers, inspect, name_of};
+use super::inspect::{Replies, inspect, name_of};
 use super::request::Response;
 use super::{NodeView, State, certificates};
 use crate::conditions::{NodeState, STALE_ACLS};
@@ -29,7 +29,7 @@ const DEGRADED_NAMED_MAX: usize = 100;
 
 /// The result of a health check: the reasons why the node is not live or not ready, and its other faults.
 #[derive(Clone, Debug, Default)]
-struct Verdict {
+struct Health {
     reasons: Vec<String>,
     /// Faults that do not affect readiness.
     warnings: Vec<String>,
@@ -38,7 +38,7 @@ struct Verdict {
     degraded: Vec<(String, String)>,
 }
 
-impl Verdict {
+impl Health {
     fn holds(&self) -> bool {
         self.reasons.is_empty()
     }
@@ -60,18 +60,18 @@ impl Verdict {
 
 /// `/health/live`.
 pub(super) fn live(state: &State) -> Response {
-    respond(&liveness(ask(state).as_ref()), "live")
+    respond(&liveness(inspect_shards(state).as_ref()), "live")
 }
 
 /// `/health/ready`.
 pub(super) fn ready(state: &State) -> Response {
-    respond(&readiness(state, ask(state).as_ref()), "ready")
+    respond(&readiness(state, inspect_shards(state).as_ref()), "ready")
 }
 
 /// `/health`.
 pub(super) fn both(state: &State) -> Response {
-    let answers = ask(state);
-    let (live, ready) = (liveness(answers.as_ref()), readiness(state, answers.as_ref()));
+    let responses = inspect_shards(state);
+    let (live, ready) = (liveness(responses.as_ref()), readiness(state, responses.as_ref()));
     let holds = live.holds() && ready.holds();
     let mut body = ready.json("ready");
     body["status"] = json!(if holds { "ok" } else { "failing" });
@@ -79,27 +79,27 @@ pub(super) fn both(state: &State) -> Response {
     Response::json(if holds { 200 } else { 503 }, &body)
 }
 
-fn respond(verdict: &Verdict, what: &str) -> Response {
-    Response::json(if verdict.holds() { 200 } else { 503 }, &verdict.json(what))
+fn respond(health: &Health, what: &str) -> Response {
+    Response::json(if health.holds() { 200 } else { 503 }, &health.json(what))
 }
 
-fn ask(state: &State) -> Option<Answers> {
+fn inspect_shards(state: &State) -> Option<Replies> {
     // A shard that has shut down does not reply, which is not a fault.
     state.view.get().filter(|_| !state.is_stopping()).map(|view| inspect(view, &ReportScope::default()))
 }
 
-fn silent(answers: &Answers) -> impl Iterator<Item = String> {
-    answers.silent.iter().map(|shard| format!("shard {} did not respond within a second", shard.0))
+fn silent(responses: &Replies) -> impl Iterator<Item = String> {
+    responses.silent.iter().map(|shard| format!("shard {} did not respond within a second", shard.0))
 }
 
-fn liveness(answers: Option<&Answers>) -> Verdict {
-    let reasons = answers.into_iter().flat_map(silent).collect();
-    Verdict { reasons, ..Verdict::default() }
+fn liveness(responses: Option<&Replies>) -> Health {
+    let reasons = responses.into_iter().flat_map(silent).collect();
+    Health { reasons, ..Health::default() }
 }
 
-fn readiness(state: &State, answers: Option<&Answers>) -> Verdict {
-    let mut verdict = Verdict { warnings: expiring_certificates(state), ..Verdict::default() };
-    let reasons = &mut verdict.reasons;
+fn readiness(state: &State, responses: Option<&Replies>) -> Health {
+    let mut health = Health { warnings: expiring_certificates(state), ..Health::default() };
+    let reasons = &mut health.reasons;
     if state.is_stopping() {
         reasons.push("stopping: no new connections are accepted".to_owned());
     }
@@ -107,62 +107,62 @@ fn readiness(state: &State, answers: Option<&Answers>) -> Verdict {
         reasons.push(
             "starting: recovery is in progress, the listeners do not accept connections yet".to_owned(),
         );
-        return verdict;
+        return health;
     };
     // ORDER: read `is_open` before loading the snapshot. Once the node accepts clients, the snapshot contains
     // the node's registration. If the node has a new disk, the snapshot then also contains the replicas
     // assigned to that disk.
     let is_open = state.is_open();
     let snapshot = view.snapshot.load();
-    let Some(answers) = answers else {
+    let Some(responses) = responses else {
         if snapshot.controller.is_none() {
             reasons.push("the metadata quorum has no leader".to_owned());
         }
-        return verdict;
+        return health;
     };
-    reasons.extend(silent(answers));
-    reasons.extend(leaderless(&snapshot, answers));
-    verdict.conditions = conditions(state, view, answers);
-    verdict.conditions.retain_topics(|_| !state.protection.is_on());
+    reasons.extend(silent(responses));
+    reasons.extend(leaderless(&snapshot, responses));
+    health.conditions = conditions(state, view, responses);
+    health.conditions.retain_topics(|_| !state.protection.is_on());
     // These kinds are among the reasons instead.
     let is_reason = |one: &Condition| {
         [Kind::NoController, Kind::ShardUnresponsive, Kind::ReplicaCorrupt, Kind::AclsStale]
             .into_iter()
             .any(|kind| one.is(kind))
     };
-    verdict.warnings =
-        verdict.conditions.iter().filter(|one| !is_reason(one)).map(Condition::summary).collect();
-    reasons.extend(answers.reports.iter().filter_map(|report| report.obstacle.clone()));
-    verdict.degraded = damaged(&snapshot, answers);
-    let count = verdict.degraded.len();
+    health.warnings =
+        health.conditions.iter().filter(|one| !is_reason(one)).map(Condition::summary).collect();
+    reasons.extend(responses.reports.iter().filter_map(|report| report.obstacle.clone()));
+    health.degraded = corrupt(&snapshot, responses);
+    let count = health.degraded.len();
     if count > 0 {
-        verdict.reasons.push(format!(
+        health.reasons.push(format!(
             "{count} corrupt partitions are offline; the server log explains how to repair each"
         ));
     }
     if state.protection.is_on() {
         // Authorized users can get the names from `/v1/status`.
-        verdict.degraded.clear();
+        health.degraded.clear();
     }
-    if verdict.holds() && !is_open {
-        let why = "starting: clients are accepted once this node is registered in its cluster";
-        verdict.reasons.push(why.to_owned());
+    if health.holds() && !is_open {
+        let reason = "starting: clients are accepted once this node is registered in its cluster";
+        health.reasons.push(reason.to_owned());
     }
     // Checked only until the node has caught up once: a later lag or election must not take every node out of
     // service.
-    if verdict.holds() && !state.caught_up.load(Ordering::Relaxed) {
-        verdict.reasons.extend(catching_up(&snapshot, answers));
-        state.caught_up.fetch_or(verdict.holds(), Ordering::Relaxed);
+    if health.holds() && !state.caught_up.load(Ordering::Relaxed) {
+        health.reasons.extend(catching_up(&snapshot, responses));
+        state.caught_up.fetch_or(health.holds(), Ordering::Relaxed);
     }
-    if verdict.holds() && state.protection.security.is_behind(clock::boottime_ms) {
-        verdict.reasons.push(STALE_ACLS.to_owned());
+    if health.holds() && state.protection.security.is_behind(clock::boottime_ms) {
+        health.reasons.push(STALE_ACLS.to_owned());
     }
-    verdict
+    health
 }
 
 /// Returns a reason if this node is still catching up, in which case a rolling restart must not continue.
-fn catching_up(snapshot: &Snapshot, answers: &Answers) -> Option<String> {
-    if super::cluster::metadata(answers).is_some_and(|metadata| metadata.is_joining) {
+fn catching_up(snapshot: &Snapshot, responses: &Replies) -> Option<String> {
+    if super::cluster::metadata(responses).is_some_and(|metadata| metadata.is_joining) {
         return Some("catching up: this node is not yet a voter in the metadata quorum".to_owned());
     }
     let partitions = snapshot.topics.values().flat_map(|topic| &topic.partitions);
@@ -171,7 +171,7 @@ fn catching_up(snapshot: &Snapshot, answers: &Answers) -> Option<String> {
         here.partition(|partition| has_quorum(snapshot, partition));
     // Until a partition's leader has contacted this node, the node knows only the ISR from before its
     // restart. Replicas without a known leader therefore also count as not in sync.
-    let leaderless: usize = answers.reports.iter().map(|report| report.totals.offline).sum();
+    let leaderless: usize = responses.reports.iter().map(|report| report.totals.offline).sum();
     let behind = possible.into_iter().filter(|partition| is_behind(snapshot.node, partition)).count();
     let count = behind.max(leaderless.saturating_sub(without_quorum.len()));
     (count > 0).then(|| {
@@ -198,14 +198,14 @@ fn is_behind(node: NodeId, partition: &PartitionView) -> bool {
 
 /// Returns a reason if the metadata quorum has no leader. Metadata cannot be changed in that state, although
 /// clients that only produce and consume may not notice.
-fn leaderless(snapshot: &Snapshot, answers: &Answers) -> Option<String> {
-    let Some(metadata) = super::cluster::metadata(answers) else {
+fn leaderless(snapshot: &Snapshot, responses: &Replies) -> Option<String> {
+    let Some(metadata) = super::cluster::metadata(responses) else {
         return snapshot.controller.is_none().then(|| "the metadata quorum has no leader".to_owned());
     };
     match metadata.raft.role {
         "leader" | "follower" => None,
         // A cluster that has not formed yet reports its own reason.
-        "absent" if answers.reports.iter().any(|report| report.obstacle.is_some()) => None,
+        "absent" if responses.reports.iter().any(|report| report.obstacle.is_some()) => None,
         _ => {
             let away: Vec<String> = unreachable(snapshot, metadata).iter().map(ToString::to_string).collect();
             let members = snapshot.brokers.len();
@@ -235,11 +235,11 @@ fn expiring_certificates(state: &State) -> Vec<String> {
 }
 
 /// Returns the node's health conditions.
-fn conditions(state: &State, view: &NodeView, answers: &Answers) -> Conditions {
+fn conditions(state: &State, view: &NodeView, responses: &Replies) -> Conditions {
     let snapshot = view.snapshot.load();
     let node = NodeState {
         snapshot: &snapshot,
-        shards: answers.reports.iter().map(|report| &report.totals).collect(),
+        shards: responses.reports.iter().map(|report| &report.totals).collect(),
         mirrors: view.mirrors.status(&snapshot),
         store_url: view.store_url.as_deref(),
         shows_store_details: !state.protection.is_on(),
@@ -253,8 +253,8 @@ fn conditions(state: &State, view: &NodeView, answers: &Answers) -> Conditions {
 }
 
 /// Adds a series for each kind of condition.
-pub(super) fn metrics(families: &mut Families, state: &State, view: &NodeView, answers: &Answers) {
-    let found = conditions(state, view, answers);
+pub(super) fn metrics(families: &mut Families, state: &State, view: &NodeView, responses: &Replies) {
+    let found = conditions(state, view, responses);
     families.gauge("chronik_health_condition", "Partitions or nodes for which this node reports a health condition. /health has the cause and the remedy.");
     for kind in Kind::ALL {
         let labels =
@@ -272,7 +272,7 @@ pub(super) fn metrics_only(state: &State, view: &NodeView) -> Response {
 }
 
 /// Returns the name and reason of each corrupt partition, across all shards.
-pub(super) fn damaged(snapshot: &Snapshot, answers: &Answers) -> Vec<(String, String)> {
-    let damaged = answers.reports.iter().flat_map(|report| &report.damaged);
-    damaged.map(|(group, reason)| (name_of(snapshot, *group), reason.clone())).collect()
+pub(super) fn corrupt(snapshot: &Snapshot, responses: &Replies) -> Vec<(String, String)> {
+    let corrupt = responses.reports.iter().flat_map(|report| &report.damaged);
+    corrupt.map(|(group, reason)| (name_of(snapshot, *group), reason.clone())).collect()
 }

@@ -25,7 +25,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(2);
 
 /// The replies of the shards.
 #[derive(Debug)]
-pub(super) struct Answers {
+pub(super) struct Replies {
     /// The reports, in shard order.
     pub(super) reports: Vec<ShardReport>,
     /// The shards that did not reply.
@@ -33,49 +33,53 @@ pub(super) struct Answers {
 }
 
 /// Requests a report from every shard.
-pub(super) fn inspect(view: &NodeView, scope: &ReportScope) -> Answers {
+pub(super) fn inspect(view: &NodeView, scope: &ReportScope) -> Replies {
     let deadline = Instant::now() + REPLY_TIMEOUT;
-    let (answer, answers) = mpsc::channel();
+    let (response, responses) = mpsc::channel();
     for shard in &view.shards {
-        post(shard, MailboxItem::Inspect(Inquiry { scope: scope.clone(), answer: answer.clone() }), deadline);
+        post(
+            shard,
+            MailboxItem::Inspect(Inquiry { scope: scope.clone(), answer: response.clone() }),
+            deadline,
+        );
     }
-    drop(answer);
+    drop(response);
     let mut reports = BTreeMap::new();
     while reports.len() < view.shards.len() {
         let left = deadline.saturating_duration_since(Instant::now());
         // Returns early when every shard has replied or exited.
-        let Ok(report) = answers.recv_timeout(left) else { break };
+        let Ok(report) = responses.recv_timeout(left) else { break };
         reports.insert(report.shard, report);
     }
     let all = (0..view.shards.len()).map(|number| ShardId(number as u16));
     let silent = all.filter(|shard| !reports.contains_key(shard)).collect();
-    Answers { reports: reports.into_values().collect(), silent }
+    Replies { reports: reports.into_values().collect(), silent }
 }
 
 /// Returns the high watermarks of partitions that other nodes lead, in the order given. Empty if shard 0 does
 /// not reply.
 pub(super) fn watermarks_elsewhere(
     view: &NodeView,
-    answers: &Answers,
+    responses: &Replies,
     partitions: Vec<(Uuid, i32)>,
 ) -> Vec<Option<KafkaOffset>> {
-    let is_worth_it = !partitions.is_empty() && !answers.silent.contains(&ShardId(0));
+    let is_worth_it = !partitions.is_empty() && !responses.silent.contains(&ShardId(0));
     let Some(shard) = view.shards.first().filter(|_| is_worth_it) else { return Vec::new() };
     let deadline = Instant::now() + REPLY_TIMEOUT;
-    let (answer, reply) = mpsc::channel();
-    post(shard, MailboxItem::Ask(Request::Watermarks(partitions), answer), deadline);
+    let (response, reply) = mpsc::channel();
+    post(shard, MailboxItem::Ask(Request::Watermarks(partitions), response), deadline);
     match reply.recv_timeout(deadline.saturating_duration_since(Instant::now())) {
         Ok(Reply::Watermarks(found)) => found,
         _ => Vec::new(),
     }
 }
 
-fn post(shard: &Sender<MailboxItem>, mut mail: MailboxItem, deadline: Instant) {
-    while let Err(Full(back)) = shard.try_send(mail) {
+fn post(shard: &Sender<MailboxItem>, mut messages: MailboxItem, deadline: Instant) {
+    while let Err(Full(back)) = shard.try_send(messages) {
         if Instant::now() >= deadline || shard.is_closed() {
             return;
         }
-        mail = back;
+        messages = back;
         thread::sleep(RETRY_PAUSE);
     }
 }

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use chronik_wal::types::{KafkaOffset, RaftGroupId};
 
 use super::NodeView;
-use super::inspect::{Answers, watermarks_elsewhere};
+use super::inspect::{Replies, watermarks_elsewhere};
 use crate::coordinator::report::{CommittedOffset, GroupReport};
 use crate::metadata::snapshot::Snapshot;
 
@@ -26,11 +26,11 @@ impl Watermarks {
     /// partitions, waits for their responses.
     pub(super) fn find<'a>(
         view: &NodeView,
-        answers: &Answers,
+        responses: &Replies,
         offsets: impl Iterator<Item = &'a CommittedOffset>,
     ) -> Self {
         let snapshot = view.snapshot.load_full();
-        let here = answers.reports.iter().flat_map(|report| report.high_watermarks.iter().copied());
+        let here = responses.reports.iter().flat_map(|report| report.high_watermarks.iter().copied());
         let mut by_group: BTreeMap<_, _> = here.collect();
         let led_elsewhere: BTreeSet<_> = offsets
             .filter_map(|at| {
@@ -40,8 +40,8 @@ impl Watermarks {
             })
             .collect();
         let (groups, partitions): (Vec<_>, Vec<_>) = led_elsewhere.into_iter().unzip();
-        let told = groups.into_iter().zip(watermarks_elsewhere(view, answers, partitions));
-        by_group.extend(told.filter_map(|(group, end)| Some((group, end?))));
+        let reported = groups.into_iter().zip(watermarks_elsewhere(view, responses, partitions));
+        by_group.extend(reported.filter_map(|(group, end)| Some((group, end?))));
         Self { snapshot, by_group }
     }
 

@@ -61,7 +61,7 @@ pub(crate) use self::credentials::Credentials;
 pub(crate) use self::protection::Protection;
 use self::request::{Get, Response};
 use crate::client_metrics::ClientMetrics;
-use crate::http::{self, Limits, Server, Site, Visitor};
+use crate::http::{self, ClientInfo, Limits, Server, Site};
 use crate::metadata::snapshot::Snapshot;
 use crate::metrics::ShardMetrics;
 use crate::mirror::Mirrors;
@@ -158,8 +158,8 @@ impl Site for State {
         Limits { head_bytes, body_bytes: 0, workers: WORKERS_MAX, keeps_alive: false, niceness: 0 }
     }
 
-    fn respond(&self, request: &http::Request, visitor: &Visitor) -> http::Response {
-        Get::of(request).map_or_else(|refusal| refusal, |get| answer(self, &get, visitor)).into()
+    fn respond(&self, request: &http::Request, client: &ClientInfo) -> http::Response {
+        Get::of(request).map_or_else(|rejection| rejection, |get| route(self, &get, client)).into()
     }
 
     fn reject(&self, status: u16, reason: &str) -> http::Response {
@@ -215,7 +215,7 @@ impl AdminEndpoint {
 }
 
 /// Routes a request to the handler of its path.
-fn answer(state: &State, get: &Get, visitor: &Visitor) -> Response {
+fn route(state: &State, get: &Get, client: &ClientInfo) -> Response {
     match get.path() {
         "/health" => return health::both(state),
         "/health/live" => return health::live(state),
@@ -229,12 +229,12 @@ fn answer(state: &State, get: &Get, visitor: &Visitor) -> Response {
         return Response::error(503, "starting: recovery is in progress");
     };
     let security = view.snapshot.load().security.clone();
-    if let Err(refusal) = state.protection.admit(get, visitor, &security) {
-        let is_stale = refusal.status == 403 && state.protection.security.is_behind(clock::boottime_ms);
+    if let Err(rejection) = state.protection.admit(get, client, &security) {
+        let is_stale = rejection.status == 403 && state.protection.security.is_behind(clock::boottime_ms);
         return if is_stale && get.path() == "/metrics" {
             health::metrics_only(state, view)
         } else {
-            refusal
+            rejection
         };
     }
     match get.path() {

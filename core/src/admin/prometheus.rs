@@ -13,7 +13,7 @@ use std::sync::atomic::Ordering;
 use chronik_net::codec::{ApiKey, SUPPORTED};
 
 use super::collector::{Families, Labels};
-use super::inspect::{Answers, inspect};
+use super::inspect::{Replies, inspect};
 use super::lag::Watermarks;
 use super::process::{Process, disk};
 use super::request::Response;
@@ -49,10 +49,10 @@ const GROUP_STATES: [&str; 8] = [
 const ALWAYS_TIMED: [ApiKey; 2] = [ApiKey::Produce, ApiKey::Fetch];
 
 /// A metric family: name, help text, and the function that reads its value.
-pub(super) type Figure<Read> = (&'static str, &'static str, Read);
+pub(super) type Family<Read> = (&'static str, &'static str, Read);
 type CounterOf = fn(&ShardMetrics) -> &Counter;
 type TotalOf = fn(&Totals) -> usize;
-type PartitionFigure = fn(&PartitionReport) -> i64;
+type PartitionValue = fn(&PartitionReport) -> i64;
 
 /// `/metrics`.
 pub(super) fn metrics(state: &State, view: &NodeView) -> Response {
@@ -61,27 +61,27 @@ pub(super) fn metrics(state: &State, view: &NodeView) -> Response {
         groups: Some(GroupPage { after: None, limit: GROUPS_MAX, offsets_max: OFFSETS_MAX }),
         transactions: None,
     };
-    let answers = inspect(view, &scope);
+    let responses = inspect(view, &scope);
     let mut families = Families::default();
     node(&mut families, state, view);
-    shards(&mut families, view, &answers);
-    wal(&mut families, view, &answers);
+    shards(&mut families, view, &responses);
+    wal(&mut families, view, &responses);
     compaction(&mut families, view);
     integrity(&mut families, view);
-    super::health::metrics(&mut families, state, view, &answers);
-    transactions::metrics(&mut families, &answers);
-    super::shares::metrics(&mut families, &answers);
-    super::tiering::metrics(&mut families, &super::tiering::figures(&answers));
+    super::health::metrics(&mut families, state, view, &responses);
+    transactions::metrics(&mut families, &responses);
+    super::shares::metrics(&mut families, &responses);
+    super::tiering::metrics(&mut families, &super::tiering::stats(&responses));
     super::mirrors::metrics(&mut families, &view.mirrors.status(&view.snapshot.load()));
     super::client_metrics::metrics(&mut families, view);
     requests(&mut families, view);
     traffic(&mut families, view);
-    cluster(&mut families, view, &answers);
-    raft_metrics::raft(&mut families, view, &answers);
-    raft_metrics::links(&mut families, &answers);
+    cluster(&mut families, view, &responses);
+    raft_metrics::raft(&mut families, view, &responses);
+    raft_metrics::links(&mut families, &responses);
     security_metrics::security(&mut families, &state.protection, view);
-    let partitions_left_out = partitions(&mut families, &answers);
-    let (groups_left_out, offsets_left_out) = groups(&mut families, view, &answers);
+    let partitions_left_out = partitions(&mut families, &responses);
+    let (groups_left_out, offsets_left_out) = groups(&mut families, view, &responses);
     families
         .gauge(
             "chronik_metrics_left_out",
@@ -178,19 +178,19 @@ fn by_cause(families: &mut Families, view: &NodeView, set: impl Fn(&mut Families
 }
 
 /// Adds one sample per shard from the shard's report.
-pub(super) fn by_shard_report(families: &mut Families, answers: &Answers, value: impl Fn(&Totals) -> u64) {
-    for report in &answers.reports {
+pub(super) fn by_shard_report(families: &mut Families, responses: &Replies, value: impl Fn(&Totals) -> u64) {
+    for report in &responses.reports {
         families.set(label("shard", report.shard.0), value(&report.totals));
     }
 }
 
-fn shards(families: &mut Families, view: &NodeView, answers: &Answers) {
+fn shards(families: &mut Families, view: &NodeView, responses: &Replies) {
     families
         .gauge("chronik_shard_up", "1 if the shard responded to this scrape within a second, otherwise 0.");
-    for report in &answers.reports {
+    for report in &responses.reports {
         families.set(label("shard", report.shard.0), 1);
     }
-    for shard in &answers.silent {
+    for shard in &responses.silent {
         families.set(label("shard", shard.0), 0);
     }
     families.counter(
@@ -210,12 +210,12 @@ fn shards(families: &mut Families, view: &NodeView, answers: &Answers) {
         )
         .set_float(vec![], sum(view, |metrics| &metrics.background_wait_us) as f64 / 1e6);
     families.gauge("chronik_shard_leaders", "Partitions that the shard leads.");
-    by_shard_report(families, answers, |totals| totals.leaders as u64);
+    by_shard_report(families, responses, |totals| totals.leaders as u64);
     families.gauge("chronik_shard_partitions", "Partition replicas on the shard.");
-    by_shard_report(families, answers, |totals| totals.partitions as u64);
+    by_shard_report(families, responses, |totals| totals.partitions as u64);
     families.gauge("chronik_shard_size_bytes", "Size of the partition logs of all replicas on the shard.");
-    by_shard_report(families, answers, |totals| totals.log_bytes);
-    if let Some(report) = answers.reports.first() {
+    by_shard_report(families, responses, |totals| totals.log_bytes);
+    if let Some(report) = responses.reports.first() {
         families
             .gauge(
                 "chronik_disk_reserve_bytes",
@@ -258,27 +258,27 @@ fn shards(families: &mut Families, view: &NodeView, answers: &Answers) {
         "chronik_tail_bytes",
         "Bytes of partition log entries in memory: not yet written to files, or cached for consumers.",
     );
-    by_shard_report(families, answers, |totals| totals.tail_bytes);
+    by_shard_report(families, responses, |totals| totals.tail_bytes);
     families.gauge(
         "chronik_produce_waiting",
         "Produce requests (counted per shard) waiting for their batches to become durable.",
     );
-    by_shard_report(families, answers, |totals| totals.produces as u64);
+    by_shard_report(families, responses, |totals| totals.produces as u64);
     families.gauge(
         "chronik_produce_stalled",
         "Produce requests (counted per shard) waiting for free memory or WAL space.",
     );
-    by_shard_report(families, answers, |totals| totals.stalled as u64);
+    by_shard_report(families, responses, |totals| totals.stalled as u64);
     families.gauge("chronik_fetch_waiting", "Fetch requests waiting for records or for a file read.");
-    by_shard_report(families, answers, |totals| totals.fetches as u64);
+    by_shard_report(families, responses, |totals| totals.fetches as u64);
     families.gauge(
         "chronik_file_jobs",
         "File operations that are queued for helper threads or are running on them.",
     );
-    by_shard_report(families, answers, |totals| totals.jobs as u64);
+    by_shard_report(families, responses, |totals| totals.jobs as u64);
 }
 
-fn wal(families: &mut Families, view: &NodeView, answers: &Answers) {
+fn wal(families: &mut Families, view: &NodeView, responses: &Replies) {
     families.histogram("chronik_wal_write_seconds", "Duration of one WAL write, including its fdatasync.");
     for (number, metrics) in view.metrics.iter().enumerate() {
         families.set_latency(label("shard", number), [&metrics.wal_sync]);
@@ -291,9 +291,9 @@ fn wal(families: &mut Families, view: &NodeView, answers: &Answers) {
     );
     by_shard(families, view, |metrics| &metrics.file_bytes);
     families.gauge("chronik_wal_used_bytes", "Bytes of the WAL that a restart would read.");
-    by_shard_report(families, answers, |totals| totals.wal_used_bytes);
+    by_shard_report(families, responses, |totals| totals.wal_used_bytes);
     families.gauge("chronik_wal_pending_bytes", "Bytes waiting for the next WAL write.");
-    by_shard_report(families, answers, |totals| totals.wal_pending_bytes);
+    by_shard_report(families, responses, |totals| totals.wal_pending_bytes);
 }
 
 fn integrity(families: &mut Families, view: &NodeView) {
@@ -364,7 +364,7 @@ fn requests(families: &mut Families, view: &NodeView) {
 }
 
 fn traffic(families: &mut Families, view: &NodeView) {
-    let counters: [Figure<CounterOf>; 5] = [
+    let counters: [Family<CounterOf>; 5] = [
         ("chronik_record_bytes_in_total", "Bytes of record batches received.", |m| &m.bytes_in),
         ("chronik_records_in_total", "Records received.", |m| &m.records_in),
         ("chronik_record_bytes_out_total", "Bytes of record batches sent.", |m| &m.bytes_out),
@@ -425,7 +425,7 @@ fn traffic(families: &mut Families, view: &NodeView) {
         .set(vec![], sum(view, |metrics| &metrics.leadership_changes));
 }
 
-fn cluster(families: &mut Families, view: &NodeView, answers: &Answers) {
+fn cluster(families: &mut Families, view: &NodeView, responses: &Replies) {
     let snapshot = view.snapshot.load();
     let is_controller = snapshot.controller == Some(view.node);
     families
@@ -439,7 +439,7 @@ fn cluster(families: &mut Families, view: &NodeView, answers: &Answers) {
         .gauge("chronik_topics", "Topics of the cluster, internal ones included.")
         .set(vec![], snapshot.topics.len());
     let all = |figure: fn(&Totals) -> usize| {
-        answers.reports.iter().map(|report| figure(&report.totals)).sum::<usize>()
+        responses.reports.iter().map(|report| figure(&report.totals)).sum::<usize>()
     };
     families
         .gauge(
@@ -447,7 +447,7 @@ fn cluster(families: &mut Families, view: &NodeView, answers: &Answers) {
             "Registered brokers that are fenced as unreachable, according to this node's metadata.",
         )
         .set(vec![], snapshot.fenced.len());
-    let gauges: [Figure<TotalOf>; 9] = [
+    let gauges: [Family<TotalOf>; 9] = [
         ("chronik_partitions", "Partition replicas on this node.", |t| t.partitions),
         ("chronik_leaders", "Partitions led by this node.", |t| t.leaders),
         (
@@ -484,24 +484,24 @@ fn cluster(families: &mut Families, view: &NodeView, answers: &Answers) {
     for (name, help, figure) in gauges {
         families.gauge(name, help).set(vec![], all(figure));
     }
-    let damaged: usize = answers.reports.iter().map(|report| report.damaged.len()).sum();
+    let corrupt: usize = responses.reports.iter().map(|report| report.damaged.len()).sum();
     families
         .gauge(
             "chronik_damaged_partitions",
             "Replicas on this node whose partition log is corrupt or has lost data. /health lists them.",
         )
-        .set(vec![], damaged);
+        .set(vec![], corrupt);
 }
 
 /// Adds the per-partition series. Returns the number of partitions omitted.
-fn partitions(families: &mut Families, answers: &Answers) -> usize {
+fn partitions(families: &mut Families, responses: &Replies) -> usize {
     let mut rows: Vec<&PartitionReport> =
-        answers.reports.iter().flat_map(|report| &report.partitions).collect();
-    let all: usize = answers.reports.iter().map(|report| report.high_watermarks.len()).sum();
+        responses.reports.iter().flat_map(|report| &report.partitions).collect();
+    let all: usize = responses.reports.iter().map(|report| report.high_watermarks.len()).sum();
     rows.sort_unstable_by_key(|row| row.group);
     rows.truncate(PARTITIONS_MAX);
     rows.sort_unstable_by(|a, b| (&a.name.topic, a.name.index).cmp(&(&b.name.topic, b.name.index)));
-    let gauges: [Figure<PartitionFigure>; 5] = [
+    let gauges: [Family<PartitionValue>; 5] = [
         ("chronik_partition_size_bytes", "Bytes of the partition's log.", |row| row.bytes as i64),
         ("chronik_partition_log_start_offset", "First offset that can be read.", |row| row.log_start.0),
         ("chronik_partition_log_end_offset", "Offset of the next record.", |row| row.log_end.0),
@@ -523,15 +523,15 @@ fn partitions(families: &mut Families, answers: &Answers) -> usize {
 }
 
 /// Adds the per-group series. Returns the number of groups and of committed offsets omitted.
-fn groups(families: &mut Families, view: &NodeView, answers: &Answers) -> (usize, usize) {
-    let totals = || answers.reports.iter().map(|report| &report.totals);
+fn groups(families: &mut Families, view: &NodeView, responses: &Replies) -> (usize, usize) {
+    let totals = || responses.reports.iter().map(|report| &report.totals);
     families.gauge("chronik_groups", "Groups of all types coordinated by this node, by state.");
     for state in GROUP_STATES {
         let count: usize = totals().filter_map(|totals| totals.group_states.get(state)).sum();
         families.set(label("state", state), count);
     }
     let all: usize = totals().flat_map(|totals| totals.group_states.values()).sum();
-    let mut rows: Vec<&GroupReport> = answers.reports.iter().flat_map(|report| &report.groups).collect();
+    let mut rows: Vec<&GroupReport> = responses.reports.iter().flat_map(|report| &report.groups).collect();
     rows.sort_unstable_by_key(|row| &row.id);
     rows.truncate(GROUPS_MAX);
     families.gauge("chronik_group_members", "Members of the group.");
@@ -547,7 +547,7 @@ fn groups(families: &mut Families, view: &NodeView, answers: &Answers) -> (usize
     for (row, at) in listed() {
         families.set(labels(&row.id, &at.topic, at.partition), at.offset);
     }
-    let watermarks = Watermarks::find(view, answers, listed().map(|(_, at)| at));
+    let watermarks = Watermarks::find(view, responses, listed().map(|(_, at)| at));
     families.gauge("chronik_group_lag", "Records between the committed offset and the high watermark.");
     for (row, at) in listed() {
         if let Some(lag) = watermarks.lag(at) {

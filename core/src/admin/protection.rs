@@ -23,7 +23,7 @@ use chronik_security::tls::{LinkIdentity, MappingRules, ServerIdentity, expires_
 use super::credentials::Credentials;
 use super::request::{Get, Response};
 use crate::conditions::STALE_ACLS;
-use crate::http::Visitor;
+use crate::http::ClientInfo;
 use crate::metadata::security::SecurityState;
 use crate::security::NodeSecurity;
 use crate::security::access::Access;
@@ -108,16 +108,21 @@ impl Protection {
     ///
     /// # Errors
     /// The error response to send.
-    pub(super) fn admit(&self, get: &Get, visitor: &Visitor, state: &SecurityState) -> Result<(), Response> {
+    pub(super) fn admit(
+        &self,
+        get: &Get,
+        client: &ClientInfo,
+        state: &SecurityState,
+    ) -> Result<(), Response> {
         if !self.is_on() {
             return Ok(());
         }
-        let known = match (get.credentials(), &visitor.certificates) {
+        let known = match (get.credentials(), &client.certificates) {
             (Some(credentials), _) => {
                 let rejected = || Response::error(401, "invalid password or token, or unknown user");
-                Some(self.log_in(credentials, visitor.address, state).ok_or_else(rejected)?)
+                Some(self.log_in(credentials, client.address, state).ok_or_else(rejected)?)
             }
-            (None, Some(_)) => Self::certified(visitor),
+            (None, Some(_)) => Self::certified(client),
             (None, None) => None,
         };
         let is_anonymous = known.is_none();
@@ -128,7 +133,7 @@ impl Protection {
             ));
         }
         let identity = known.unwrap_or_else(Identity::anonymous);
-        let access = Access::new(&self.security, state, &identity, visitor.address, NAME);
+        let access = Access::new(&self.security, state, &identity, client.address, NAME);
         match access.may_on_cluster(Operation::Describe) {
             true => Ok(()),
             false if self.security.is_behind(clock::boottime_ms) => Err(Response::error(403, STALE_ACLS)),
@@ -136,15 +141,16 @@ impl Protection {
                 Err(Response::error(401, "authenticate as a user with DESCRIBE permission on the cluster"))
             }
             false => {
-                let why = format!("{} does not have DESCRIBE permission on the cluster", identity.principal);
-                Err(Response::error(403, &why))
+                let reason =
+                    format!("{} does not have DESCRIBE permission on the cluster", identity.principal);
+                Err(Response::error(403, &reason))
             }
         }
     }
 
     /// Returns the identity of the client certificate, if it is unexpired and maps to a principal.
-    fn certified(visitor: &Visitor) -> Option<Arc<Identity>> {
-        let chain = visitor.certificates.as_deref()?;
+    fn certified(client: &ClientInfo) -> Option<Arc<Identity>> {
+        let chain = client.certificates.as_deref()?;
         // Check the expiry again, because the certificate of a resumed TLS session was validated only when
         // the session began.
         let is_over = expires_at_s(chain.first()?).is_none_or(|end_s| end_s <= clock::wall_ms() / 1_000);
@@ -156,8 +162,8 @@ impl Protection {
 
     /// Returns the identity of the client certificate, unless a Kafka listener would give that certificate another
     /// name. The ACLs for that name would not apply to the certificate's subject.
-    pub(crate) fn certified_as_for_kafka(&self, visitor: &Visitor) -> Option<Arc<Identity>> {
-        let (identity, chain) = (Self::certified(visitor)?, visitor.certificates.as_deref());
+    pub(crate) fn certified_as_for_kafka(&self, client: &ClientInfo) -> Option<Arc<Identity>> {
+        let (identity, chain) = (Self::certified(client)?, client.certificates.as_deref());
         let mut gates = self.security.gates.values().filter(|gate| !gate.protocol.has_sasl());
         gates
             .all(|gate| principal(chain, &gate.mapping).as_ref() == Some(&identity.principal))
@@ -180,8 +186,8 @@ impl Protection {
         audit.counts.http_logins.count(found.is_ok());
         match found {
             Ok(login) => Some(Identity::of_login(&login, mechanism, login.expires_at_ms)),
-            Err(why) => {
-                audit.failed_login(from, self.name.unwrap_or(NAME), &why);
+            Err(reason) => {
+                audit.failed_login(from, self.name.unwrap_or(NAME), &reason);
                 thread::sleep(FAILURE_DELAY.saturating_sub(came.elapsed()));
                 None
             }
@@ -197,7 +203,7 @@ impl Protection {
         let verifiers = Known { security: &self.security, state };
         match Exchange::new(Mechanism::Plain).step(token, &verifiers, 0) {
             Step::CheckPassword(check) => self.check(check),
-            Step::Refused(why) => Err(why),
+            Step::Refused(reason) => Err(reason),
             Step::Done { .. } | Step::Continue(_) => Err(Refusal::Over),
         }
     }

@@ -7,16 +7,16 @@ use chronik_raft::driver::DriverCounters;
 
 use super::NodeView;
 use super::collector::Families;
-use super::inspect::Answers;
-use super::prometheus::{Figure, by_shard, by_shard_report, label};
+use super::inspect::Replies;
+use super::prometheus::{Family, by_shard, by_shard_report, label};
 use crate::shard::report::{IncomingReport, LinkReport};
 
 type CountOf = fn(&DriverCounters) -> u64;
 type LinkOf = fn(&LinkReport) -> u64;
 
 /// Adds the Raft metrics, summed per shard. One series per Raft group would be too many.
-pub(super) fn raft(families: &mut Families, view: &NodeView, answers: &Answers) {
-    let counters: [Figure<CountOf>; 6] = [
+pub(super) fn raft(families: &mut Families, view: &NodeView, responses: &Replies) {
+    let counters: [Family<CountOf>; 6] = [
         (
             "chronik_raft_elections_total",
             "Elections started on this node because the leader's node became unreachable.",
@@ -39,14 +39,14 @@ pub(super) fn raft(families: &mut Families, view: &NodeView, answers: &Answers) 
     ];
     for (name, help, counter) in counters {
         families.counter(name, help);
-        by_shard_report(families, answers, |totals| counter(&totals.raft));
+        by_shard_report(families, responses, |totals| counter(&totals.raft));
     }
     families.counter(
         "chronik_catch_up_bytes_total",
         "Partition log bytes read from files for lagging followers.",
     );
     by_shard(families, view, |metrics| &metrics.catch_up_bytes);
-    if let Some(metadata) = super::cluster::metadata(answers) {
+    if let Some(metadata) = super::cluster::metadata(responses) {
         let raft = &metadata.raft;
         families
             .gauge("chronik_metadata_log_end_offset", "Index of the last entry in this node's metadata log.")
@@ -67,12 +67,12 @@ pub(super) fn raft(families: &mut Families, view: &NodeView, answers: &Answers) 
 }
 
 /// Adds the peer connection metrics, per peer node and summed over all shards.
-pub(super) fn links(families: &mut Families, answers: &Answers) {
+pub(super) fn links(families: &mut Families, responses: &Replies) {
     let mut by_node: BTreeMap<i32, Vec<&LinkReport>> = BTreeMap::new();
-    for link in answers.reports.iter().flat_map(|report| &report.links) {
+    for link in responses.reports.iter().flat_map(|report| &report.links) {
         by_node.entry(link.node.0).or_default().push(link);
     }
-    let gauges: [Figure<LinkOf>; 2] = [
+    let gauges: [Family<LinkOf>; 2] = [
         ("chronik_links_up", "Established connections from this node's shards to the peer node.", |l| {
             u64::from(l.is_up)
         }),
@@ -84,7 +84,7 @@ pub(super) fn links(families: &mut Families, answers: &Answers) {
             families.set(label("peer", node), links.iter().map(|link| figure(link)).sum::<u64>());
         }
     }
-    let counters: [Figure<LinkOf>; 3] = [
+    let counters: [Family<LinkOf>; 3] = [
         ("chronik_link_frames_out_total", "Frames sent to the peer node.", |l| l.sent_frames),
         (
             "chronik_link_frames_dropped_total",
@@ -100,7 +100,7 @@ pub(super) fn links(families: &mut Families, answers: &Answers) {
         }
     }
     let sum = |figure: fn(&IncomingReport) -> u64| -> u64 {
-        answers.reports.iter().map(|report| figure(&report.incoming)).sum()
+        responses.reports.iter().map(|report| figure(&report.incoming)).sum()
     };
     families
         .counter("chronik_link_frames_in_total", "Frames received from other nodes.")

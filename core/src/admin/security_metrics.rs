@@ -15,7 +15,7 @@ use crate::metrics::security::Outcomes;
 /// Adds all security series.
 pub(super) fn security(families: &mut Families, protection: &Protection, view: &NodeView) {
     certificates(families, protection);
-    arrivals(families, protection);
+    connection_rate(families, protection);
     let counts = &protection.security.audit.counts;
     families
         .counter("chronik_acl_refusals_total", "Operations that ACLs did not allow, by outcome.")
@@ -51,11 +51,11 @@ fn certificates(families: &mut Families, protection: &Protection) {
     );
     for certificate in certificates::in_use(protection) {
         let left_s = certificate.expires_at_s.saturating_sub(clock::wall_ms() / 1_000);
-        families.set(label("place", certificate.place), left_s);
+        families.set(label("place", certificate.usage), left_s);
     }
 }
 
-fn arrivals(families: &mut Families, protection: &Protection) {
+fn connection_rate(families: &mut Families, protection: &Protection) {
     let counts = &protection.security.audit.counts;
     families.gauge(
         "chronik_listener_connections",

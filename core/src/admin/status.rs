@@ -6,7 +6,7 @@ use chronik_net::rt::clock;
 use chronik_wal::types::{NodeId, RaftGroupId};
 use serde_json::{Value, json};
 
-use super::inspect::{Answers, inspect};
+use super::inspect::{Replies, inspect};
 use super::lag::Watermarks;
 use super::process::{Process, disk};
 use super::request::{Get, Response};
@@ -36,12 +36,12 @@ pub(super) fn index() -> Value {
 
 /// `/v1/status`.
 pub(super) fn status(state: &State, view: &NodeView) -> Response {
-    let answers = inspect(view, &ReportScope::default());
+    let responses = inspect(view, &ReportScope::default());
     let snapshot = view.snapshot.load();
     let partition_count: usize = snapshot.topics.iter().map(|(_, topic)| topic.partitions.len()).sum();
     let listener = |(name, address): &(String, std::net::SocketAddr)| json!({ "name": name, "address": address.to_string() });
-    let damaged = health::damaged(&snapshot, &answers).into_iter();
-    let damaged = damaged.map(|(partition, reason)| json!({ "partition": partition, "reason": reason }));
+    let corrupt = health::corrupt(&snapshot, &responses).into_iter();
+    let corrupt = corrupt.map(|(partition, reason)| json!({ "partition": partition, "reason": reason }));
     let mut body = json!({
         "version": env!("CARGO_PKG_VERSION"),
         "node": view.node.0,
@@ -57,9 +57,9 @@ pub(super) fn status(state: &State, view: &NodeView) -> Response {
         "listeners": view.listeners.iter().map(listener).collect::<Vec<_>>(),
         "topics": snapshot.topics.len(),
         "partitions": partition_count,
-        "damaged": damaged.collect::<Vec<_>>(),
+        "damaged": corrupt.collect::<Vec<_>>(),
         "connections": connections(view),
-        "shards": view.metrics.iter().enumerate().map(|(number, m)| shard(number, m, &answers)).collect::<Vec<_>>(),
+        "shards": view.metrics.iter().enumerate().map(|(number, m)| shard(number, m, &responses)).collect::<Vec<_>>(),
         "process": process(),
         "disk": disk(&view.data_dir).map(|(total, free)| json!({
             "path": view.data_dir, "total_bytes": total, "free_bytes": free,
@@ -94,8 +94,8 @@ fn process() -> Value {
     })
 }
 
-fn shard(number: usize, metrics: &ShardMetrics, answers: &Answers) -> Value {
-    let found = answers.reports.iter().find(|report| usize::from(report.shard.0) == number);
+fn shard(number: usize, metrics: &ShardMetrics, responses: &Replies) -> Value {
+    let found = responses.reports.iter().find(|report| usize::from(report.shard.0) == number);
     let Some(ShardReport { totals, .. }) = found else {
         return json!({ "shard": number, "answers": false });
     };
@@ -136,13 +136,13 @@ pub(super) fn paged<'a, T, K: Ord + ToString>(
     limit: usize,
     key: impl Fn(&'a T) -> K,
     show: impl FnOnce(Vec<&'a T>) -> Value,
-    answers: &Answers,
+    responses: &Replies,
 ) -> Response {
     rows.sort_unstable_by_key(|row| key(row));
     let more = rows.len() > limit;
     rows.truncate(limit);
     let next = rows.last().filter(|_| more).map(|row| key(row).to_string());
-    Response::json(200, &json!({ name: show(rows), "next": next, "silent_shards": silent(answers) }))
+    Response::json(200, &json!({ name: show(rows), "next": next, "silent_shards": silent(responses) }))
 }
 
 /// `/v1/partitions`: paginated by Raft group id; `after` is a Raft group id.
@@ -150,7 +150,7 @@ pub(super) fn partitions(view: &NodeView, get: &Get) -> Response {
     let after = get.parameter("after").map(|text| text.parse::<u64>().map(RaftGroupId));
     let (limit, after) = match (limit(get), after.transpose()) {
         (Ok(limit), Ok(after)) => (limit, after),
-        (Err(refusal), _) => return refusal,
+        (Err(rejection), _) => return rejection,
         (_, Err(_)) => {
             return Response::error(
                 400,
@@ -159,10 +159,10 @@ pub(super) fn partitions(view: &NodeView, get: &Get) -> Response {
         }
     };
     let page = PartitionPage { after, limit: limit + 1 };
-    let answers = inspect(view, &ReportScope { partitions: Some(page), ..ReportScope::default() });
-    let rows = answers.reports.iter().flat_map(|report| &report.partitions).collect();
+    let responses = inspect(view, &ReportScope { partitions: Some(page), ..ReportScope::default() });
+    let rows = responses.reports.iter().flat_map(|report| &report.partitions).collect();
     let show = |rows: Vec<_>| rows.into_iter().map(partition).collect();
-    paged("partitions", rows, limit, |row: &PartitionReport| row.group.0, show, &answers)
+    paged("partitions", rows, limit, |row: &PartitionReport| row.group.0, show, &responses)
 }
 
 fn partition(row: &PartitionReport) -> Value {
@@ -185,25 +185,25 @@ fn partition(row: &PartitionReport) -> Value {
     })
 }
 
-fn silent(answers: &Answers) -> Vec<u16> {
-    answers.silent.iter().map(|shard| shard.0).collect()
+fn silent(responses: &Replies) -> Vec<u16> {
+    responses.silent.iter().map(|shard| shard.0).collect()
 }
 
 /// `/v1/groups`: paginated by group id; `after` is a group id.
 pub(super) fn groups(view: &NodeView, get: &Get) -> Response {
     let limit = match limit(get) {
         Ok(limit) => limit,
-        Err(refusal) => return refusal,
+        Err(rejection) => return rejection,
     };
     let after = get.parameter("after").map(str::to_owned);
     let page = GroupPage { after, limit: limit + 1, offsets_max: PAGE_OFFSETS_MAX };
-    let answers = inspect(view, &ReportScope { groups: Some(page), ..ReportScope::default() });
-    let rows = answers.reports.iter().flat_map(|report| &report.groups).collect();
+    let responses = inspect(view, &ReportScope { groups: Some(page), ..ReportScope::default() });
+    let rows = responses.reports.iter().flat_map(|report| &report.groups).collect();
     let show = |rows: Vec<&GroupReport>| {
-        let watermarks = Watermarks::find(view, &answers, rows.iter().flat_map(|row| &row.offsets));
+        let watermarks = Watermarks::find(view, &responses, rows.iter().flat_map(|row| &row.offsets));
         rows.into_iter().map(|row| group(row, &watermarks)).collect()
     };
-    paged("groups", rows, limit, |row: &GroupReport| &row.id, show, &answers)
+    paged("groups", rows, limit, |row: &GroupReport| &row.id, show, &responses)
 }
 
 fn group(row: &GroupReport, watermarks: &Watermarks) -> Value {

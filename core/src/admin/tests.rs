@@ -87,7 +87,7 @@ impl World {
 
     fn get(&self, target: &str) -> (u16, String) {
         let head = format!("GET {target} HTTP/1.1\r\n\r\n");
-        let response = answer(&self.state, &request::parse(head.as_bytes()).unwrap(), &nobody());
+        let response = route(&self.state, &request::parse(head.as_bytes()).unwrap(), &nobody());
         (response.status, response.body)
     }
 
@@ -97,8 +97,8 @@ impl World {
     }
 }
 
-fn nobody() -> Visitor {
-    Visitor { address: IpAddr::from([127, 0, 0, 1]), certificates: None }
+fn nobody() -> ClientInfo {
+    ClientInfo { address: IpAddr::from([127, 0, 0, 1]), certificates: None }
 }
 
 fn play(inbox: Unbound<MailboxItem>, report: Report, done: Arc<AtomicBool>) {
@@ -319,8 +319,8 @@ fn transactions_are_listed_page_by_page_and_counted() {
                 let after = ids.iter().filter(|id| page.after.as_deref().is_none_or(|after| **id > after));
                 after.take(page.limit)
             });
-            let figures = TransactionStats { open: ids.len(), oldest_ms: 1_500, committed: 5, aborted: 1 };
-            let totals = Totals { transactions: figures, open_in_partitions: 2, ..Totals::default() };
+            let stats = TransactionStats { open: ids.len(), oldest_ms: 1_500, committed: 5, aborted: 1 };
+            let totals = Totals { transactions: stats, open_in_partitions: 2, ..Totals::default() };
             ShardReport { transactions: page.map(view).collect(), totals, ..empty(shard) }
         }))
     };
@@ -355,7 +355,7 @@ fn a_node_that_still_recovers_is_live_but_not_ready() {
     let state = State::new(Protection::default());
     let get = |path: &str| {
         let head = format!("GET {path} HTTP/1.1\r\n\r\n");
-        answer(&state, &request::parse(head.as_bytes()).unwrap(), &nobody()).status
+        route(&state, &request::parse(head.as_bytes()).unwrap(), &nobody()).status
     };
     assert_eq!(get("/health/live"), 200);
     for path in [
@@ -391,9 +391,9 @@ fn node_waiting_for_its_cluster_reports_why_and_serves_status() {
 #[test]
 fn unresponsive_shard_fails_liveness_after_a_second() {
     let world = World::new(vec![healthy(0), None], true);
-    let begun = Instant::now();
+    let started_at = Instant::now();
     let (status, body) = world.json("/health/live");
-    let took = begun.elapsed();
+    let took = started_at.elapsed();
     assert!(took >= Duration::from_millis(900) && took < Duration::from_secs(4), "{took:?}");
     assert_eq!(status, 503);
     assert_eq!(body["reasons"], serde_json::json!(["shard 1 did not respond within a second"]));
@@ -418,10 +418,10 @@ fn full_mailbox_does_not_block_the_endpoint() {
         snapshot: view.snapshot.clone(),
         ..empty_view()
     };
-    let begun = Instant::now();
-    let answers = inspect::inspect(&view, &ReportScope::default());
-    assert_eq!(answers.silent, [ShardId(0)]);
-    assert!(begun.elapsed() < Duration::from_secs(4));
+    let started_at = Instant::now();
+    let responses = inspect::inspect(&view, &ReportScope::default());
+    assert_eq!(responses.silent, [ShardId(0)]);
+    assert!(started_at.elapsed() < Duration::from_secs(4));
 }
 
 fn empty_view() -> NodeView {
@@ -443,11 +443,11 @@ fn empty_view() -> NodeView {
 
 #[test]
 fn readiness_reports_corruption_and_a_missing_controller() {
-    let damaged = |_: &ReportScope| ShardReport {
+    let corrupt = |_: &ReportScope| ShardReport {
         damaged: vec![(RaftGroupId(9), "entries are lost".into())],
         ..empty(0)
     };
-    let world = World::new(vec![Some(Box::new(damaged))], false);
+    let world = World::new(vec![Some(Box::new(corrupt))], false);
     let (status, body) = world.json("/health/ready");
     assert_eq!(status, 503);
     assert_eq!(body["reasons"][0], "the metadata quorum has no leader");

@@ -3,13 +3,13 @@
 use chronik_wal::tiered::StoreRequest;
 
 use super::collector::Families;
-use super::inspect::Answers;
-use super::prometheus::{Figure, label};
+use super::inspect::Replies;
+use super::prometheus::{Family, label};
 use crate::shard::TieringFigures;
 
 type Read = fn(&TieringFigures) -> u64;
 
-const COUNTERS: [Figure<Read>; 6] = [
+const COUNTERS: [Family<Read>; 6] = [
     ("chronik_store_uploaded_bytes_total", "Bytes uploaded to the object store.", |of| {
         of.counters.uploaded_bytes
     }),
@@ -30,7 +30,7 @@ const COUNTERS: [Figure<Read>; 6] = [
     }),
 ];
 
-const GAUGES: [Figure<Read>; 4] = [
+const GAUGES: [Family<Read>; 4] = [
     (
         "chronik_store_cache_bytes",
         "Memory that holds data from the object store, or is reserved for it.",
@@ -52,8 +52,8 @@ const GAUGES: [Figure<Read>; 4] = [
 ];
 
 /// Returns the figures of every shard that has responded.
-pub(super) fn figures(answers: &Answers) -> Vec<&TieringFigures> {
-    answers.reports.iter().filter_map(|report| report.totals.tiering.as_ref()).collect()
+pub(super) fn stats(responses: &Replies) -> Vec<&TieringFigures> {
+    responses.reports.iter().filter_map(|report| report.totals.tiering.as_ref()).collect()
 }
 
 /// Adds the series of tiered storage.
@@ -70,12 +70,12 @@ pub(super) fn metrics(families: &mut Families, shards: &[&TieringFigures]) {
         families.gauge(name, help).set(Vec::new(), sum(&read));
     }
     families.counter("chronik_store_requests_total", "Completed requests to the object store, by operation.");
-    for (place, name) in StoreRequest::OPERATIONS.into_iter().enumerate() {
-        families.set(label("operation", name), sum(&|of| of.counters.requests[place]));
+    for (index, name) in StoreRequest::OPERATIONS.into_iter().enumerate() {
+        families.set(label("operation", name), sum(&|of| of.counters.requests[index]));
     }
     families.counter("chronik_store_errors_total", "Failed requests to the object store, by operation.");
-    for (place, name) in StoreRequest::OPERATIONS.into_iter().enumerate() {
-        families.set(label("operation", name), sum(&|of| of.counters.errors[place]));
+    for (index, name) in StoreRequest::OPERATIONS.into_iter().enumerate() {
+        families.set(label("operation", name), sum(&|of| of.counters.errors[index]));
     }
     families
         .gauge(

@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use super::collector::Families;
-use super::inspect::{Answers, inspect};
+use super::inspect::{Replies, inspect};
 use super::prometheus::label;
 use super::request::{Get, Response};
 use super::{NodeView, status};
@@ -14,14 +14,14 @@ use crate::shard::report::{ReportScope, TransactionPage};
 pub(super) fn transactions(view: &NodeView, get: &Get) -> Response {
     let limit = match status::limit(get) {
         Ok(limit) => limit,
-        Err(refusal) => return refusal,
+        Err(rejection) => return rejection,
     };
     let after = get.parameter("after").map(str::to_owned);
     let page = TransactionPage { after, limit: limit + 1 };
-    let answers = inspect(view, &ReportScope { transactions: Some(page), ..ReportScope::default() });
-    let rows = answers.reports.iter().flat_map(|report| &report.transactions).collect();
+    let responses = inspect(view, &ReportScope { transactions: Some(page), ..ReportScope::default() });
+    let rows = responses.reports.iter().flat_map(|report| &report.transactions).collect();
     let show = |rows: Vec<_>| rows.into_iter().map(transaction).collect();
-    status::paged("transactions", rows, limit, |row: &TransactionView| &row.id, show, &answers)
+    status::paged("transactions", rows, limit, |row: &TransactionView| &row.id, show, &responses)
 }
 
 fn transaction(row: &TransactionView) -> Value {
@@ -38,8 +38,8 @@ fn transaction(row: &TransactionView) -> Value {
 }
 
 /// Adds the transaction series.
-pub(super) fn metrics(families: &mut Families, answers: &Answers) {
-    let totals = || answers.reports.iter().map(|report| &report.totals);
+pub(super) fn metrics(families: &mut Families, responses: &Replies) {
+    let totals = || responses.reports.iter().map(|report| &report.totals);
     let all = totals().fold(TransactionStats::default(), |all, totals| all.and(totals.transactions));
     families
         .gauge("chronik_transactions_open", "Open transactions that this node coordinates.")

@@ -25,22 +25,22 @@ const STORE_NOTE: &str = "the node will only read the object store, because the 
 /// # Errors
 /// If the recovery is not possible or not confirmed.
 pub(super) fn command(args: &RecoverArgs) -> Result<Outcome, Failure> {
-    let refused = |error: RepairError| Failure::Refused(error.to_string());
-    refuse_kafka_directory(&OsDisk, &args.data_dir).map_err(|error| refused(error.into()))?;
+    let rejected = |error: RepairError| Failure::Refused(error.to_string());
+    refuse_kafka_directory(&OsDisk, &args.data_dir).map_err(|error| rejected(error.into()))?;
     if !identity_path(&args.data_dir).exists() {
-        return Err(refused(RepairError::NoData(args.data_dir.clone())));
+        return Err(rejected(RepairError::NoData(args.data_dir.clone())));
     }
-    let _lock = DirectoryLock::acquire(&args.data_dir).map_err(|error| refused(error.into()))?;
+    let _lock = DirectoryLock::acquire(&args.data_dir).map_err(|error| rejected(error.into()))?;
     let disk = OsDisk;
-    let recovery = survey(&disk, &args.data_dir).map_err(refused)?;
+    let recovery = survey(&disk, &args.data_dir).map_err(rejected)?;
     // The warning always goes to standard error, even with --yes.
     let _ = write!(io::stderr(), "{}", warning(recovery.survey()));
     if !args.yes && !confirmed(recovery.survey(), &mut io::stdin().lock())? {
         return Err(Failure::Refused("nothing was changed".to_owned()));
     }
     let store_note = if recovery.uses_store() { STORE_NOTE } else { "" };
-    let done = recovery.carry_out().map_err(refused)?;
-    Ok(Outcome::done(told(&done) + store_note, json(&done, !store_note.is_empty())))
+    let done = recovery.carry_out().map_err(rejected)?;
+    Ok(Outcome::done(summarize(&done) + store_note, json(&done, !store_note.is_empty())))
 }
 
 fn warning(survey: &Survey) -> String {
@@ -88,7 +88,7 @@ fn confirmed(survey: &Survey, input: &mut dyn BufRead) -> Result<bool, Failure> 
     Ok(typed.trim() == wanted)
 }
 
-fn told(survey: &Survey) -> String {
+fn summarize(survey: &Survey) -> String {
     format!(
         "node {} is now the only node, with {} partition(s): start it, and empty the data directories of \
          the other nodes before they rejoin\n",

@@ -1,7 +1,12 @@
-//! Paths that earlier releases exported, kept for existing callers. Only re-exports; `lib.rs` and the named modules
-//! put them in their places.
+//! Paths that earlier releases exported, kept for existing callers. Only re-exports and wrappers; `lib.rs` and the
+//! named modules mount them.
 //!
 //! Invariant: chronik's own code does not use these paths. `tests/tests/together/first_exports.rs` lists them.
+
+use chronik_net::rt::event::OneShotReceiver;
+use chronik_wal::types::ShardId;
+
+use crate::shard::message::{Call, Reply, Request};
 
 pub(crate) mod handlers;
 
@@ -35,4 +40,19 @@ pub(crate) mod shard {
 
 pub mod partition {
     pub use chronik_core_shard::partition::{sequence_gaps as gaps, *};
+}
+
+#[doc(hidden)]
+impl crate::runtime::router::Router {
+    pub fn ask(&self, shard: ShardId, request: Request) -> (Call, OneShotReceiver<Reply>) {
+        self.request(shard, request)
+    }
+
+    pub fn ask_then(&self, shard: ShardId, request: Request, then: shard::router::Then) -> Call {
+        self.request_with_callback(shard, request, then)
+    }
+
+    pub fn tell(&self, shard: ShardId, request: Request) {
+        self.notify(shard, request);
+    }
 }

@@ -103,7 +103,7 @@ mod tests {
     /// shard).
     fn moves(affinity: &mut Affinity, now_ms: u64, owners: &[Option<ShardId>]) -> Vec<(usize, u16)> {
         let noted = owners.iter().map(|owner| affinity.note(OWN, *owner, || now_ms));
-        noted.enumerate().filter_map(|(index, asked)| Some((index + 1, asked?.0))).collect()
+        noted.enumerate().filter_map(|(index, requested)| Some((index + 1, requested?.0))).collect()
     }
 
     #[test]

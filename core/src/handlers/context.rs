@@ -123,7 +123,7 @@ pub struct Connection {
     /// Client software name and version (ApiVersions v3 and later).
     pub software: String,
     /// Cached topic permissions.
-    pub rights: TopicPermissionCache,
+    pub permissions: TopicPermissionCache,
     /// Whether the client is known to write correct batch headers.
     pub trust: HeaderTrust,
     /// Id of the client's fetch session; 0 for none.
@@ -156,7 +156,7 @@ impl Connection {
             visit: security.audit.counts.visit(&info.listener),
             client: Client::new(security.gate(&info.listener).cloned()),
             software: String::new(),
-            rights: TopicPermissionCache::default(),
+            permissions: TopicPermissionCache::default(),
             trust: HeaderTrust::Claimed,
             session_id: 0,
             session: None,

@@ -23,7 +23,7 @@ use super::cluster::{changes, metadata_changes};
 use super::context::{Connection, HandlerContext};
 use super::data::{fetch, log_dirs, offsets, produce, producers};
 use super::groups::modern;
-use super::meter::Meter;
+use super::meter::QuotaMeter;
 use super::transactions::{producer_id, transaction_admin};
 use super::users::{acls, client_quotas, login, tokens};
 use super::{groups, software, telemetry, transactions, users};
@@ -122,10 +122,10 @@ pub fn dispatch(
         "request"
     );
     let api_key = header.api.key();
-    let meter = Meter::start(context, connection, &header, started);
+    let meter = QuotaMeter::start(context, connection, &header, started);
     let counted = context.clone();
     let count = move || counted.metrics.answered(api_key, bytes, started.elapsed().as_micros() as u64);
-    let answer = match request {
+    let response = match request {
         Request::Produce(request) => {
             let done = done();
             let counted = Box::new(move |outcome| {
@@ -141,7 +141,7 @@ pub fn dispatch(
         }
         Request::Modern(request) if !matches!(header.api, ApiKey::ShareFetch | ApiKey::ShareAcknowledge) => {
             match modern::start(context, connection, header, request, &meter) {
-                ControlFlow::Continue(answer) => answer,
+                ControlFlow::Continue(response) => response,
                 ControlFlow::Break(outcome) => {
                     count();
                     return Started::Ended(outcome.then_mute(meter.end()));
@@ -150,9 +150,9 @@ pub fn dispatch(
         }
         request => start(context, connection, header, request, &meter),
     };
-    let answer = meter.watch(answer);
+    let response = meter.watch(response);
     Started::Later(Box::pin(async move {
-        let outcome = answer.await;
+        let outcome = response.await;
         count();
         outcome
     }))
@@ -168,7 +168,7 @@ fn start(
     connection: &mut Connection,
     header: RequestHeader,
     request: Request,
-    meter: &Meter,
+    meter: &QuotaMeter,
 ) -> Later {
     match request {
         Request::Fetch(request) => fetch::start(context, connection, header, request, meter.clone()),
@@ -195,7 +195,7 @@ fn start(
         Request::GetTelemetrySubscriptions(request) => {
             let mut response =
                 telemetry::subscribe(&context.router.snapshot(), connection, &header, &request);
-            meter.tell(&mut response);
+            meter.set_throttle(&mut response);
             now(&header, response)
         }
         Request::PushTelemetry(request) => {
@@ -203,7 +203,7 @@ fn start(
                 (telemetry::push(context.clone(), connection, &header, &request), meter.clone());
             Box::pin(async move {
                 let mut response = stored.await;
-                meter.tell(&mut response);
+                meter.set_throttle(&mut response);
                 frame(encode_response(&header, response))
             })
         }
@@ -238,39 +238,40 @@ fn slow(
     connection: &Connection,
     header: RequestHeader,
     request: Request,
-    meter: Meter,
+    meter: QuotaMeter,
 ) -> Later {
     let access = connection.access(context, header.api.name());
-    let judged = authorization::judge(&access, &context.router.snapshot(), header.api_version, request);
-    let (request, refused) = match judged {
+    let validated =
+        authorization::authorize_request(&access, &context.router.snapshot(), header.api_version, request);
+    let (request, rejected) = match validated {
         AuthorizationResult::Allowed(request) => (request, None),
-        AuthorizationResult::Partly(request, refused) => (request, Some(refused)),
-        AuthorizationResult::Refused(Some(response)) => return now(&header, response),
-        AuthorizationResult::Refused(None) => return Box::pin(std::future::ready(Outcome::Close)),
+        AuthorizationResult::Partly(request, rejected) => (request, Some(rejected)),
+        AuthorizationResult::Denied(Some(response)) => return now(&header, response),
+        AuthorizationResult::Denied(None) => return Box::pin(std::future::ready(Outcome::Close)),
     };
-    let change = changes::Asked::new(connection, &request);
+    let change = changes::RequestedChange::new(connection, &request);
     let caller = groups::Caller::new(&header, connection);
     let listener = connection.listener.clone();
     let context = context.clone();
     Box::pin(async move {
-        let answer = answer(&context, &header, caller, &listener, &access, &meter, request).await;
-        let Some(mut answer) = answer else { return Outcome::Close };
+        let reply = handle(&context, &header, caller, &listener, &access, &meter, request).await;
+        let Some(mut reply) = reply else { return Outcome::Close };
         if let Some(change) = change {
-            change.tell(&context.security.audit, &answer);
+            change.audit(&context.security.audit, &reply);
         }
-        meter.tell(&mut answer);
-        frame(encode_response(&header, authorization::finish(&access, answer, refused)))
+        meter.set_throttle(&mut reply);
+        frame(encode_response(&header, authorization::finish(&access, reply, rejected)))
     })
 }
 
 /// Passes an authorized request to the handler for its API. Returns `None` if the connection must be closed.
-async fn answer(
+async fn handle(
     context: &Rc<HandlerContext>,
     header: &RequestHeader,
     caller: groups::Caller,
     listener: &str,
     access: &Access,
-    meter: &Meter,
+    meter: &QuotaMeter,
     request: Request,
 ) -> Option<Response> {
     let (context, version) = (context.clone(), header.api_version);
@@ -311,22 +312,22 @@ async fn answer(
         | Request::DeleteGroups(_)
         | Request::ListGroups(_)) => return groups::answer(context, caller, access, request).await,
         request @ (Request::DescribeAcls(_) | Request::CreateAcls(_) | Request::DeleteAcls(_)) => {
-            return acls::answer(&context, request).await;
+            return acls::handle(&context, request).await;
         }
         request @ (Request::DescribeUserScramCredentials(_) | Request::AlterUserScramCredentials(_)) => {
-            return users::answer(&context, listener, caller.from, request).await;
+            return users::handle(&context, listener, caller.from, request).await;
         }
         request @ (Request::CreateDelegationToken(_)
         | Request::RenewDelegationToken(_)
         | Request::ExpireDelegationToken(_)
         | Request::DescribeDelegationToken(_)) => {
             let groups::Caller { identity, from, .. } = caller;
-            return tokens::Asker { context: &context, access, identity, from, version }
-                .answer(request)
+            return tokens::Requester { context: &context, access, identity, from, version }
+                .handle(request)
                 .await;
         }
         request @ (Request::DescribeClientQuotas(_) | Request::AlterClientQuotas(_)) => {
-            return client_quotas::answer(&context, request).await;
+            return client_quotas::handle(&context, request).await;
         }
         request => return metadata_changes::answer(context, header, listener, access, meter, request).await,
     })

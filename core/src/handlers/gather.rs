@@ -11,7 +11,7 @@ use chronik_wal::types::ShardId;
 #[derive(Debug)]
 pub struct First<T> {
     /// Index of the future.
-    pub place: usize,
+    pub index: usize,
     /// Output of the future.
     pub value: T,
 }
@@ -23,9 +23,9 @@ where
 {
     let mut futures: Vec<&mut F> = futures.collect();
     std::future::poll_fn(move |context| {
-        for (place, future) in futures.iter_mut().enumerate() {
+        for (index, future) in futures.iter_mut().enumerate() {
             if let Poll::Ready(value) = Pin::new(&mut **future).poll(context) {
-                return Poll::Ready(First { place, value });
+                return Poll::Ready(First { index, value });
             }
         }
         Poll::Pending
@@ -40,10 +40,10 @@ pub(crate) fn slice_for<T>(
     shard: ShardId,
     begin: impl FnOnce() -> T,
 ) -> &mut T {
-    let place = slices.iter().position(|(of, _)| *of == shard);
-    let place = place.unwrap_or_else(|| {
+    let index = slices.iter().position(|(of, _)| *of == shard);
+    let index = index.unwrap_or_else(|| {
         slices.push((shard, begin()));
         slices.len() - 1
     });
-    &mut slices[place].1
+    &mut slices[index].1
 }

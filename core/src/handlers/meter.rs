@@ -25,7 +25,7 @@ use crate::security::quotas::Limits;
 
 /// The quota meter of one request. Clones share their state.
 #[derive(Clone, Default)]
-pub struct Meter(Option<Rc<Running>>);
+pub struct QuotaMeter(Option<Rc<Running>>);
 
 struct Running {
     limits: Arc<Limits>,
@@ -38,7 +38,7 @@ struct Running {
     wait: Cell<Option<(QuotaKey, u64)>>,
 }
 
-impl Meter {
+impl QuotaMeter {
     /// Starts metering a request whose processing began at `started`.
     pub fn start(
         context: &HandlerContext,
@@ -97,12 +97,12 @@ impl Meter {
     }
 
     /// Wraps a controller request so that the active controller charges it to the client's mutation quota, if
-    /// there is one. `knows_refusal` is whether the client understands THROTTLING_QUOTA_EXCEEDED.
+    /// there is one. `knows_rejection` is whether the client understands THROTTLING_QUOTA_EXCEEDED.
     #[must_use]
-    pub fn limited(&self, request: ControllerRequest, knows_refusal: bool) -> ControllerRequest {
+    pub fn limited(&self, request: ControllerRequest, knows_rejection: bool) -> ControllerRequest {
         match self.0.as_ref().and_then(|running| running.limits.mutator()) {
             Some(mutator) => {
-                let mutator = Mutator { knows_refusal, ..mutator.clone() };
+                let mutator = Mutator { knows_refusal: knows_rejection, ..mutator.clone() };
                 ControllerRequest::Limited(mutator, Box::new(request))
             }
             None => request,
@@ -111,15 +111,15 @@ impl Meter {
 
     /// Sets the throttle time in the response. If the active controller has already set one, the longer of
     /// the two is used.
-    pub fn tell(&self, response: &mut Response) {
+    pub fn set_throttle(&self, response: &mut Response) {
         let Some(running) = &self.0 else { return };
-        let asked_ms = match response {
+        let requested_ms = match response {
             Response::CreateTopics(response) => response.throttle_time_ms,
             Response::DeleteTopics(response) => response.throttle_time_ms,
             Response::CreatePartitions(response) => response.throttle_time_ms,
             _ => 0,
         };
-        running.wait_for(QuotaKey::ControllerMutationRate, u64::try_from(asked_ms).unwrap_or(0));
+        running.wait_for(QuotaKey::ControllerMutationRate, u64::try_from(requested_ms).unwrap_or(0));
         let wait_ms = self.throttle_ms();
         if wait_ms > 0 {
             response.set_throttle_ms(wait_ms);
@@ -130,7 +130,7 @@ impl Meter {
     #[must_use]
     pub fn throttle_ms(&self) -> i32 {
         let Some(running) = &self.0 else { return 0 };
-        running.settle();
+        running.charge();
         i32::try_from(running.wait_ms()).unwrap_or(i32::MAX)
     }
 
@@ -139,7 +139,7 @@ impl Meter {
     #[must_use]
     pub fn end(&self) -> u64 {
         let Some(running) = &self.0 else { return 0 };
-        running.settle();
+        running.charge();
         running.since.set(None);
         if let Some((quota, wait_ms)) = running.wait.get() {
             running.metrics.throttled(quota, wait_ms);
@@ -150,13 +150,13 @@ impl Meter {
     /// Wraps the future so that the time spent polling it is charged, and the connection is muted for the
     /// throttle time afterwards.
     #[must_use]
-    pub fn watch(self, mut answer: Later) -> Later {
-        let Some(running) = self.0.clone() else { return answer };
+    pub fn watch(self, mut response: Later) -> Later {
+        let Some(running) = self.0.clone() else { return response };
         running.pause();
         Box::pin(async move {
             let outcome = poll_fn(|context| {
                 running.resume();
-                let polled = answer.as_mut().poll(context);
+                let polled = response.as_mut().poll(context);
                 running.pause();
                 polled
             });
@@ -188,7 +188,7 @@ impl Running {
     }
 
     /// Charges the work done so far.
-    fn settle(&self) {
+    fn charge(&self) {
         if self.since.get().is_some() {
             self.pause();
             self.resume();

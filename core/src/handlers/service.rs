@@ -55,9 +55,9 @@ impl Service for BrokerService {
             .map(|end_s| end_s.unsigned_abs() * 1_000);
         let principal = gate.and_then(|gate| principal(certificates.as_deref(), &gate.mapping));
         let Some(principal) = principal else {
-            let why = "no principal mapping rule matches the name in the client's certificate";
-            self.0.security.audit.failed_login(connection.peer.ip(), &connection.listener, &why);
-            return Err(CloseReason::Service(why));
+            let reason = "no principal mapping rule matches the name in the client's certificate";
+            self.0.security.audit.failed_login(connection.peer.ip(), &connection.listener, &reason);
+            return Err(CloseReason::Service(reason));
         };
         connection.client.certified(Identity::of_certificate(principal, ends_at_ms));
         Ok(())
@@ -88,7 +88,7 @@ impl Service for BrokerService {
         }
         match started {
             Started::Ended(outcome) => Call::Done(outcome.into()),
-            Started::Later(answer) => Call::Later(Box::pin(async move { answer.await.into() })),
+            Started::Later(response) => Call::Later(Box::pin(async move { response.await.into() })),
             Started::Deferred => Call::Deferred,
         }
     }
@@ -111,11 +111,11 @@ impl Service for BrokerService {
         if let CloseReason::Security(_) = reason {
             connection.visit.failed();
         }
-        let is_refused = matches!(
+        let is_rejected = matches!(
             reason,
             CloseReason::Security(_) | CloseReason::Frame(_) | CloseReason::Stranger | CloseReason::Crowded
         );
-        if is_refused && connection.client.is_stranger() {
+        if is_rejected && connection.client.is_stranger() {
             self.0.security.audit.failed_login(connection.peer.ip(), &connection.listener, reason);
         }
         tracing::debug!(

@@ -101,7 +101,7 @@ impl World {
         Arc::new(self.builder.current().clone())
     }
 
-    fn ask(&self, version: i16, topics: Option<Vec<TopicKey<'_>>>) -> MetadataAnswer {
+    fn send(&self, version: i16, topics: Option<Vec<TopicKey<'_>>>) -> MetadataAnswer {
         metadata(&self.snapshot(), &query(version, topics))
     }
 }
@@ -130,12 +130,12 @@ fn text(text: &str) -> StrBytes {
     StrBytes::from_string(text.to_owned())
 }
 
-fn rows(answer: &MetadataAnswer) -> Vec<(i16, Option<&str>)> {
-    answer.topics.iter().map(|row| (row.error_code, row.name.as_deref())).collect()
+fn rows(response: &MetadataAnswer) -> Vec<(i16, Option<&str>)> {
+    response.topics.iter().map(|row| (row.error_code, row.name.as_deref())).collect()
 }
 
-fn partitions(answer: &MetadataAnswer) -> Vec<PartitionRow> {
-    answer.topics[0].partitions(answer).collect()
+fn partitions(response: &MetadataAnswer) -> Vec<PartitionRow> {
+    response.topics[0].partitions(response).collect()
 }
 
 #[test]
@@ -143,48 +143,48 @@ fn behaviour_12_all_none_and_some_topics_by_version() {
     let mut world = World::new();
     world.topic(1, "a", 1);
     world.topic(2, "b", 1);
-    assert_eq!(world.ask(0, Some(vec![])).topics.len(), 2, "v0: empty means all");
-    assert_eq!(world.ask(1, Some(vec![])).topics.len(), 0, "v1: empty means none");
-    assert_eq!(world.ask(1, None).topics.len(), 2, "v1: null means all");
+    assert_eq!(world.send(0, Some(vec![])).topics.len(), 2, "v0: empty means all");
+    assert_eq!(world.send(1, Some(vec![])).topics.len(), 0, "v1: empty means none");
+    assert_eq!(world.send(1, None).topics.len(), 2, "v1: null means all");
     assert_eq!(
-        rows(&world.ask(13, Some(vec![by_name("b"), by_name("no")]))),
+        rows(&world.send(13, Some(vec![by_name("b"), by_name("no")]))),
         [(0, Some("b")), (3, Some("no"))]
     );
     for version in [10, 11] {
         let both = TopicKey { name: Some("a"), id: Uuid::from_u128(1) };
-        assert_eq!(rows(&world.ask(version, Some(vec![by_id(1), both]))), [(42, Some("")), (42, Some("a"))]);
+        assert_eq!(rows(&world.send(version, Some(vec![by_id(1), both]))), [(42, Some("")), (42, Some("a"))]);
     }
-    assert_eq!(rows(&world.ask(12, Some(vec![by_id(2), by_id(9)]))), [(0, Some("b")), (100, None)]);
-    assert_eq!(world.ask(12, Some(vec![by_name("a")])).topics[0].id, Uuid::from_u128(1));
+    assert_eq!(rows(&world.send(12, Some(vec![by_id(2), by_id(9)]))), [(0, Some("b")), (100, None)]);
+    assert_eq!(world.send(12, Some(vec![by_name("a")])).topics[0].id, Uuid::from_u128(1));
 }
 
 #[test]
 fn behaviour_13_and_14_leaders_and_epochs_are_rafts() {
     let mut world = World::new();
     world.topic(1, "a", 1);
-    let none = partitions(&world.ask(13, None)).remove(0);
+    let none = partitions(&world.send(13, None)).remove(0);
     assert_eq!((none.error_code, none.leader_id, none.leader_epoch), (5, -1, -1));
     assert_eq!(none.replicas.as_slice(), [1, 2, 3], "replicas are listed even without a leader");
     // Field report 001: the first replica in the assignment must not be reported as the leader.
     world.lead(1, 0, 7, 2);
-    let led = partitions(&world.ask(13, None)).remove(0);
+    let led = partitions(&world.send(13, None)).remove(0);
     assert_eq!((led.error_code, led.leader_id, led.leader_epoch), (0, 2, 7));
     world.lead(1, 0, 6, 3);
-    assert_eq!(partitions(&world.ask(13, None)).remove(0), led, "the leader epoch must never decrease");
+    assert_eq!(partitions(&world.send(13, None)).remove(0), led, "the leader epoch must never decrease");
     // The leader's node is down, so there is no leader until the next election.
     world.builder.broker_reachable(NodeId(2), false);
-    let gone = partitions(&world.ask(13, None)).remove(0);
+    let gone = partitions(&world.send(13, None)).remove(0);
     assert_eq!((gone.error_code, gone.leader_id, gone.leader_epoch), (5, -1, 7));
     assert_eq!(gone.offline.as_slice(), [2]);
     world.lead(1, 0, 8, 3);
-    assert_eq!(partitions(&world.ask(13, None)).remove(0).leader_id, 3);
+    assert_eq!(partitions(&world.send(13, None)).remove(0).leader_id, 3);
     // The new leader's process has just exited, and the metadata does not reflect that yet.
-    let mut without = world.ask(13, None);
+    let mut without = world.send(13, None);
     without.lost.insert(NodeId(3));
     let lost = partitions(&without).remove(0);
     assert_eq!((lost.error_code, lost.leader_id, lost.leader_epoch), (5, -1, 8));
-    let answer = world.ask(13, None);
-    let listed: Vec<i32> = answer.brokers().map(|broker| broker.node_id).collect();
+    let response = world.send(13, None);
+    let listed: Vec<i32> = response.brokers().map(|broker| broker.node_id).collect();
     assert_eq!(listed, [1, 3]);
 }
 
@@ -193,23 +193,23 @@ fn behaviour_14_endpoints_are_those_of_the_listener_that_was_used() {
     let mut world = World::new();
     world.topic(1, "a", 1);
     world.lead(1, 0, 1, 3);
-    let answer = world.ask(13, None);
-    let brokers: Vec<_> = answer.brokers().map(|broker| (broker.host, broker.port, broker.rack)).collect();
+    let response = world.send(13, None);
+    let brokers: Vec<_> = response.brokers().map(|broker| (broker.host, broker.port, broker.rack)).collect();
     assert_eq!(brokers[2], ("host3", 9092, Some("rack3")));
     let internal = |version| {
         metadata(&world.snapshot(), &MetadataQuery { listener: "INTERNAL", ..query(version, None) })
     };
-    let answer = internal(13);
-    let ports: Vec<i32> = answer.brokers().map(|broker| broker.port).collect();
+    let response = internal(13);
+    let ports: Vec<i32> = response.brokers().map(|broker| broker.port).collect();
     assert_eq!(ports, [9094, 9094], "broker 3 has no such listener");
-    assert_eq!(partitions(&answer).remove(0).error_code, 72);
+    assert_eq!(partitions(&response).remove(0).error_code, 72);
     assert_eq!(partitions(&internal(5)).remove(0).error_code, 5, "older clients do not know error 72");
 }
 
 #[test]
 fn behaviour_15_the_controller_is_any_broker_that_can_be_reached() {
     let mut world = World::new();
-    let controller = |world: &World| world.ask(13, None).controller_id();
+    let controller = |world: &World| world.send(13, None).controller_id();
     assert_eq!(
         controller(&world),
         1,
@@ -221,11 +221,11 @@ fn behaviour_15_the_controller_is_any_broker_that_can_be_reached() {
     assert_eq!(controller(&world), 1);
     world.builder.broker_reachable(NodeId(1), false);
     assert_eq!(controller(&world), 2);
-    assert_eq!(world.ask(13, None).cluster_id(), Some("the-cluster"));
+    assert_eq!(world.send(13, None).cluster_id(), Some("the-cluster"));
     // Field report 000: a node responds even before it has any metadata.
     let fresh = SnapshotBuilder::new(NodeId(1), 1, ConfigMap::new());
-    let answer = metadata(&Arc::new(fresh.current().clone()), &query(13, None));
-    assert_eq!((answer.controller_id(), answer.brokers().count(), answer.cluster_id()), (-1, 0, None));
+    let response = metadata(&Arc::new(fresh.current().clone()), &query(13, None));
+    assert_eq!((response.controller_id(), response.brokers().count(), response.cluster_id()), (-1, 0, None));
 }
 
 #[test]
@@ -234,23 +234,23 @@ fn behaviour_17_recreated_topic_has_a_new_id() {
     world.topic(1, "a", 1);
     world.apply(&Command::DeleteTopic { id: Uuid::from_u128(1) });
     world.topic(2, "a", 1);
-    assert_eq!(rows(&world.ask(12, Some(vec![by_id(1), by_id(2)]))), [(100, None), (0, Some("a"))]);
+    assert_eq!(rows(&world.send(12, Some(vec![by_id(1), by_id(2)]))), [(100, None), (0, Some("a"))]);
 }
 
 #[test]
 fn behaviour_18_names_are_validated_before_auto_creation() {
     let world = World::new();
-    let ask = |allow, names: &[&'static str]| {
+    let send = |allow, names: &[&'static str]| {
         let keys = names.iter().map(|name| by_name(name)).collect();
         let query = MetadataQuery { allow_auto_topic_creation: allow, ..query(13, Some(keys)) };
         metadata(&world.snapshot(), &query)
     };
-    let mut answer = ask(true, &["a", "..", "b", "a", ""]);
-    assert_eq!(answer.to_create, ["a", "b"]);
-    assert_eq!(answer.topics.iter().map(|row| row.error_code).collect::<Vec<_>>(), [3, 17, 3, 17]);
-    answer.creation_failed(&[("b".to_owned(), ResponseError::InvalidReplicationFactor)]);
-    assert_eq!(answer.topics.iter().map(|row| row.error_code).collect::<Vec<_>>(), [3, 17, 38, 17]);
-    assert!(ask(false, &["a"]).to_create.is_empty());
+    let mut response = send(true, &["a", "..", "b", "a", ""]);
+    assert_eq!(response.to_create, ["a", "b"]);
+    assert_eq!(response.topics.iter().map(|row| row.error_code).collect::<Vec<_>>(), [3, 17, 3, 17]);
+    response.creation_failed(&[("b".to_owned(), ResponseError::InvalidReplicationFactor)]);
+    assert_eq!(response.topics.iter().map(|row| row.error_code).collect::<Vec<_>>(), [3, 17, 38, 17]);
+    assert!(send(false, &["a"]).to_create.is_empty());
     let mut fixed = ConfigMap::new();
     fixed.insert("auto.create.topics.enable".to_owned(), "false".to_owned());
     let builder = SnapshotBuilder::new(NodeId(1), 1, fixed);
@@ -262,18 +262,18 @@ fn behaviour_18_names_are_validated_before_auto_creation() {
 fn authorized_operations_are_returned_when_requested() {
     let mut world = World::new();
     world.topic(1, "a", 1);
-    let ask = |version| {
-        let asked = MetadataQuery {
+    let send = |version| {
+        let requested = MetadataQuery {
             include_cluster_authorized_operations: true,
             include_topic_authorized_operations: true,
             ..query(version, None)
         };
-        metadata(&world.snapshot(), &asked)
+        metadata(&world.snapshot(), &requested)
     };
-    assert_eq!(ask(10).cluster_authorized_operations, 8096);
-    assert_eq!(ask(11).cluster_authorized_operations, i32::MIN, "the field does not exist in v11 and later");
-    assert_eq!(ask(11).topics[0].authorized_operations, 3576);
-    assert_eq!(world.ask(11, None).topics[0].authorized_operations, i32::MIN);
+    assert_eq!(send(10).cluster_authorized_operations, 8096);
+    assert_eq!(send(11).cluster_authorized_operations, i32::MIN, "the field does not exist in v11 and later");
+    assert_eq!(send(11).topics[0].authorized_operations, 3576);
+    assert_eq!(world.send(11, None).topics[0].authorized_operations, i32::MIN);
 }
 
 /// A page of results: each topic with its error code and partition indexes, and the cursor for the next page.
@@ -327,22 +327,22 @@ fn describe_cluster_lists_brokers_of_the_listener() {
     let mut world = World::new();
     world.builder.controller_changed(NodeId(2));
     world.builder.broker_reachable(NodeId(3), false);
-    let ask = |world: &World, fenced| {
+    let send = |world: &World, fenced| {
         let request =
             DescribeClusterRequest::default().with_endpoint_type(1).with_include_fenced_brokers(fenced);
         describe_cluster(&world.snapshot(), &request, LISTENER, &ACCESS)
     };
-    let response = ask(&world, false);
+    let response = send(&world, false);
     assert_eq!((response.error_code, response.controller_id.0, &*response.cluster_id), (0, 2, "the-cluster"));
     assert_eq!(response.brokers.iter().map(|broker| broker.broker_id.0).collect::<Vec<_>>(), [1, 2]);
-    let fenced: Vec<bool> = ask(&world, true).brokers.iter().map(|broker| broker.is_fenced).collect();
+    let fenced: Vec<bool> = send(&world, true).brokers.iter().map(|broker| broker.is_fenced).collect();
     assert_eq!(fenced, [false, false, true]);
     let is_marked = |broker: &DescribeClusterBroker| {
         broker.unknown_tagged_fields.contains_key(&chronik_net::codec::tags::DRAINING)
     };
-    assert!(!ask(&world, true).brokers.iter().any(is_marked));
+    assert!(!send(&world, true).brokers.iter().any(is_marked));
     world.apply(&Command::MarkDraining { node: NodeId(2), draining: true });
-    assert_eq!(ask(&world, true).brokers.iter().map(is_marked).collect::<Vec<_>>(), [false, true, false]);
+    assert_eq!(send(&world, true).brokers.iter().map(is_marked).collect::<Vec<_>>(), [false, true, false]);
     for (kind, code) in [(2, 114), (9, 115)] {
         let request = DescribeClusterRequest::default().with_endpoint_type(kind);
         assert_eq!(describe_cluster(&world.snapshot(), &request, LISTENER, &ACCESS).error_code, code);
@@ -364,7 +364,7 @@ fn keys_go_to_the_partitions_that_kafka_gives_them() {
 #[test]
 fn coordinators_are_the_leaders_of_the_offsets_topic() {
     let mut world = World::new();
-    let ask = |world: &World, version: i16, kind: i8, keys: &[&str]| {
+    let send = |world: &World, version: i16, kind: i8, keys: &[&str]| {
         let mut request = FindCoordinatorRequest::default().with_key_type(kind);
         match version {
             0..=3 => request.key = text(keys[0]),
@@ -372,21 +372,21 @@ fn coordinators_are_the_leaders_of_the_offsets_topic() {
         }
         find_coordinator(&world.snapshot(), &request, version, LISTENER, &BTreeSet::new())
     };
-    let missing = ask(&world, 3, 0, &["g"]);
+    let missing = send(&world, 3, 0, &["g"]);
     assert_eq!(missing.needs_topic, Some("__consumer_offsets"));
     assert_eq!(
         (missing.response.error_code, missing.response.node_id.0, missing.response.port),
         (15, -1, -1)
     );
     world.topic(1, "__consumer_offsets", 5);
-    let unled = ask(&world, 4, 0, &["g"]);
+    let unled = send(&world, 4, 0, &["g"]);
     assert_eq!(unled.needs_topic, None);
     assert_eq!(unled.response.coordinators[0].error_code, 15);
     for partition in 0..5 {
         world.lead(1, partition, 1, partition % 3 + 1);
     }
     // "a" and "b" hash to 97 and 98: partitions 2 and 3, led by brokers 3 and 1.
-    let found = ask(&world, 6, 0, &["a", "b"]).response.coordinators;
+    let found = send(&world, 6, 0, &["a", "b"]).response.coordinators;
     let found: Vec<_> =
         found.iter().map(|row| (&*row.key, row.error_code, row.node_id.0, &*row.host, row.port)).collect();
     assert_eq!(found, [("a", 0, 3, "host3", 9092), ("b", 0, 1, "host1", 9092)]);
@@ -399,19 +399,19 @@ fn coordinators_are_the_leaders_of_the_offsets_topic() {
     );
     let named = super::groups::find_coordinator::leaders(&world.snapshot(), &request, 4);
     assert_eq!(named.iter().map(|leader| leader.node.0).collect::<Vec<_>>(), [3, 1]);
-    let old = ask(&world, 0, 1, &["a"]).response;
+    let old = send(&world, 0, 1, &["a"]).response;
     assert_eq!((old.error_code, old.node_id.0), (0, 3), "v0 must treat every key as a group id");
     // The coordinator of a transactional id is found the same way, through `__transaction_state`.
-    let missing = ask(&world, 6, 1, &["a"]);
+    let missing = send(&world, 6, 1, &["a"]);
     assert_eq!(missing.needs_topic, Some("__transaction_state"));
     assert_eq!(missing.response.coordinators[0].error_code, 15);
     world.topic(2, "__transaction_state", 5);
     world.lead(2, 2, 1, 2);
-    let found = ask(&world, 6, 1, &["a"]);
+    let found = send(&world, 6, 1, &["a"]);
     assert_eq!((found.needs_topic, found.response.coordinators[0].node_id.0), (None, 2));
     for kind in [2, 7] {
-        assert_eq!(ask(&world, 2, kind, &["a"]).response.error_code, 42);
-        assert_eq!(ask(&world, 6, kind, &["a"]).response.coordinators[0].error_code, 42);
+        assert_eq!(send(&world, 2, kind, &["a"]).response.error_code, 42);
+        assert_eq!(send(&world, 6, kind, &["a"]).response.coordinators[0].error_code, 42);
     }
 }
 

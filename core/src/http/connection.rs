@@ -23,13 +23,13 @@ use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 use tokio_rustls::TlsAcceptor;
 
-use super::{Activity, Port, Request, Response, Visitor};
+use super::{Activity, ClientInfo, Port, Request, Response};
 
 /// Time within which the TLS handshake and the head of the first request must arrive.
 const FIRST_REQUEST: Duration = Duration::from_secs(5);
 
 /// Time within which a client must send a request body, or read a response and send its next request.
-const CLIENT_TURN: Duration = Duration::from_secs(10);
+const CLIENT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Size up to which a request body does not count against the port's budget, so that large uploads cannot delay a
 /// login.
@@ -51,9 +51,9 @@ const HEADERS_MAX: usize = 256;
 pub(super) async fn serve(port: &Port, socket: TcpStream, client: SocketAddr, activity: &Activity) {
     let _ = socket.set_nodelay(true);
     let deadline = Instant::now() + FIRST_REQUEST;
-    let visitor = Visitor { address: client.ip(), certificates: None };
+    let peer = ClientInfo { address: client.ip(), certificates: None };
     let mut connection =
-        Connection { port, visitor, activity, has_request: Cell::new(false), rejection: None };
+        Connection { port, client: peer, activity, has_request: Cell::new(false), rejection: None };
     let Some(config) = port.site.tls() else { return connection.run(socket, deadline).await };
     let mut first = [0];
     let Ok(Ok(1)) = timeout_at(deadline, socket.peek(&mut first)).await else { return };
@@ -65,7 +65,7 @@ pub(super) async fn serve(port: &Port, socket: TcpStream, client: SocketAddr, ac
     match timeout_at(deadline, TlsAcceptor::from(config).accept(socket).into_fallible()).await {
         Ok(Ok(stream)) => {
             port.site.handshake_finished(true);
-            connection.visitor.certificates = stream.get_ref().1.peer_certificates().map(<[_]>::to_vec);
+            connection.client.certificates = stream.get_ref().1.peer_certificates().map(<[_]>::to_vec);
             connection.run(Box::new(stream), deadline).await;
         }
         Ok(Err((error, socket))) => {
@@ -81,7 +81,7 @@ pub(super) async fn serve(port: &Port, socket: TcpStream, client: SocketAddr, ac
 
 struct Connection<'a> {
     port: &'a Port,
-    visitor: Visitor,
+    client: ClientInfo,
     activity: &'a Activity,
     has_request: Cell<bool>,
     /// The reason with which every request gets 400.
@@ -127,7 +127,7 @@ impl Connection<'_> {
     async fn expiry(&self, mut deadline: Instant) -> bool {
         loop {
             sleep_until(deadline).await;
-            deadline = self.activity.since.get().unwrap_or_else(Instant::now) + CLIENT_TURN;
+            deadline = self.activity.since.get().unwrap_or_else(Instant::now) + CLIENT_TIMEOUT;
             if !self.has_request.get() || deadline <= Instant::now() {
                 return true;
             }
@@ -172,12 +172,12 @@ impl Connection<'_> {
         self.activity.since.set(None);
         let worker = Arc::new(port.workers.clone().acquire_owned().await.map_err(|_| STOPPING)?);
         self.activity.unsent.replace(Arc::downgrade(&worker));
-        let (site, visitor, request) =
-            (port.site.clone(), self.visitor.clone(), Request::from_parts(head, whole));
+        let (site, client, request) =
+            (port.site.clone(), self.client.clone(), Request::from_parts(head, whole));
         let respond = move || {
-            let (begun, response) = (Instant::now(), site.respond(&request, &visitor));
+            let (started_at, response) = (Instant::now(), site.respond(&request, &client));
             let (path, status) = (request.uri().path(), response.status().as_u16());
-            tracing::debug!(path, status, millis = begun.elapsed().as_millis() as u64, "HTTP request");
+            tracing::debug!(path, status, millis = started_at.elapsed().as_millis() as u64, "HTTP request");
             response.map(|body| Bytes::from_owner(Unsent { body, _worker: worker }))
         };
         spawn_blocking(respond).await.map_err(|_| STOPPING)

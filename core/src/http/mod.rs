@@ -49,7 +49,7 @@ pub(crate) type Response = hyper::Response<Bytes>;
 
 /// The client, as identified by its connection.
 #[derive(Clone, Debug)]
-pub(crate) struct Visitor {
+pub(crate) struct ClientInfo {
     /// The client's IP address.
     pub(crate) address: IpAddr,
     /// The certificate chain presented in the TLS handshake, leaf first.
@@ -83,7 +83,7 @@ pub(crate) trait Site: Send + Sync {
     fn handshake_finished(&self, _succeeded: bool) {}
 
     /// Handles a request on a worker thread.
-    fn respond(&self, request: &Request, visitor: &Visitor) -> Response;
+    fn respond(&self, request: &Request, client: &ClientInfo) -> Response;
 
     /// Returns the response to a request that the server rejects. Must not block.
     fn reject(&self, status: u16, reason: &str) -> Response;

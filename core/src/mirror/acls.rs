@@ -34,7 +34,7 @@ pub(super) struct SourceAcls {
 /// Reads the source's ACLs. Fails if a DENY rule cannot be stored here, because the other rules alone would
 /// allow too much.
 pub(super) fn read(client: &mut SourceClient) -> Result<SourceAcls, String> {
-    let response: DescribeAclsResponse = client.ask_any(ApiKey::DescribeAcls, &all_acls())?;
+    let response: DescribeAclsResponse = client.send_to_any(ApiKey::DescribeAcls, &all_acls())?;
     match ErrorCode::from_wire(response.error_code) {
         ErrorCode::None | ErrorCode::SecurityDisabled => {}
         ErrorCode::ClusterAuthorizationFailed => return Err(MAY_NOT_DESCRIBE.to_owned()),
@@ -59,10 +59,12 @@ pub(super) fn read(client: &mut SourceClient) -> Result<SourceAcls, String> {
         let rule = format!("rule for {} on {}", acl.principal.as_str(), resource.resource_name.as_str());
         match binding {
             Ok(binding) => drop(found.bindings.insert(binding)),
-            Err(why) if acl.permission_type == Permission::Allow.code() => {
-                found.left_out.push(format!("ALLOW {rule}: {why}"))
+            Err(reason) if acl.permission_type == Permission::Allow.code() => {
+                found.left_out.push(format!("ALLOW {rule}: {reason}"))
             }
-            Err(why) => return Err(format!("no ACL is copied, because the DENY {rule} cannot be: {why}")),
+            Err(reason) => {
+                return Err(format!("no ACL is copied, because the DENY {rule} cannot be: {reason}"));
+            }
         }
     }
     Ok(found)
@@ -79,7 +81,7 @@ pub(super) fn copy(source: &Source, client: &mut SourceClient, link: &Link) -> R
     let (here, none) = (&snapshot.security.acls, BTreeSet::new());
     let copied = snapshot.mirrors.acls.get(&source.name).unwrap_or(&none);
     let bindings = wanted(&at_source, copied, here, &promoted);
-    source.board().report.acl_changes_ignored = bindings.symmetric_difference(&at_source).count();
+    source.shared_status().report.acl_changes_ignored = bindings.symmetric_difference(&at_source).count();
     if bindings.iter().all(|binding| here.contains(binding)) && copied.is_subset(&bindings) {
         return Ok(());
     }

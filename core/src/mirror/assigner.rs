@@ -43,12 +43,17 @@ impl Target {
     }
 
     /// Stops the topic's mirror until a user resumes it.
-    pub(super) fn fail(&self, source: &Source, why: &str) {
-        let why = format!("partition {}: {why}", self.partition);
+    pub(super) fn fail(&self, source: &Source, reason: &str) {
+        let reason = format!("partition {}: {reason}", self.partition);
         if source.local.snapshot().mirrors.is_copying(&self.topic_id.0) {
-            tracing::error!(source = source.name, topic = &*self.topic, why, "a mirror topic has failed");
+            tracing::error!(
+                source = source.name,
+                topic = &*self.topic,
+                why = reason,
+                "a mirror topic has failed"
+            );
             // If this is lost, the next attempt to copy finds the same defect.
-            drop(source.local.change(&MirrorRequest::Fail { topic: self.topic_id, why }));
+            drop(source.local.change(&MirrorRequest::Fail { topic: self.topic_id, why: reason }));
         }
     }
 }
@@ -91,15 +96,15 @@ pub(super) fn run(source: &Arc<Source>) {
     let (mut seen, mut refresh_at) = (None, Instant::now());
     while source.pause() {
         let snapshot = source.local.snapshot();
-        let is_news = seen.replace(snapshot.clone()).is_none_or(|before| !Arc::ptr_eq(&before, &snapshot));
-        let has_changed = is_news && assigner.adopt(targets(&snapshot, &source.name));
+        let should_log = seen.replace(snapshot.clone()).is_none_or(|before| !Arc::ptr_eq(&before, &snapshot));
+        let has_changed = should_log && assigner.adopt(targets(&snapshot, &source.name));
         let is_wanted = source.wants_metadata.swap(false, Ordering::Relaxed);
         if has_changed || is_wanted || Instant::now() >= refresh_at {
             let cluster_id = snapshot.mirrors.links.get(&source.name).map(|link| &*link.cluster_id);
-            let is_well = assigner.refresh(cluster_id.unwrap_or_default());
+            let is_ok = assigner.refresh(cluster_id.unwrap_or_default());
             let is_draining = assigner.targets.iter().any(|target| target.mirror.phase == Phase::Draining);
             refresh_at =
-                Instant::now() + if is_well && !is_draining { REFRESH_EVERY.0 } else { REFRESH_EVERY.1 };
+                Instant::now() + if is_ok && !is_draining { REFRESH_EVERY.0 } else { REFRESH_EVERY.1 };
         }
     }
 }
@@ -107,7 +112,7 @@ pub(super) fn run(source: &Arc<Source>) {
 impl Assigner<'_> {
     /// Takes the partitions that this node leads now. Returns whether they have changed.
     fn adopt(&mut self, targets: Vec<Target>) -> bool {
-        let partitions = &mut self.source.board().partitions;
+        let partitions = &mut self.source.shared_status().partitions;
         let mut before = std::mem::take(partitions);
         for Target { group, .. } in &targets {
             partitions.insert(*group, before.remove(group).unwrap_or_else(Progress::new));
@@ -125,23 +130,23 @@ impl Assigner<'_> {
             }
             false => self.client.list(Some(&names)).map(|listing| self.listing = Some(listing)).err(),
         };
-        let is_well = error.is_none();
+        let is_ok = error.is_none();
         // After a promotion, the source is expected to go away.
         let is_needed = self.targets.iter().any(|target| target.mirror.phase != Phase::Promoted);
-        self.source.board().note(&self.source.name, "reach its source", error.filter(|_| is_needed));
-        self.note_absence(is_well);
-        self.assign(cluster_id, is_well);
-        self.watch(cluster_id, is_well);
+        self.source.shared_status().note(&self.source.name, "reach its source", error.filter(|_| is_needed));
+        self.note_absence(is_ok);
+        self.assign(cluster_id, is_ok);
+        self.watch(cluster_id, is_ok);
         self.note_missed_tombstones();
-        is_well || !is_needed
+        is_ok || !is_needed
     }
 
     /// Records which topics do not exist at the source. A broker that is still starting lists no broker either.
     fn note_absence(&self, is_current: bool) {
         let listing = self.listing.as_ref().filter(|listing| is_current && !listing.brokers.is_empty());
-        let mut board = self.source.board();
+        let mut status = self.source.shared_status();
         for target in &self.targets {
-            let Some(progress) = board.partitions.get_mut(&target.group) else { continue };
+            let Some(progress) = status.partitions.get_mut(&target.group) else { continue };
             let is_absent = listing.is_some_and(|listing| listing.lacks(&target.topic));
             progress.absent_since = progress.absent_since.or(Some(Instant::now())).filter(|_| is_absent);
             progress.was_absent = is_absent || (progress.was_absent && target.mirror.phase != Phase::Failed);
@@ -154,15 +159,16 @@ impl Assigner<'_> {
         for (target, listing) in copied.filter_map(|target| Some((target, self.listing.as_ref()?))) {
             let (leader, topic) =
                 (listing.leader(&target.topic, target.partition), listing.topic(&target.topic));
-            let was_absent =
-                || self.source.board().partitions.get(&target.group).is_some_and(|one| one.was_absent);
+            let was_absent = || {
+                self.source.shared_status().partitions.get(&target.group).is_some_and(|one| one.was_absent)
+            };
             let has_returned = topic.is_some() && target.mirror.source_topic_id.0.is_nil() && was_absent();
             let replaced =
                 replacement(listing, cluster_id, target).or(has_returned.then(|| RECREATED.to_owned()));
-            if let Some(why) = replaced.as_ref().filter(|_| is_current) {
-                target.fail(self.source, why);
+            if let Some(reason) = replaced.as_ref().filter(|_| is_current) {
+                target.fail(self.source, reason);
             }
-            if let Some(progress) = self.source.board().partitions.get_mut(&target.group) {
+            if let Some(progress) = self.source.shared_status().partitions.get_mut(&target.group) {
                 progress.source_partitions = topic.map_or(0, |topic| topic.leaders.len());
                 if leader.is_none() && is_current {
                     progress.error = Some(absence(listing, target));
@@ -196,7 +202,7 @@ impl Assigner<'_> {
         let queries =
             self.targets.iter().map(|target| MirrorQuery { group: target.group, source_start: None });
         for (group, position) in self.source.local.positions(queries) {
-            if let Some(progress) = self.source.board().partitions.get_mut(&group) {
+            if let Some(progress) = self.source.shared_status().partitions.get_mut(&group) {
                 progress.reached(position.high_watermark.0);
             }
         }
@@ -206,10 +212,10 @@ impl Assigner<'_> {
             idle.filter(|target| replacement(listing, cluster_id, target).is_none()).collect();
         let (name, at) = (|target: &&Target| (target.topic.to_string(), target.partition), Instant::now());
         let ends = self.client.offsets(listing, idle.iter().map(name), Bound::HighWatermark);
-        let mut board = self.source.board();
+        let mut status = self.source.shared_status();
         for target in &idle {
             if let Some((progress, end)) =
-                board.partitions.get_mut(&target.group).zip(ends.get(&name(target)))
+                status.partitions.get_mut(&target.group).zip(ends.get(&name(target)))
             {
                 progress.source_seen(*end, *end, at);
                 progress.error = None;
@@ -221,7 +227,8 @@ impl Assigner<'_> {
     /// tombstones.
     fn note_missed_tombstones(&self) {
         let is_late = |target: &&Target| {
-            let lag_ms = self.source.board().partitions.get(&target.group).map_or(0, Progress::lag_ms);
+            let lag_ms =
+                self.source.shared_status().partitions.get(&target.group).map_or(0, Progress::lag_ms);
             let is_open = target.mirror.phase != Phase::Promoted && !target.mirror.may_lack_tombstones;
             // A mirror that keeps up is still measured only once per fetch.
             let limit_ms =

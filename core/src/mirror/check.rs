@@ -13,7 +13,7 @@ use chronik_wal::batch::mirrored::{Cursor, GAP_END_MAX};
 use chronik_wal::types::KafkaOffset;
 use serde::{Deserialize, Serialize};
 
-use super::source::{Bound, Configs, Listing, SourceClient, Wanted, fetched};
+use super::source::{Bound, Configs, Listing, PartitionFetch, SourceClient, fetched};
 use super::topics::Found;
 use super::{Source, acls, groups, topics};
 use crate::metadata::controller::mirrors::SourceTopic;
@@ -81,7 +81,7 @@ pub(super) fn run(source: &Source, link: &Link) -> Result<CheckReport, String> {
             .filter_map(|(name, start)| Some((name.1, *start, *ends.get(name)?)))
             .map(|(index, start, end)| (index, if link.from_latest { end } else { start }, end))
             .collect();
-        let obstacle = match existing.get(&spelling(&topic.name)) {
+        let blocked_reason = match existing.get(&spelling(&topic.name)) {
             Some(other) if *other != topic.name => {
                 Err(format!("its name collides with the topic {other} of this cluster"))
             }
@@ -94,8 +94,8 @@ pub(super) fn run(source: &Source, link: &Link) -> Result<CheckReport, String> {
             ),
             _ => check_format(configs).and_then(|()| probe(client, &listing, topic, &ranges)),
         };
-        if let Err(why) = obstacle {
-            report.skipped.insert(topic.name.clone(), why);
+        if let Err(reason) = blocked_reason {
+            report.skipped.insert(topic.name.clone(), reason);
             continue;
         }
         if ranges.len() < topic.partitions {
@@ -146,13 +146,14 @@ fn probe(
     for (number, &(partition, start, end)) in ranges.iter().enumerate() {
         let leader = listing.leader(&topic.name, partition).filter(|_| number == 0 || start < end);
         let Some(leader) = leader else { continue };
-        let (mut cursor, begun) = (Cursor::new(KafkaOffset(0), None), Instant::now());
+        let (mut cursor, started_at) = (Cursor::new(KafkaOffset(0), None), Instant::now());
         cursor.skip_to(KafkaOffset(start));
         let row = loop {
-            let wanted = Wanted { topic: &topic.name, topic_id: topic.id.0, partition, cursor: &cursor };
+            let wanted =
+                PartitionFetch { topic: &topic.name, topic_id: topic.id.0, partition, cursor: &cursor };
             match client.fetch(leader, &[wanted], 1, 0)?.remove(&0) {
                 Some(row) => break row,
-                None if begun.elapsed() > PROBE_TIME => {
+                None if started_at.elapsed() > PROBE_TIME => {
                     return Err("the source sends nothing for it".to_owned());
                 }
                 None => std::thread::sleep(super::TICK),
@@ -165,7 +166,7 @@ fn probe(
             ErrorCode::None => {
                 cursor
                     .convert(fetched(&row), &mut Vec::new())
-                    .map_err(|why| format!("partition {partition}: {why}"))?;
+                    .map_err(|reason| format!("partition {partition}: {reason}"))?;
             }
             _ => {}
         }
@@ -202,10 +203,10 @@ pub(super) fn hidden(client: &mut SourceClient, link: &Link) -> Result<Vec<Strin
         return Ok(hidden);
     }
     if is_hidden(CONSUMER_OFFSETS) {
-        let why = format!("to notice that, the mirror needs DESCRIBE on {CONSUMER_OFFSETS}");
-        hidden.push(format!("any group whose coordinator is offline during the promotion ({why})"));
+        let reason = format!("to notice that, the mirror needs DESCRIBE on {CONSUMER_OFFSETS}");
+        hidden.push(format!("any group whose coordinator is offline during the promotion ({reason})"));
     }
-    if acls::read(client).is_err_and(|why| why == acls::MAY_NOT_DESCRIBE) {
+    if acls::read(client).is_err_and(|reason| reason == acls::MAY_NOT_DESCRIBE) {
         hidden.push(format!("any group that the source hides, because {}", acls::MAY_NOT_DESCRIBE));
     }
     Ok(hidden)
@@ -218,16 +219,16 @@ fn add_groups(client: &mut SourceClient, link: &Link, report: &mut CheckReport) 
     let patterns = compile(&link.groups)?;
     match groups::list(client) {
         Ok(list) => {
-            report.left_out.extend(list.gap.map(|why| format!("some groups for now, because {why}")));
+            report.left_out.extend(list.gap.map(|reason| format!("some groups for now, because {reason}")));
             for group in list.groups.into_iter().filter(|group| patterns.is_match(&group.id)) {
                 match groups::committed(client, &group) {
                     Ok(_) => report.groups.push(group.id),
-                    Err(why) => report.problems.push(format!("group {}: {why}", group.id)),
+                    Err(reason) => report.problems.push(format!("group {}: {reason}", group.id)),
                 }
             }
             report.groups.sort();
         }
-        Err(why) => report.problems.push(format!("groups: {why}")),
+        Err(reason) => report.problems.push(format!("groups: {reason}")),
     }
     Ok(())
 }
@@ -238,35 +239,36 @@ fn add_acls(client: &mut SourceClient, link: &Link, snapshot: &Snapshot, report:
             report.acls = acls.bindings.len();
             report.left_out.extend(acls.left_out);
         }
-        Err(why) => match link.copies_acls {
-            true => report.problems.push(format!("ACLs: {why}")),
-            false => report.left_out.push(format!("ACLs ({why})")),
+        Err(reason) => match link.copies_acls {
+            true => report.problems.push(format!("ACLs: {reason}")),
+            false => report.left_out.push(format!("ACLs ({reason})")),
         },
     }
     let authorizes =
         snapshot.layers.fixed.get("authorizer.class.name").is_some_and(|class| !class.is_empty());
     if link.copies_acls && report.acls > 0 && !authorizes {
-        let why = "ACLs: this cluster would not enforce them; add [authorization] to the node files, or omit --acls";
-        report.problems.push(why.to_owned());
+        let reason = "ACLs: this cluster would not enforce them; add [authorization] to the node files, or omit --acls";
+        report.problems.push(reason.to_owned());
     }
 }
 
 fn add_users_and_quotas(client: &mut SourceClient, report: &mut CheckReport) {
     // Kafka never responds if it denies a request whose list is null.
     let request = DescribeUserScramCredentialsRequest::default().with_users(Some(Vec::new()));
-    match client
-        .ask_any::<_, DescribeUserScramCredentialsResponse>(ApiKey::DescribeUserScramCredentials, &request)
-    {
+    match client.send_to_any::<_, DescribeUserScramCredentialsResponse>(
+        ApiKey::DescribeUserScramCredentials,
+        &request,
+    ) {
         Ok(users) if users.error_code != 0 => {
             report.left_out.push(format!("users ({})", said(users.error_code, None)))
         }
         Ok(users) => {
             report.left_out.extend(users.results.iter().map(|one| format!("user {}", one.user.as_str())))
         }
-        Err(why) => report.left_out.push(format!("users ({why})")),
+        Err(reason) => report.left_out.push(format!("users ({reason})")),
     }
     let request = DescribeClientQuotasRequest::default();
-    match client.ask_any::<_, DescribeClientQuotasResponse>(ApiKey::DescribeClientQuotas, &request) {
+    match client.send_to_any::<_, DescribeClientQuotasResponse>(ApiKey::DescribeClientQuotas, &request) {
         Ok(quotas) if quotas.error_code == ErrorCode::ClusterAuthorizationFailed.code() => report
             .left_out
             .push("quotas (to list them, the mirror needs DESCRIBE_CONFIGS on the cluster)".to_owned()),
@@ -281,6 +283,6 @@ fn add_users_and_quotas(client: &mut SourceClient, report: &mut CheckReport) {
             let values = entry.values.iter().map(|one| format!(" {}={}", &*one.key, one.value));
             format!("quota of{}:{}", entity.collect::<String>(), values.collect::<String>())
         })),
-        Err(why) => report.left_out.push(format!("quotas ({why})")),
+        Err(reason) => report.left_out.push(format!("quotas ({reason})")),
     }
 }

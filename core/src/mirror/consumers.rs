@@ -50,7 +50,7 @@ pub(super) fn run(
     let groups = match groups::list(client) {
         Ok(GroupList { groups, gap: None, .. }) => groups,
         listed if link.groups.is_empty() => listed.map(|list| list.groups).unwrap_or_default(),
-        Ok(GroupList { gap: Some(why), .. }) | Err(why) => return Err(why),
+        Ok(GroupList { gap: Some(reason), .. }) | Err(reason) => return Err(reason),
     };
     if lists_unselected {
         found.hidden = check::hidden(client, link).unwrap_or_default();
@@ -65,8 +65,8 @@ pub(super) fn run(
             found.unselected.extend(is_user.then_some(group.id));
             continue;
         }
-        let Usage { is_running, offsets, other_topics } =
-            usage(client, brokers, &group, topics).map_err(|why| format!("group {}: {why}", group.id))?;
+        let Usage { is_running, offsets, other_topics } = usage(client, brokers, &group, topics)
+            .map_err(|reason| format!("group {}: {reason}", group.id))?;
         found.running.extend(is_running.then(|| group.id.clone()));
         if !offsets.is_empty() {
             found

@@ -24,7 +24,7 @@ use chronik_wal::types::{KafkaOffset, RaftGroupId, Term};
 use super::appends::{AppendResult, Appends};
 use super::assigner::Target;
 use super::resume::{LookBack, Search};
-use super::source::{Bound, SourceClient, Wanted, fetched};
+use super::source::{Bound, PartitionFetch, SourceClient, fetched};
 use super::status::Progress;
 use super::{Source, TICK, lock};
 use crate::shard::message::MirrorQuery;
@@ -134,7 +134,7 @@ impl Fetcher<'_> {
             Ok(rows) => {
                 let before = self.fetch_offsets(&groups);
                 let converted =
-                    rows.iter().map(|(place, row)| (groups[*place], self.convert(groups[*place], row, at)));
+                    rows.iter().map(|(index, row)| (groups[*index], self.convert(groups[*index], row, at)));
                 let converted = converted.collect();
                 self.charge(rows.values().map(FetchPartitionResponse::record_bytes).sum());
                 drop(rows);
@@ -171,7 +171,7 @@ impl Fetcher<'_> {
     }
 
     fn charge(&self, bytes: usize) {
-        self.source.board().report.fetched_bytes += bytes as u64;
+        self.source.shared_status().report.fetched_bytes += bytes as u64;
         if let Some(rate) = self.rate() {
             let mut next = lock(&self.source.next_fetch_at);
             *next = Instant::now().max(*next) + Duration::from_secs_f64(bytes as f64 / rate as f64);
@@ -201,8 +201,8 @@ impl Fetcher<'_> {
                 Some(snapshot) if !snapshot.mirrors.is_copying(&target.topic_id.0) => continue,
                 Some(_) => drop(self.look_backs.insert(group, LookBack::new(position))),
                 None => {
-                    let why = "the active controller of this cluster does not respond";
-                    self.close(group, Some(why.to_owned()), RETRY_PAUSE);
+                    let reason = "the active controller of this cluster does not respond";
+                    self.close(group, Some(reason.to_owned()), RETRY_PAUSE);
                 }
             }
             self.report(group, |progress| progress.reached(position.high_watermark.0));
@@ -211,9 +211,9 @@ impl Fetcher<'_> {
 
     /// Opens the partitions whose last batch can be read without much delay.
     fn look_back(&mut self) {
-        let (begun, mut advanced_at) = (Instant::now(), Instant::now());
+        let (started_at, mut advanced_at) = (Instant::now(), Instant::now());
         while !self.look_backs.is_empty()
-            && begun.elapsed() < LOOK_BACK_TIME.0
+            && started_at.elapsed() < LOOK_BACK_TIME.0
             && advanced_at.elapsed() < LOOK_BACK_TIME.1
         {
             let (mut done, mut has_advanced) = (Vec::new(), false);
@@ -229,7 +229,7 @@ impl Fetcher<'_> {
                 self.look_backs.remove(&group);
                 match (cursor, self.partitions.get_mut(&group)) {
                     (Ok(cursor), Some(partition)) => {
-                        (partition.open, partition.retry_at) = (Some((term, cursor)), begun)
+                        (partition.open, partition.retry_at) = (Some((term, cursor)), started_at)
                     }
                     (failure, _) => self.close(group, failure.err(), RETRY_PAUSE),
                 }
@@ -257,7 +257,7 @@ impl Fetcher<'_> {
         let wanted = groups.iter().map(|group| {
             let Partition { target, open, .. } = &self.partitions[group];
             let (_, cursor) = open.as_ref().expect("only open partitions are fetched");
-            Wanted {
+            PartitionFetch {
                 topic: &target.topic,
                 topic_id: target.mirror.source_topic_id.0,
                 partition: target.partition,
@@ -286,13 +286,13 @@ impl Fetcher<'_> {
                 Ok(())
             }
         };
-        if let Err(why) = failure {
+        if let Err(reason) = failure {
             // The batches before the defect are valid, and are committed while the topic still accepts them.
             self.wait_for_appends();
             self.append(vec![(group, std::mem::take(&mut converted))]);
             self.wait_for_all_appends();
-            self.partitions[&group].target.fail(self.source, &why);
-            self.close(group, Some(why), RETRY_PAUSE);
+            self.partitions[&group].target.fail(self.source, &reason);
+            self.close(group, Some(reason), RETRY_PAUSE);
         }
         converted
     }
@@ -309,8 +309,8 @@ impl Fetcher<'_> {
         }
         // A new leader of the source may briefly report such a high watermark.
         if row.log_start_offset > row.high_watermark {
-            let why = format!("the source reports the log start {} beyond its end", row.log_start_offset);
-            self.postpone(group, why, RETRY_PAUSE);
+            let reason = format!("the source reports the log start {} beyond its end", row.log_start_offset);
+            self.postpone(group, reason, RETRY_PAUSE);
             return Ok(());
         }
         self.source_starts_at(group, row.log_start_offset);
@@ -337,7 +337,7 @@ impl Fetcher<'_> {
         let Partition { target, open: Some((_, cursor)), .. } = &self.partitions[&group] else {
             return Ok(());
         };
-        let (name, end, asked) =
+        let (name, end, requested) =
             ([(target.topic.to_string(), target.partition)], cursor.end().0, cursor.next_fetch().0);
         let [start, source_end] = [Bound::LogStart, Bound::HighWatermark]
             .map(|bound| self.client.offsets_at(self.address, &name, bound).ok()?.into_values().next());
@@ -347,8 +347,10 @@ impl Fetcher<'_> {
                     "the source ends at offset {source_end}, but the mirror has records up to {end}"
                 ));
             }
-            (Some(start), _) if start > asked.0 => self.source_starts_at(group, start),
-            _ => self.postpone(group, format!("the source does not serve offset {asked} now"), RETRY_PAUSE),
+            (Some(start), _) if start > requested.0 => self.source_starts_at(group, start),
+            _ => {
+                self.postpone(group, format!("the source does not serve offset {requested} now"), RETRY_PAUSE)
+            }
         }
         Ok(())
     }
@@ -363,7 +365,7 @@ impl Fetcher<'_> {
         let skipped = cursor.skip_to(KafkaOffset(start));
         // Records that were gone before the mirror began are not lost.
         let has_been_level =
-            || self.source.board().partitions.get(&group).is_some_and(|one| one.has_been_level);
+            || self.source.shared_status().partitions.get(&group).is_some_and(|one| one.has_been_level);
         if skipped > 0 && (cursor.end().0 > 0 || has_been_level()) {
             let (topic, partition) = (&*target.topic, target.partition);
             tracing::warn!(
@@ -373,7 +375,7 @@ impl Fetcher<'_> {
                 start,
                 "the source deleted offsets before they were mirrored"
             );
-            self.source.board().report.lost_offsets += skipped.unsigned_abs();
+            self.source.shared_status().report.lost_offsets += skipped.unsigned_abs();
         }
     }
 
@@ -443,7 +445,7 @@ impl Fetcher<'_> {
     }
 
     fn report(&self, group: RaftGroupId, change: impl FnOnce(&mut Progress)) {
-        if let Some(progress) = self.source.board().partitions.get_mut(&group) {
+        if let Some(progress) = self.source.shared_status().partitions.get_mut(&group) {
             change(progress);
         }
     }

@@ -39,7 +39,7 @@ pub(super) fn list(client: &mut SourceClient) -> Result<GroupList, String> {
     let (before, mut groups) = (client.list(Some(&offsets_topic))?, Vec::new());
     for address in before.brokers.values() {
         let response: ListGroupsResponse =
-            client.ask(address, ApiKey::ListGroups, &ListGroupsRequest::default())?;
+            client.send(address, ApiKey::ListGroups, &ListGroupsRequest::default())?;
         if response.error_code != 0 {
             return Err(format!("{address}: ListGroups fails with {}", said(response.error_code, None)));
         }

@@ -98,8 +98,8 @@ impl Mirrors {
                 "{JOBS_MAX} mirror commands are running already; try again in a minute"
             ));
         }
-        let begun = JobState::Running { done: 0, total: 0 };
-        let job = Arc::new(Job(Mutex::new((begun.clone(), Instant::now()))));
+        let running = JobState::Running { done: 0, total: 0 };
+        let job = Arc::new(Job(Mutex::new((running.clone(), Instant::now()))));
         jobs.insert(id, job.clone());
         let run = move || {
             let result = match work {
@@ -113,6 +113,10 @@ impl Mirrors {
             };
             lock(&job.0).0 = result.unwrap_or_else(JobState::Failed);
         };
-        if spawn("mirror-job", run) { begun } else { JobState::Failed("it cannot start a thread".to_owned()) }
+        if spawn("mirror-job", run) {
+            running
+        } else {
+            JobState::Failed("it cannot start a thread".to_owned())
+        }
     }
 }

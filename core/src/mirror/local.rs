@@ -69,10 +69,10 @@ impl Local {
     /// Sends a request. Requests of one thread reach a shard in order.
     pub(super) fn send(&self, shard: ShardId, request: Request) -> Pending {
         let (sender, receiver) = mpsc::channel();
-        let (mailbox, begun) = (&self.shards[usize::from(shard.0)], Instant::now());
+        let (mailbox, started_at) = (&self.shards[usize::from(shard.0)], Instant::now());
         let mut item = MailboxItem::Ask(request, sender);
         while let Err(Full(back)) = mailbox.try_send(item) {
-            if mailbox.is_closed() || begun.elapsed() > REPLY_TIMEOUT {
+            if mailbox.is_closed() || started_at.elapsed() > REPLY_TIMEOUT {
                 break;
             }
             item = back;
@@ -122,7 +122,7 @@ impl Local {
         self.send(self.owner(group), Request::FetchFrom { slice, rack: "".into() })
     }
 
-    pub(super) fn ask_controller(&self, request: ControllerRequest) -> Option<ControllerReply> {
+    pub(super) fn send_to_controller(&self, request: ControllerRequest) -> Option<ControllerReply> {
         let request = Request::Controller { request: Box::new(request), timeout_ms: TIMEOUT_MS };
         match self.send(ShardId(0), request).wait() {
             Reply::Controller(reply) => Some(*reply),
@@ -133,13 +133,13 @@ impl Local {
     /// Returns a snapshot with every change that was committed before this call, or `None` if the active
     /// controller cannot be reached.
     pub(super) fn current_snapshot(&self) -> Option<Arc<Snapshot>> {
-        let reply = self.ask_controller(ControllerRequest::CATCH_UP)?;
+        let reply = self.send_to_controller(ControllerRequest::CATCH_UP)?;
         matches!(reply, ControllerReply::AutoCreate(_)).then(|| self.snapshot())
     }
 
     /// Changes the mirrors' metadata.
     pub(super) fn change(&self, request: &MirrorRequest) -> Result<(), String> {
-        match self.ask_controller(ControllerRequest::UpdateFeatures(carrying(request), 1)) {
+        match self.send_to_controller(ControllerRequest::UpdateFeatures(carrying(request), 1)) {
             Some(ControllerReply::UpdateFeatures(response)) => {
                 match (response.error_code, response.error_message) {
                     (0, _) => Ok(()),

@@ -45,7 +45,7 @@ use chronik_net_client::access::Access;
 
 use self::jobs::Jobs;
 use self::local::Local;
-use self::status::Board;
+use self::status::SharedStatus;
 use crate::config::server::mirrors::SourceConfig;
 
 /// Interval at which idle threads look at the metadata.
@@ -101,7 +101,10 @@ impl Mirrors {
         before.values().for_each(|source| source.is_stopped.store(true, Ordering::Relaxed));
         for (name, access) in sources.0 {
             let source = Arc::new(Source {
-                board: before.get(&name).map(|source| source.board.clone()).unwrap_or_default(),
+                shared_status: before
+                    .get(&name)
+                    .map(|source| source.shared_status.clone())
+                    .unwrap_or_default(),
                 name: name.clone(),
                 access,
                 local: local.clone(),
@@ -134,7 +137,7 @@ struct Source {
     name: String,
     access: Access,
     local: Arc<Local>,
-    board: Arc<Mutex<Board>>,
+    shared_status: Arc<Mutex<SharedStatus>>,
     is_stopped: AtomicBool,
     /// Set by a fetcher whose broker no longer leads a partition, or cannot be reached.
     wants_metadata: AtomicBool,
@@ -153,8 +156,8 @@ impl Source {
         !self.is_stopped()
     }
 
-    fn board(&self) -> MutexGuard<'_, Board> {
-        lock(&self.board)
+    fn shared_status(&self) -> MutexGuard<'_, SharedStatus> {
+        lock(&self.shared_status)
     }
 }
 

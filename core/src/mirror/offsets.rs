@@ -61,14 +61,14 @@ impl OffsetCopier {
         client: &mut SourceClient,
         link: &Link,
     ) -> Result<(), String> {
-        let begun = Instant::now();
+        let started_at = Instant::now();
         let (GroupList { cluster_id, mut groups, gap }, patterns) =
             (groups::list(client)?, compile(&link.groups)?);
         topics::check_cluster(link, &cluster_id)?;
         let is_promoting = round_of(&source.local.snapshot(), &source.name).draining > 0;
         groups.retain(|group| patterns.is_match(&group.id) && (!group.is_share_group || is_promoting));
         if !groups.is_empty() && source.local.snapshot().topic(CONSUMER_OFFSETS).is_none() {
-            source.local.ask_controller(ControllerRequest::AutoCreate(vec![CONSUMER_OFFSETS.to_owned()]));
+            source.local.send_to_controller(ControllerRequest::AutoCreate(vec![CONSUMER_OFFSETS.to_owned()]));
             source.local.snapshot().topic(CONSUMER_OFFSETS).ok_or("__consumer_offsets cannot be created")?;
         }
         let (snapshot, mut failure, mut fetched) = (source.local.snapshot(), gap, Vec::new());
@@ -78,7 +78,7 @@ impl OffsetCopier {
             match fetch(client, group, &snapshot, &source.name) {
                 Ok(offsets) if offsets.is_empty() => {}
                 Ok(offsets) => fetched.push((group, coordinator, offsets)),
-                Err(why) => failure = Some(format!("group {}: {why}", group.id)),
+                Err(reason) => failure = Some(format!("group {}: {reason}", group.id)),
             }
         }
         let ends = high_watermarks(
@@ -108,9 +108,9 @@ impl OffsetCopier {
                 None => commit(source, partition, &group.id, &offsets),
             };
             match stored {
-                Ok(()) => {
-                    drop(self.committed.insert(group.id.clone(), known.unwrap_or((epoch, begun, offsets))))
-                }
+                Ok(()) => drop(
+                    self.committed.insert(group.id.clone(), known.unwrap_or((epoch, started_at, offsets))),
+                ),
                 Err(ErrorCode::UnknownMemberId) => drop(round.running_here.insert(group.id.clone())),
                 Err(error) => {
                     failure = Some(format!("group {}: this cluster responds with {}", group.id, error.name()))
@@ -118,9 +118,9 @@ impl OffsetCopier {
             }
         }
         failure.map_or(Ok(()), Err)?;
-        let mut board = source.board();
-        (board.offsets_at, board.report.offsets) =
-            (Some(begun), Some(OffsetsRound { copied: self.committed.len(), ..round }));
+        let mut status = source.shared_status();
+        (status.offsets_at, status.report.offsets) =
+            (Some(started_at), Some(OffsetsRound { copied: self.committed.len(), ..round }));
         Ok(())
     }
 }

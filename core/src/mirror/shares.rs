@@ -94,9 +94,9 @@ pub(super) fn store(
     copied: &mut CopiedStarts,
 ) -> Result<(), ErrorCode> {
     if source.local.snapshot().topic(SHARE_STATE).is_none() {
-        source.local.ask_controller(ControllerRequest::AutoCreate(vec![SHARE_STATE.to_owned()]));
+        source.local.send_to_controller(ControllerRequest::AutoCreate(vec![SHARE_STATE.to_owned()]));
     }
-    let ask = |request| {
+    let send = |request| {
         let request = Box::new(GroupRequest::of_nobody(0, RequestKind::Modern(Arc::new(request), None)));
         match source.local.send(source.local.owner(partition), Request::Group { partition, request }).wait() {
             Reply::Group(response) => Some(*response),
@@ -104,7 +104,7 @@ pub(super) fn store(
         }
     };
     let Some(GroupResponse::Modern(ModernResponse::DescribeShareGroupOffsets(here))) =
-        ask(ModernRequest::DescribeShareGroupOffsets(describe(group)))
+        send(ModernRequest::DescribeShareGroupOffsets(describe(group)))
     else {
         return Err(ErrorCode::NotCoordinator);
     };
@@ -131,7 +131,7 @@ pub(super) fn store(
     });
     let alter = AlterShareOffsets { group_id: group.into(), topics: topics.collect() };
     let Some(GroupResponse::Modern(ModernResponse::AlterShareGroupOffsets(response))) =
-        ask(ModernRequest::AlterShareGroupOffsets(alter))
+        send(ModernRequest::AlterShareGroupOffsets(alter))
     else {
         return Err(ErrorCode::NotCoordinator);
     };

@@ -90,7 +90,7 @@ pub(super) enum Bound {
 pub(super) type Configs = BTreeMap<String, (String, bool)>;
 
 /// One partition of a fetch.
-pub(super) struct Wanted<'a> {
+pub(super) struct PartitionFetch<'a> {
     pub(super) topic: &'a str,
     pub(super) topic_id: Uuid,
     pub(super) partition: i32,
@@ -140,7 +140,7 @@ impl SourceClient {
     }
 
     /// Sends a request to one broker.
-    pub(super) fn ask<A: Encodable + Message, B: Decodable>(
+    pub(super) fn send<A: Encodable + Message, B: Decodable>(
         &mut self,
         address: &str,
         api: ApiKey,
@@ -151,7 +151,7 @@ impl SourceClient {
     }
 
     /// Sends a request to the first broker that responds.
-    pub(super) fn ask_any<A: Encodable + Message, B: Decodable>(
+    pub(super) fn send_to_any<A: Encodable + Message, B: Decodable>(
         &mut self,
         api: ApiKey,
         request: &A,
@@ -161,7 +161,7 @@ impl SourceClient {
             self.preferred.take().into_iter().chain(bootstrap).chain(self.known.clone()).collect();
         let (mut tried, mut first_error) = (BTreeSet::new(), None);
         for address in addresses.into_iter().filter(|address| tried.insert(address.clone())) {
-            match self.ask(&address, api, request) {
+            match self.send(&address, api, request) {
                 Ok(response) => {
                     self.preferred = Some(address);
                     return Ok(response);
@@ -174,7 +174,7 @@ impl SourceClient {
 
     /// Returns the metadata of these topics, or of all.
     pub(super) fn list(&mut self, topics: Option<&BTreeSet<&str>>) -> Result<Listing, String> {
-        let listing = listing_of(self.ask_any(ApiKey::Metadata, &metadata_request(topics))?)?;
+        let listing = listing_of(self.send_to_any(ApiKey::Metadata, &metadata_request(topics))?)?;
         self.known = listing.brokers.values().cloned().collect();
         let is_used =
             |address: &String| self.known.contains(address) || self.preferred.as_ref() == Some(address);
@@ -185,7 +185,7 @@ impl SourceClient {
     /// Returns the id of the cluster to which one broker belongs.
     pub(super) fn cluster_id_at(&mut self, address: &str) -> Result<String, String> {
         let request = metadata_request(Some(&BTreeSet::new()));
-        Ok(listing_of(self.ask(address, ApiKey::Metadata, &request)?)?.cluster_id)
+        Ok(listing_of(self.send(address, ApiKey::Metadata, &request)?)?.cluster_id)
     }
 
     /// Returns an offset of each of the partitions for which this broker responds without an error.
@@ -207,7 +207,7 @@ impl SourceClient {
             .with_replica_id(BrokerId(-1))
             .with_isolation_level(i8::from(bound == Bound::LastStable))
             .with_topics(topics.into_iter().map(topic).collect());
-        let response: ListOffsetsResponse = self.ask(address, ApiKey::ListOffsets, &request)?;
+        let response: ListOffsetsResponse = self.send(address, ApiKey::ListOffsets, &request)?;
         let mut found = BTreeMap::new();
         for topic in &response.topics {
             let rows = topic.partitions.iter().filter(|row| row.error_code == 0 && row.offset >= 0);
@@ -251,7 +251,7 @@ impl SourceClient {
             };
             let request =
                 DescribeConfigsRequest::default().with_resources(names.iter().map(resource).collect());
-            let response: DescribeConfigsResponse = self.ask_any(ApiKey::DescribeConfigs, &request)?;
+            let response: DescribeConfigsResponse = self.send_to_any(ApiKey::DescribeConfigs, &request)?;
             for result in response.results {
                 let rows = result.configs.iter().filter_map(|row| {
                     let is_own = row.config_source == DYNAMIC_TOPIC_CONFIG;
@@ -271,7 +271,7 @@ impl SourceClient {
     pub(super) fn fetch(
         &mut self,
         address: &str,
-        wanted: &[Wanted<'_>],
+        wanted: &[PartitionFetch<'_>],
         max_bytes: usize,
         max_wait_ms: i32,
     ) -> Result<BTreeMap<usize, FetchPartitionResponse>, String> {
@@ -288,10 +288,10 @@ impl SourceClient {
             if response.error != ErrorCode::None {
                 return Err(std::io::Error::other(format!("Fetch fails with {}", response.error.name())));
             }
-            let mut places = BTreeMap::new();
-            for (place, one) in wanted.iter().enumerate() {
+            let mut indexes = BTreeMap::new();
+            for (index, one) in wanted.iter().enumerate() {
                 let (id, name) = if by_id { (one.topic_id, "") } else { (Uuid::nil(), one.topic) };
-                places.insert((id, name, one.partition), place);
+                indexes.insert((id, name, one.partition), index);
             }
             let mut found = BTreeMap::new();
             for topic in response.topics {
@@ -300,7 +300,7 @@ impl SourceClient {
                     TopicRef::Name(name) => (Uuid::nil(), name.as_str()),
                 };
                 let placed =
-                    |row: FetchPartitionResponse| Some((*places.get(&(id, name, row.partition))?, row));
+                    |row: FetchPartitionResponse| Some((*indexes.get(&(id, name, row.partition))?, row));
                 found.extend(topic.partitions.into_iter().filter_map(placed));
             }
             Ok(found)
@@ -308,16 +308,16 @@ impl SourceClient {
     }
 }
 
-fn fetch_request(wanted: &[Wanted<'_>], by_id: bool, max_bytes: usize) -> FetchRequest {
+fn fetch_request(wanted: &[PartitionFetch<'_>], by_id: bool, max_bytes: usize) -> FetchRequest {
     let max_bytes = i32::try_from(max_bytes).unwrap_or(i32::MAX);
-    let row = |one: &Wanted<'_>| {
+    let row = |one: &PartitionFetch<'_>| {
         let (offset, epoch) = one.cursor.next_fetch();
         FetchPartition {
             last_fetched_epoch: epoch.0,
             ..FetchPartition::from_offset(one.partition, offset.0, max_bytes)
         }
     };
-    let topic = |run: &[Wanted<'_>]| FetchTopic {
+    let topic = |run: &[PartitionFetch<'_>]| FetchTopic {
         topic: if by_id { TopicRef::Id(run[0].topic_id) } else { TopicRef::Name(topic_name(run[0].topic).0) },
         partitions: run.iter().map(row).collect(),
     };

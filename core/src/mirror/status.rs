@@ -1,6 +1,6 @@
 //! What a node's mirror threads report, for `mirror status`, the metrics and the health check.
 //!
-//! The threads of a source write to its [`Board`] under a lock that is never held during I/O. A node reports
+//! The threads of a source write to its [`SharedStatus`] under a lock that is never held during I/O. A node reports
 //! only the partitions that it leads. Nothing here survives a restart.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,7 +15,7 @@ use crate::metadata::snapshot::Snapshot;
 
 /// The state of one source on this node.
 #[derive(Debug, Default)]
-pub(super) struct Board {
+pub(super) struct SharedStatus {
     pub(super) partitions: BTreeMap<RaftGroupId, Progress>,
     pub(super) report: SourceStatus,
     /// The start of the last complete round of offsets.
@@ -71,16 +71,16 @@ impl Progress {
         }
         self.source = Some((last_stable, high_watermark, at));
         self.goal.get_or_insert((high_watermark, at));
-        self.settle();
+        self.update();
     }
 
     /// Records the high watermark here.
     pub(super) fn reached(&mut self, end: i64) {
         self.end = self.end.max(Some(end));
-        self.settle();
+        self.update();
     }
 
-    fn settle(&mut self) {
+    fn update(&mut self) {
         let newest = self.source.map(|(_, high_watermark, at)| (high_watermark, at));
         if let Some((_, at)) = self.goal.take_if(|(goal, _)| Some(*goal) <= self.end) {
             (self.level_at, self.has_been_level) = (at, true);
@@ -218,7 +218,7 @@ pub(crate) struct NodeStatus {
 /// The activity under which a failure to copy the ACLs is reported.
 pub(crate) const COPY_ACLS: &str = "copy ACLs";
 
-impl Board {
+impl SharedStatus {
     /// Records the result of an activity, and logs an error that is new.
     pub(super) fn note(&mut self, source: &str, activity: &str, error: Option<String>) {
         let Some(error) = error else { return drop(self.report.errors.remove(activity)) };
@@ -236,20 +236,20 @@ impl Mirrors {
         let reload_error = lock(&self.reload_error).clone();
         let mut status = NodeStatus { index: snapshot.index.0, links, reload_error, ..NodeStatus::default() };
         for (name, source) in &sources {
-            let board = source.board();
-            let mut report = board.report.clone();
-            report.search_age_ms = board.searched_at.map(age_ms);
-            if let Some((round, at)) = report.offsets.as_mut().zip(board.offsets_at) {
+            let source_status = source.shared_status();
+            let mut report = source_status.report.clone();
+            report.search_age_ms = source_status.searched_at.map(age_ms);
+            if let Some((round, at)) = report.offsets.as_mut().zip(source_status.offsets_at) {
                 round.age_ms = age_ms(at);
             }
             status.sources.insert(name.clone(), report);
         }
         for (id, mirror) in snapshot.mirrors.topics.iter() {
             let Some(view) = snapshot.topic_by_id(id) else { continue };
-            let board = sources.get(&mirror.source).map(|source| source.board());
+            let source_status = sources.get(&mirror.source).map(|source| source.shared_status());
             let led = (0..).zip(&view.partitions).filter_map(|(index, partition)| {
                 partition.leader.filter(|leader| leader.node == snapshot.node)?;
-                Some(board.as_ref()?.partitions.get(&partition.group)?.status(index))
+                Some(source_status.as_ref()?.partitions.get(&partition.group)?.status(index))
             });
             let (partition_count, partitions) = (view.partitions.len(), led.collect());
             let topic =

@@ -15,7 +15,7 @@ const TOPICS_EVERY: Duration = Duration::from_secs(30);
 const OFFSETS_EVERY: Duration = Duration::from_secs(5);
 
 /// Interval of both while a user waits for a promotion, and of a search that has failed.
-const HURRIED_EVERY: Duration = Duration::from_secs(1);
+const URGENT_EVERY: Duration = Duration::from_secs(1);
 
 pub(super) fn run(source: &Arc<Source>) {
     let (mut client, mut copier) = (SourceClient::new(&source.access), OffsetCopier::default());
@@ -28,29 +28,30 @@ pub(super) fn run(source: &Arc<Source>) {
         let link = snapshot.mirrors.links.get(&source.name);
         let link = link.filter(|link| !link.topics.is_empty() || phases().any(Phase::is_copying));
         let is_hurried = phases().any(|phase| phase == Phase::Draining);
-        let is_due = |at: Instant, every| at.elapsed() >= if is_hurried { HURRIED_EVERY } else { every };
+        let is_due = |at: Instant, every| at.elapsed() >= if is_hurried { URGENT_EVERY } else { every };
         match link.filter(|_| snapshot.controller == Some(snapshot.node)) {
             Some(link) => {
-                let is_current = |(at, revision, is_well): (Instant, u64, bool)| {
-                    revision == link.revision
-                        && !is_due(at, if is_well { TOPICS_EVERY } else { HURRIED_EVERY })
+                let is_current = |(at, revision, is_ok): (Instant, u64, bool)| {
+                    revision == link.revision && !is_due(at, if is_ok { TOPICS_EVERY } else { URGENT_EVERY })
                 };
                 if !searched.is_some_and(is_current) {
-                    let begun = Instant::now();
+                    let started_at = Instant::now();
                     let error = topics::follow(source, &mut client, &snapshot, link).err();
-                    source.board().searched_at = error.is_none().then_some(begun);
+                    source.shared_status().searched_at = error.is_none().then_some(started_at);
                     searched = Some((Instant::now(), link.revision, error.is_none()));
-                    source.board().note(&source.name, "search for topics", error);
+                    source.shared_status().note(&source.name, "search for topics", error);
                     let error =
                         link.copies_acls.then(|| acls::copy(source, &mut client, link).err()).flatten();
-                    source.board().note(&source.name, COPY_ACLS, error);
+                    source.shared_status().note(&source.name, COPY_ACLS, error);
                 }
             }
             None if searched.take().is_some() => {
-                let mut board = source.board();
-                board.report.skipped.clear();
-                board.searched_at = None;
-                ["search for topics", COPY_ACLS].iter().for_each(|what| board.note(&source.name, what, None));
+                let mut status = source.shared_status();
+                status.report.skipped.clear();
+                status.searched_at = None;
+                ["search for topics", COPY_ACLS]
+                    .iter()
+                    .for_each(|what| status.note(&source.name, what, None));
             }
             None => {}
         }
@@ -58,10 +59,10 @@ pub(super) fn run(source: &Arc<Source>) {
             Some(link) if copied_at.is_none_or(|at| is_due(at, OFFSETS_EVERY)) => {
                 let error = copier.round(source, &mut client, link).err();
                 copied_at = Some(Instant::now());
-                source.board().note(&source.name, "copy group offsets", error);
+                source.shared_status().note(&source.name, "copy group offsets", error);
             }
             Some(_) => {}
-            None => source.board().note(&source.name, "copy group offsets", None),
+            None => source.shared_status().note(&source.name, "copy group offsets", None),
         }
         if link.is_none() {
             client.disconnect();

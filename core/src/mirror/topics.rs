@@ -57,7 +57,7 @@ pub(super) fn search(
     let (patterns, mut found, mut names) = (compile(patterns)?, Found::default(), Vec::new());
     for (name, listed) in listing.topics.iter().filter(|(name, _)| !is_reserved(name)) {
         let here = snapshot.topic(name).map(|view| snapshot.mirrors.topics.get(&view.id));
-        let obstacle = match (here, listed) {
+        let blocked_reason = match (here, listed) {
             (Some(Some(mirror)), _) if mirror.source == source && !mirror.phase.is_copying() => continue,
             (Some(Some(mirror)), Ok(_)) if mirror.source == source => None,
             _ if !patterns.is_match(name) => continue,
@@ -67,8 +67,8 @@ pub(super) fn search(
             (None, Ok(listed)) => (listed.leaders.len() > REQUEST_PARTITIONS_MAX)
                 .then(|| format!("it has more than {REQUEST_PARTITIONS_MAX} partitions")),
         };
-        match obstacle {
-            Some(why) => drop(found.skipped.insert(name.clone(), why)),
+        match blocked_reason {
+            Some(reason) => drop(found.skipped.insert(name.clone(), reason)),
             None => names.push(name.as_str()),
         }
     }
@@ -89,7 +89,7 @@ pub(super) fn search(
                     configs,
                 ));
             }
-            Err(why) => drop(found.skipped.insert(name.to_owned(), why)),
+            Err(reason) => drop(found.skipped.insert(name.to_owned(), reason)),
         }
     }
     Ok(found)
@@ -142,14 +142,17 @@ pub(super) fn follow(
     };
     // A rejected change is repeated topic by topic, so that one topic cannot hold back the others.
     for topic in topics.chunks(TOPICS_PER_CHANGE).filter(|some| change(some, false).is_err()).flatten() {
-        skipped.extend(change(std::slice::from_ref(topic), false).err().map(|why| (topic.name.clone(), why)));
+        skipped.extend(
+            change(std::slice::from_ref(topic), false).err().map(|reason| (topic.name.clone(), reason)),
+        );
     }
     if link.from_latest {
         change(&[], true)?;
     }
-    let report = &mut source.board().report;
-    for (topic, why) in skipped.iter().filter(|(topic, why)| report.skipped.get(*topic) != Some(why)) {
-        tracing::warn!(source = source.name, topic, why, "a topic cannot be mirrored");
+    let report = &mut source.shared_status().report;
+    for (topic, reason) in skipped.iter().filter(|(topic, reason)| report.skipped.get(*topic) != Some(reason))
+    {
+        tracing::warn!(source = source.name, topic, why = reason, "a topic cannot be mirrored");
     }
     (report.searched, report.skipped) = (link.revision, skipped);
     Ok(())

@@ -16,7 +16,7 @@ use super::assigner::{Target, absence, replacement, targets};
 use super::compare::{Comparison, Log, Scope, compare};
 use super::jobs::Job;
 use super::local::records_in;
-use super::source::{Bound, SourceClient, Wanted, fetched};
+use super::source::{Bound, PartitionFetch, SourceClient, fetched};
 use super::{Source, TICK, topics};
 use crate::metadata::mirror::Phase;
 use crate::shard::message::MirrorQuery;
@@ -155,11 +155,12 @@ impl Log for SourceLog<'_> {
             self.cursor = Cursor::new(KafkaOffset(0), None);
             self.cursor.skip_to(KafkaOffset(offset));
         }
-        let (begun, mut converted, target) = (Instant::now(), Vec::new(), self.target);
+        let (started_at, mut converted, target) = (Instant::now(), Vec::new(), self.target);
         loop {
             (self.advance)(offset)?;
             let (topic_id, cursor) = (target.mirror.source_topic_id.0, &self.cursor);
-            let wanted = Wanted { topic: &target.topic, topic_id, partition: target.partition, cursor };
+            let wanted =
+                PartitionFetch { topic: &target.topic, topic_id, partition: target.partition, cursor };
             // A source that throttles the mirror responds without the partition.
             let row = self.client.fetch(self.leader, &[wanted], READ_BYTES as usize, 200)?.remove(&0);
             match &row {
@@ -173,7 +174,7 @@ impl Log for SourceLog<'_> {
             if next > offset {
                 return Ok((converted.into_iter().map(Into::into).collect(), next));
             }
-            if begun.elapsed() > if row.is_some() { EMPTY_TIME } else { THROTTLED_TIME } {
+            if started_at.elapsed() > if row.is_some() { EMPTY_TIME } else { THROTTLED_TIME } {
                 return Err(format!("the source sends nothing from offset {offset} on"));
             }
             std::thread::sleep(TICK);
@@ -196,8 +197,8 @@ impl Log for MirrorLog<'_> {
     }
 
     fn read(&mut self, offset: i64) -> Result<(Vec<Bytes>, i64), String> {
-        let begun = Instant::now();
-        while begun.elapsed() < EMPTY_TIME {
+        let started_at = Instant::now();
+        while started_at.elapsed() < EMPTY_TIME {
             (self.advance)(offset)?;
             let read =
                 records_in(self.source.local.read(self.target.group, KafkaOffset(offset), READ_BYTES).wait());

@@ -32,9 +32,10 @@ impl View {
     /// Returns the named topics, or all if no name is given.
     pub(super) fn select(&self, names: &[String]) -> Result<BTreeMap<&str, &TopicStatus>, Failure> {
         if let Some(name) = names.iter().find(|name| !self.topics.contains_key(*name)) {
-            let meant = nearest(name, self.topics.keys().map(String::as_str));
-            let hint = meant
-                .map_or("`mirror status` lists them".to_owned(), |meant| format!("did you mean '{meant}'?"));
+            let suggestion = nearest(name, self.topics.keys().map(String::as_str));
+            let hint = suggestion.map_or("`mirror status` lists them".to_owned(), |suggestion| {
+                format!("did you mean '{suggestion}'?")
+            });
             return Err(Failure::Refused(format!("there is no mirror topic '{name}'; {hint}")));
         }
         let all = self.topics.iter().map(|(name, topic)| (name.as_str(), topic));
@@ -48,15 +49,17 @@ impl View {
         }
         let lacking = self.nodes.iter().filter(|(_, sources)| !sources.contains_key(source));
         let nodes: Vec<String> = lacking.map(|(node, _)| format!("node {node}")).collect();
-        let meant =
+        let suggestion =
             nearest(source, self.nodes.values().flat_map(|sources| sources.keys().map(String::as_str)));
-        let meant = meant.filter(|meant| *meant != source).map(|meant| format!(" (did you mean {meant}?)"));
+        let suggestion = suggestion
+            .filter(|suggestion| *suggestion != source)
+            .map(|suggestion| format!(" (did you mean {suggestion}?)"));
         (!nodes.is_empty()).then(|| {
             format!(
                 "[mirrors.{source}] is missing from the node file of {}{}; add it with bootstrap = \"HOST:PORT\", and \
                  send SIGHUP to the node",
                 nodes.join(", "),
-                meant.unwrap_or_default()
+                suggestion.unwrap_or_default()
             )
         })
     }
@@ -133,14 +136,15 @@ impl Cluster {
         let request = UpdateFeaturesRequest::default()
             .with_validate_only(true)
             .with_unknown_tagged_field(tags::MIRROR_JOB, json.into());
-        let failure = |why: String| Failure::Refused(format!("node {node}, source {}: {why}", job.source));
+        let failure =
+            |reason: String| Failure::Refused(format!("node {node}, source {}: {reason}", job.source));
         let response: UpdateFeaturesResponse = self
             .brokers
             .ask(node, ApiKey::UpdateFeatures, &request)
             .map_err(|error| failure(error.to_string()))?;
         let json = response.unknown_tagged_fields.get(&tags::MIRROR_JOB);
         match json.and_then(|json| serde_json::from_slice(json).ok()) {
-            Some(JobState::Failed(why)) => Err(failure(why)),
+            Some(JobState::Failed(reason)) => Err(failure(reason)),
             Some(state) => Ok(state),
             None => Err(failure(said(response.error_code, response.error_message.as_ref()))),
         }

@@ -29,12 +29,12 @@ struct SourceWatch {
     polled_at: Option<Instant>,
     /// The hash of each group's offsets, and since when it is unchanged.
     offsets: BTreeMap<String, (u64, Instant)>,
-    obstacle: Option<String>,
+    blocked_reason: Option<String>,
 }
 
 impl ConsumerWatch {
     /// Returns why the topics' consumers may still be running.
-    pub(super) fn obstacle(
+    pub(super) fn blocked_reason(
         &mut self,
         cluster: &mut Cluster,
         view: &View,
@@ -44,18 +44,18 @@ impl ConsumerWatch {
         topics.iter().for_each(|(name, topic)| {
             _ = by_source.entry(&topic.mirror.source).or_default().insert((*name).to_owned())
         });
-        let mut obstacle = None;
+        let mut blocked_reason = None;
         for (source, topics) in by_source {
             let watch = self.sources.entry(source.to_owned()).or_default();
             let (is_new, has_groups) =
                 (watch.topics != topics, view.links.get(source).is_some_and(|link| !link.groups.is_empty()));
             if watch.polled_at.is_none_or(|at| at.elapsed() >= POLL_EVERY)
-                || (is_new && watch.obstacle.is_none())
+                || (is_new && watch.blocked_reason.is_none())
             {
                 let (polled_at, work) =
                     (Instant::now(), Work::Consumers { topics: topics.clone(), lists_unselected: is_new });
                 let node = view.reports(source).next().map_or(-1, |(node, _)| node);
-                watch.obstacle = match cluster.run_job(node, source, work) {
+                watch.blocked_reason = match cluster.run_job(node, source, work) {
                     Ok(JobState::Consumers(mut found)) => {
                         self.unselected.append(&mut found.unselected);
                         self.split.append(&mut found.split);
@@ -68,9 +68,9 @@ impl ConsumerWatch {
                 };
                 watch.polled_at = Some(polled_at);
             }
-            obstacle = obstacle.or(watch.obstacle.clone().filter(|_| has_groups));
+            blocked_reason = blocked_reason.or(watch.blocked_reason.clone().filter(|_| has_groups));
         }
-        obstacle
+        blocked_reason
     }
 }
 

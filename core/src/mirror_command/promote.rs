@@ -40,17 +40,17 @@ fn mirrors<'a>(view: &'a View, topics: &Topics) -> Result<Selected<'a>, Failure>
 }
 
 pub(super) fn promote(cluster: &mut Cluster, topics: &Topics) -> Result<Outcome, Failure> {
-    let (bar, begun, mut explained_at) =
+    let (bar, started_at, mut explained_at) =
         (progress_bar("copying the last records"), Instant::now(), Instant::now());
     let (mut drained, mut level_since) = (BTreeSet::new(), None);
     let (mut was_searched, mut consumers) = (!topics.all, ConsumerWatch::default());
     loop {
-        let (asked_at, view) = (Instant::now(), cluster.view()?);
+        let (requested_at, view) = (Instant::now(), cluster.view()?);
         let selected = mirrors(&view, topics)?;
         if let Some((name, topic)) = selected.iter().find(|(_, topic)| topic.mirror.phase == Phase::Failed) {
-            let why = status::error(topic).unwrap_or_default();
+            let reason = status::error(topic).unwrap_or_default();
             return Err(Failure::Refused(format!(
-                "topic {name} has failed ({why}); `mirror failover {name}` opens it as it is"
+                "topic {name} has failed ({reason}); `mirror failover {name}` opens it as it is"
             )));
         }
         let new: Vec<_> = selected.values().map(|topic| topic.id).filter(|id| drained.insert(*id)).collect();
@@ -59,30 +59,30 @@ pub(super) fn promote(cluster: &mut Cluster, topics: &Topics) -> Result<Outcome,
             level_since = None;
         }
         // A report of the source counts only if it was requested after this command began.
-        let waited_ms = (asked_at - begun).as_millis() as u64;
+        let waited_ms = (requested_at - started_at).as_millis() as u64;
         let behind = selected
             .iter()
-            .find_map(|(name, topic)| Some(format!("topic {name}: {}", obstacle(topic, waited_ms)?)));
+            .find_map(|(name, topic)| Some(format!("topic {name}: {}", blocked_reason(topic, waited_ms)?)));
         // The topics that a search creates may be missing from the view that first reports the search.
         let behind = behind.or_else(|| (!was_searched).then(|| unfinished_search(&view)));
         was_searched = !topics.all || is_searched(&view, waited_ms)?;
-        let running = consumers.obstacle(cluster, &view, &selected);
+        let running = consumers.blocked_reason(cluster, &view, &selected);
         let behind = behind.or(running).or_else(|| uncopied_acls(&view, &selected));
         level_since = level_since.or(Some(Instant::now())).filter(|_| behind.is_none());
-        let Some(why) = behind
-            .or_else(|| uncopied_offsets(&view, &selected, asked_at.saturating_duration_since(level_since?)))
-        else {
+        let Some(reason) = behind.or_else(|| {
+            uncopied_offsets(&view, &selected, requested_at.saturating_duration_since(level_since?))
+        }) else {
             bar.finish_and_clear();
             return open(cluster, &view, &selected, topics.all, Some(&consumers));
         };
         status::show(&bar, selected.values().copied());
         if explained_at.elapsed() >= EXPLAIN_EVERY {
             explained_at = Instant::now();
-            bar.suspend(|| progress(&format!("waiting: {why}")));
+            bar.suspend(|| progress(&format!("waiting: {reason}")));
         }
         if !cluster.deadline.pause() {
             return Err(Failure::NotInTime(format!(
-                "nothing was promoted: {why}; the topics are still being copied"
+                "nothing was promoted: {reason}; the topics are still being copied"
             )));
         }
     }
@@ -99,9 +99,9 @@ fn is_searched(view: &View, waited_ms: u64) -> Result<bool, Failure> {
         else {
             return Ok(false);
         };
-        if let Some((topic, why)) = report.skipped.first_key_value() {
+        if let Some((topic, reason)) = report.skipped.first_key_value() {
             return Err(Failure::Refused(format!(
-                "nothing was promoted: topic {topic} of {source} is not mirrored ({why}); correct that, or name \
+                "nothing was promoted: topic {topic} of {source} is not mirrored ({reason}); correct that, or name \
                  the topics to promote instead of --all"
             )));
         }
@@ -114,17 +114,17 @@ fn unfinished_search(view: &View) -> String {
     let error = reports.find_map(|(_, report)| report.errors.values().next());
     format!(
         "the search for new topics has not finished{}",
-        error.map(|why| format!(" ({why})")).unwrap_or_default()
+        error.map(|reason| format!(" ({reason})")).unwrap_or_default()
     )
 }
 
 fn uncopied_acls(view: &View, selected: &Selected<'_>) -> Option<String> {
     let sources = selected.values().map(|topic| &topic.mirror.source);
     let sources = sources.filter(|source| view.links.get(*source).is_some_and(|link| link.copies_acls));
-    let why = sources
+    let reason = sources
         .flat_map(|source| view.reports(source))
         .find_map(|(_, report)| report.errors.get(COPY_ACLS))?;
-    Some(format!("the ACLs cannot be copied ({why})"))
+    Some(format!("the ACLs cannot be copied ({reason})"))
 }
 
 fn is_deleted_at_source(topic: &TopicStatus) -> bool {
@@ -133,7 +133,7 @@ fn is_deleted_at_source(topic: &TopicStatus) -> bool {
 }
 
 /// Returns why a topic cannot be promoted yet.
-fn obstacle(topic: &TopicStatus, waited_ms: u64) -> Option<String> {
+fn blocked_reason(topic: &TopicStatus, waited_ms: u64) -> Option<String> {
     if topic.mirror.phase == Phase::Draining && is_deleted_at_source(topic) {
         return None;
     }
@@ -178,7 +178,7 @@ fn uncopied_offsets(view: &View, selected: &Selected<'_>, level_for: Duration) -
             (!is_complete).then(|| {
                 format!(
                     "the offsets of groups are not copied yet{}",
-                    error.map(|why| format!(" ({why})")).unwrap_or_default()
+                    error.map(|reason| format!(" ({reason})")).unwrap_or_default()
                 )
             })
         })

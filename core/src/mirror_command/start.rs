@@ -25,7 +25,7 @@ fn link_of(selection: &Selection) -> Result<Link, Failure> {
 /// Runs the check on one node, and makes sure that the other nodes reach the same cluster.
 fn run_check(cluster: &mut Cluster, source: &str, link: &Link) -> Result<CheckReport, Failure> {
     let view = cluster.view()?;
-    view.unconfigured(source).map_or(Ok(()), |why| Err(Failure::Refused(why)))?;
+    view.unconfigured(source).map_or(Ok(()), |reason| Err(Failure::Refused(reason)))?;
     let mut first: Option<CheckReport> = None;
     for node in view.nodes.keys() {
         let link = if first.is_none() { link.clone() } else { Link::default() };
@@ -67,8 +67,8 @@ pub(super) fn check(cluster: &mut Cluster, selection: &Selection) -> Result<Outc
     let _ = writeln!(text, "\ngroups: {groups}\nACLs: {}{acls}", report.acls);
     text += &left_out(&report.left_out);
     text += &problems(&report.skipped, &report.problems);
-    let is_well = report.skipped.is_empty() && report.problems.is_empty();
-    Ok(Outcome::new(text, json!(report), is_well))
+    let is_ok = report.skipped.is_empty() && report.problems.is_empty();
+    Ok(Outcome::new(text, json!(report), is_ok))
 }
 
 fn left_out(items: &[String]) -> String {
@@ -76,8 +76,9 @@ fn left_out(items: &[String]) -> String {
 }
 
 fn problems(skipped: &BTreeMap<String, String>, others: &[String]) -> String {
-    let topics =
-        skipped.iter().map(|(topic, why)| format!("problem: topic {topic} cannot be mirrored: {why}\n"));
+    let topics = skipped
+        .iter()
+        .map(|(topic, reason)| format!("problem: topic {topic} cannot be mirrored: {reason}\n"));
     topics.chain(others.iter().map(|problem| format!("problem: {problem}\n"))).collect()
 }
 

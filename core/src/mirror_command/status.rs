@@ -79,7 +79,7 @@ pub(super) fn run(cluster: &mut Cluster, args: &StatusArgs) -> Result<Outcome, F
     if args.wait {
         wait(cluster, &args.topics)?;
     }
-    let (mut view, begun, mut before) = (cluster.view()?, Instant::now(), BTreeMap::new());
+    let (mut view, started_at, mut before) = (cluster.view()?, Instant::now(), BTreeMap::new());
     if view.select(&args.topics)?.values().any(|topic| is_catching_up(topic)) {
         before.extend(view.topics.iter().filter_map(|(name, topic)| Some((name.clone(), lag(topic)?))));
         std::thread::sleep(SAMPLE_TIME);
@@ -92,7 +92,7 @@ pub(super) fn run(cluster: &mut Cluster, args: &StatusArgs) -> Result<Outcome, F
             *before.get(name)?,
         );
         (before > lag)
-            .then(|| (lag as f64 / (before - lag) as f64 * begun.elapsed().as_secs_f64()).ceil() as u64)
+            .then(|| (lag as f64 / (before - lag) as f64 * started_at.elapsed().as_secs_f64()).ceil() as u64)
     };
     let rows: Vec<_> =
         selected.iter().map(|(name, topic)| row(name, topic, seconds_left(name, topic))).collect();
@@ -107,16 +107,16 @@ pub(super) fn run(cluster: &mut Cluster, args: &StatusArgs) -> Result<Outcome, F
     text.extend(warnings.iter().map(|warning| format!("warning: {warning}\n")));
     let topics: Vec<Value> =
         selected.iter().map(|(name, topic)| topic_json(name, topic, seconds_left(name, topic))).collect();
-    let is_well = selected.values().all(|topic| topic.mirror.phase != Phase::Failed);
-    Ok(Outcome::new(text, json!({ "topics": topics, "sources": sources, "warnings": warnings }), is_well))
+    let is_ok = selected.values().all(|topic| topic.mirror.phase != Phase::Failed);
+    Ok(Outcome::new(text, json!({ "topics": topics, "sources": sources, "warnings": warnings }), is_ok))
 }
 
 /// Waits until every topic has all that the source had when the command began, and is at most
 /// [`CAUGHT_UP_MS`] behind.
 fn wait(cluster: &mut Cluster, names: &[String]) -> Result<(), Failure> {
-    let (bar, begun) = (progress_bar("catching up"), Instant::now());
+    let (bar, started_at) = (progress_bar("catching up"), Instant::now());
     loop {
-        let (limit_ms, view) = (CAUGHT_UP_MS.min(begun.elapsed().as_millis() as u64), cluster.view()?);
+        let (limit_ms, view) = (CAUGHT_UP_MS.min(started_at.elapsed().as_millis() as u64), cluster.view()?);
         let mut topics = view.select(names)?;
         topics.retain(|_, topic| topic.mirror.phase.is_copying());
         let is_level = |one: &PartitionStatus| one.has_been_level && one.lag_ms < limit_ms;
@@ -124,11 +124,11 @@ fn wait(cluster: &mut Cluster, names: &[String]) -> Result<(), Failure> {
         let Some((name, topic)) = topics.iter().find(|(_, topic)| is_behind(topic)) else { break };
         show(&bar, topics.values().copied());
         if !cluster.deadline.pause() {
-            let why = error(topic)
+            let reason = error(topic)
                 .or_else(|| open_transaction(topic))
-                .map(|why| format!(": {why}"))
+                .map(|reason| format!(": {reason}"))
                 .unwrap_or_default();
-            return Err(Failure::NotInTime(format!("topic {name} has not caught up{why}")));
+            return Err(Failure::NotInTime(format!("topic {name} has not caught up{reason}")));
         }
     }
     bar.finish_and_clear();
@@ -239,10 +239,13 @@ fn warnings(view: &View, topics: &BTreeMap<&str, &TopicStatus>) -> Vec<String> {
                 report
                     .errors
                     .iter()
-                    .map(|(what, why)| format!("source {source}: node {node} cannot {what}: {why}")),
+                    .map(|(what, reason)| format!("source {source}: node {node} cannot {what}: {reason}")),
             );
             warnings.extend(
-                report.skipped.iter().map(|(topic, why)| format!("topic {topic} cannot be mirrored: {why}")),
+                report
+                    .skipped
+                    .iter()
+                    .map(|(topic, reason)| format!("topic {topic} cannot be mirrored: {reason}")),
             );
         }
     }

@@ -43,14 +43,14 @@ pub(super) fn run(cluster: &mut Cluster, topics: &Topics) -> Result<Outcome, Fai
             sums.iter_mut().zip(counts).for_each(|(sum, count)| *sum += count);
             problems.extend(one.first_difference.iter().map(|what| format!("{name}-{index}: {what}")));
             problems.extend(
-                one.error.iter().map(|why| format!("{name}-{index} was not compared in full: {why}")),
+                one.error.iter().map(|reason| format!("{name}-{index} was not compared in full: {reason}")),
             );
         }
         rows.push([(*name).to_owned()].into_iter().chain(sums.map(|sum| sum.to_string())).collect());
     }
     for (_, report) in view.links.keys().filter(|_| topics.all).flat_map(|source| view.reports(source)) {
         problems.extend(
-            report.skipped.iter().map(|(topic, why)| format!("topic {topic} is not mirrored: {why}")),
+            report.skipped.iter().map(|(topic, reason)| format!("topic {topic} is not mirrored: {reason}")),
         );
     }
     let mut text =

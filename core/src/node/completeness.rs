@@ -41,11 +41,11 @@ pub(super) fn check_new(disk: &dyn Disk, data_dir: &Path) -> Result<(), Identity
     let Some(used) = ["wal", PARTITIONS].map(|name| data_dir.join(name)).into_iter().find(has_data) else {
         return Ok(());
     };
-    let why = format!(
+    let reason = format!(
         "the file is missing, although {} has data; put the file back, or move the whole data directory aside",
         used.display()
     );
-    Err(IdentityError::Io { what: "read", path: identity_path(data_dir), source: io::Error::other(why) })
+    Err(IdentityError::Io { what: "read", path: identity_path(data_dir), source: io::Error::other(reason) })
 }
 
 /// Rejects a `meta.properties` from before the node had more shards.
@@ -58,12 +58,12 @@ pub(super) fn check_shard_count(
     if disk.list_dir(&next).unwrap_or_default().is_empty() {
         return Ok(());
     }
-    let why = format!(
+    let reason = format!(
         "it says shards={}, but {} exists; put the current file back, or move that directory elsewhere if it is a copy",
         identity.shards,
         next.display()
     );
-    Err(IdentityError::Io { what: "use", path: identity_path(data_dir), source: io::Error::other(why) })
+    Err(IdentityError::Io { what: "use", path: identity_path(data_dir), source: io::Error::other(reason) })
 }
 
 /// Marks the WALs that are incomplete, as far as that shows without the cluster metadata.

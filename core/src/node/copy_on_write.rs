@@ -47,7 +47,7 @@ fn overwrites(file_system: FsWord) -> Overwrites {
 /// If the WAL directory cannot be created.
 pub(super) fn prepare(data_dir: &Path) -> io::Result<()> {
     let file_system = rustix::fs::statfs(data_dir)?.f_type;
-    let why = match overwrites(file_system) {
+    let reason = match overwrites(file_system) {
         Overwrites::InPlace => return Ok(()),
         Overwrites::Elsewhere(name) => format!("the file system is {name}"),
         Overwrites::InPlaceWithAttribute => {
@@ -64,7 +64,7 @@ pub(super) fn prepare(data_dir: &Path) -> io::Result<()> {
     };
     tracing::warn!(
         path = %data_dir.display(),
-        "the WAL is not overwritten in place because {why}; keep some disk space free, since produce \
+        "the WAL is not overwritten in place because {reason}; keep some disk space free, since produce \
          requests are rejected as soon as the disk is full"
     );
     Ok(())

@@ -86,7 +86,7 @@ impl Descriptors {
     }
 
     /// Logs how many connections and open partition files the limit allows.
-    pub(super) fn tell(&self) {
+    pub(super) fn log(&self) {
         let Self { limit, connections, files, .. } = *self;
         tracing::info!(
             "open files: the limit of {limit} allows {connections} connections and {files} open partition \

@@ -61,14 +61,14 @@ fn time_writes(directory: &Path) -> io::Result<[Duration; 2]> {
     file.sync_all()?;
     let mut times = [Vec::new(), Vec::new()];
     for (number, block) in blocks.as_bytes().chunks(BLOCK_BYTES).enumerate() {
-        let (position, begun) = ((number * BLOCK_BYTES) as u64, Instant::now());
+        let (position, started_at) = ((number * BLOCK_BYTES) as u64, Instant::now());
         if number % 2 == 0 {
             rustix::io::pwritev2(&file, &[IoSlice::new(block)], position, ReadWriteFlags::DSYNC)?;
         } else {
             file.write_all_at(block, position)?;
             file.sync_data()?;
         }
-        times[number % 2].push(begun.elapsed());
+        times[number % 2].push(started_at.elapsed());
     }
     Ok(times.map(|mut times| *times.select_nth_unstable(ROUNDS / 2).1))
 }

@@ -37,12 +37,12 @@ fn dump(disk: &dyn Disk, path: &Path, detail: Detail, out: &mut Output<impl Writ
     }
     let mut failed = Vec::new();
     for file in files {
-        let told = writeln!(out, "{}:", file.display()).map_err(|error| error.to_string());
-        if let Err(why) = told.and_then(|()| one(disk, &file, detail, out)) {
+        let result = writeln!(out, "{}:", file.display()).map_err(|error| error.to_string());
+        if let Err(reason) = result.and_then(|()| one(disk, &file, detail, out)) {
             if out.is_closed {
                 return Ok(());
             }
-            failed.push(why);
+            failed.push(reason);
         }
     }
     if failed.is_empty() { Ok(()) } else { Err(failed.join("\n")) }

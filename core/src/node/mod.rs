@@ -90,7 +90,7 @@ fn serve(config: &ServerConfig, opened: Opened) -> Result<(), StartError> {
         incarnation,
         snapshot,
         security,
-        keepers,
+        reloaders,
         shards,
         listeners,
         network,
@@ -112,7 +112,7 @@ fn serve(config: &ServerConfig, opened: Opened) -> Result<(), StartError> {
     let shards_left = || Arc::new(AtomicUsize::new(shard_count));
     let remaining = Remaining { leading: shards_left(), serving: shards_left(), running: shards_left() };
     let (ready_sender, ready) = mpsc::channel();
-    let mut mail = Vec::with_capacity(shard_count);
+    let mut messages = Vec::with_capacity(shard_count);
     let mut sockets = Vec::with_capacity(shard_count);
     let mut peer_sockets = Vec::with_capacity(shard_count);
     let (raft_listener, network) = network.unzip();
@@ -123,7 +123,7 @@ fn serve(config: &ServerConfig, opened: Opened) -> Result<(), StartError> {
             mailbox::<MailboxItem>(MAILBOX_CAPACITY).map_err(StartError::Mailbox)?;
         let (socket_sender, socket_inbox) =
             mailbox::<Accepted>(SOCKETS_CAPACITY).map_err(StartError::Mailbox)?;
-        mail.push(mail_sender);
+        messages.push(mail_sender);
         sockets.push(socket_sender);
         let mut peers = None;
         if let Some(network) = &network {
@@ -133,7 +133,7 @@ fn serve(config: &ServerConfig, opened: Opened) -> Result<(), StartError> {
         }
         inboxes.push((mail_inbox, socket_inbox, peers));
     }
-    let (ways, moved) = ways(shard_count)?;
+    let (channels, moved) = connection_channels(shard_count)?;
     let (share_sessions, mirrors) = (Arc::default(), Arc::<Mirrors>::default());
     let history = Arc::<History>::default();
     let client_metrics = Arc::default();
@@ -145,10 +145,10 @@ fn serve(config: &ServerConfig, opened: Opened) -> Result<(), StartError> {
             mail: mail_inbox,
             sockets: socket_inbox,
             moved,
-            ways: ways.clone(),
+            ways: channels.clone(),
             of_all: metrics.clone(),
             share_sessions: Arc::clone(&share_sessions),
-            senders: mail.clone(),
+            senders: messages.clone(),
             snapshot: published.clone(),
             security: security.clone(),
             memory,
@@ -204,7 +204,7 @@ fn serve(config: &ServerConfig, opened: Opened) -> Result<(), StartError> {
         data_dir: config.data_dir.clone(),
         wal_dir: identity.wal_dir.clone(),
         listeners: bound,
-        shards: mail.clone(),
+        shards: messages.clone(),
         metrics: metrics.clone(),
         snapshot: published.clone(),
         acceptor: stats.clone(),
@@ -213,32 +213,33 @@ fn serve(config: &ServerConfig, opened: Opened) -> Result<(), StartError> {
         client_metrics,
     });
     let budget = FetchBudget::new(memory.mirror_bytes());
-    let local = Arc::new(Local { shards: mail.clone(), snapshot: published.clone(), budget });
+    let local = Arc::new(Local { shards: messages.clone(), snapshot: published.clone(), budget });
     mirrors.configure(sources, &local);
 
-    let recency = security.recency.clone();
+    let freshness = security.recency.clone();
     let arrivals = Box::new(ArrivalRates::new(published.clone(), security));
-    let doors = ClientPorts { ports: listeners, sockets, limits, arrivals, stats, recency };
+    let doors =
+        ClientPorts { ports: listeners, sockets, limits, connection_rate: arrivals, stats, freshness };
     let mut notices = Notices {
         identity,
         network: network.as_deref(),
         disk: &*disk,
         config,
-        keepers,
+        reloaders,
         mirrors: (&mirrors, local),
         inbox: notices,
     };
     let mut acceptor = None;
-    let ended = notices.until_registered(&published, incarnation).and_then(|asked_by| {
-        if let Some(asked_by) = asked_by {
-            return Ok(asked_by);
+    let ended = notices.until_registered(&published, incarnation).and_then(|requested_by| {
+        if let Some(requested_by) = requested_by {
+            return Ok(requested_by);
         }
         acceptor = Some(doors.open(&published)?);
         admin.opens();
         tracing::info!(node = config.node_id.0, shards = shard_count, listeners = ?addresses, "ready");
         // The last shard takes the console's requests, because the first one also keeps the metadata.
         if let (Some(console), Some(shard), Some(listener)) =
-            (&console, mail.last(), config.listeners.keys().next())
+            (&console, messages.last(), config.listeners.keys().next())
         {
             console.opens(NodeHandle {
                 shard: shard.clone(),
@@ -255,7 +256,7 @@ fn serve(config: &ServerConfig, opened: Opened) -> Result<(), StartError> {
     mirrors.stop();
     admin.stops();
     drop((acceptor, console));
-    mail.iter().for_each(stop_shard);
+    messages.iter().for_each(stop_shard);
     running.join();
     // The WALs hold everything at this point, so remove the write caches. A cache that was left behind would
     // be reported as lost after a reboot.
@@ -280,7 +281,7 @@ fn serve(config: &ServerConfig, opened: Opened) -> Result<(), StartError> {
 
 /// Creates the channels over which connections move between shards, and each shard's receiver. A node with
 /// one shard has none.
-fn ways(shard_count: usize) -> Result<(Ways<Connection>, Vec<MovedInbox>), StartError> {
+fn connection_channels(shard_count: usize) -> Result<(Ways<Connection>, Vec<MovedInbox>), StartError> {
     if shard_count == 1 {
         return Ok((Vec::new(), vec![None]));
     }
@@ -289,9 +290,9 @@ fn ways(shard_count: usize) -> Result<(Ways<Connection>, Vec<MovedInbox>), Start
     Ok(mailboxes.into_iter().map(|(sender, inbox)| (sender, Some(inbox))).unzip())
 }
 
-fn stop_shard(mail: &Sender<MailboxItem>) {
+fn stop_shard(messages: &Sender<MailboxItem>) {
     // A full mailbox drains within one or two shard steps.
-    while let Err(chronik_net::rt::mailbox::Full(_)) = mail.try_send(MailboxItem::Stop) {
+    while let Err(chronik_net::rt::mailbox::Full(_)) = messages.try_send(MailboxItem::Stop) {
         std::thread::yield_now();
     }
 }

@@ -70,7 +70,7 @@ pub(super) struct Notices<'a> {
     pub(super) network: Option<&'a PeerNetwork>,
     pub(super) disk: &'a dyn Disk,
     pub(super) config: &'a ServerConfig,
-    pub(super) keepers: CertificateReloaders,
+    pub(super) reloaders: CertificateReloaders,
     pub(super) mirrors: (&'a Mirrors, Arc<Local>),
     pub(super) inbox: mpsc::Receiver<Notice>,
 }
@@ -91,8 +91,8 @@ impl Notices<'_> {
         let is_registered = |snapshot: &Snapshot| {
             snapshot.brokers.get(&node).is_some_and(|broker| broker.incarnation == incarnation)
         };
-        if let Some(asked_by) = self.until(|| is_registered(&published.load()))? {
-            return Ok(Some(asked_by));
+        if let Some(requested_by) = self.until(|| is_registered(&published.load()))? {
+            return Ok(Some(requested_by));
         }
         if !is_fresh {
             return Ok(None);
@@ -109,10 +109,10 @@ impl Notices<'_> {
 
     /// Handles notices until `holds` returns true. Returns the signal's name if a stop signal arrives first.
     fn until(&mut self, holds: impl Fn() -> bool) -> Result<Option<StopSignal>, StartError> {
-        let begun = Instant::now();
+        let started_at = Instant::now();
         while !holds() {
             let (shortest, longest) = METADATA_POLL_INTERVAL;
-            match self.inbox.recv_timeout((begun.elapsed() / 32).clamp(shortest, longest)) {
+            match self.inbox.recv_timeout((started_at.elapsed() / 32).clamp(shortest, longest)) {
                 Ok(Notice::Cluster(id)) => self.note(&id)?,
                 Ok(Notice::Reload) => self.reload(),
                 Ok(Notice::Stop(name)) => return Ok(Some(name)),
@@ -174,8 +174,8 @@ impl Notices<'_> {
 
     /// Reloads the certificates that have changed, or all of them if `is_forced` is set.
     fn reload_certificates(&mut self, is_forced: bool) {
-        self.keepers.look(is_forced);
-        if let (Some(network), Some(tls)) = (self.network, self.keepers.links()) {
+        self.reloaders.look(is_forced);
+        if let (Some(network), Some(tls)) = (self.network, self.reloaders.links()) {
             network.renew(tls);
         }
     }
@@ -200,17 +200,17 @@ pub(super) struct ClientPorts {
     pub(super) ports: Vec<ReservedPort>,
     pub(super) sockets: Vec<Sender<Accepted>>,
     pub(super) limits: ConnectionLimits,
-    pub(super) arrivals: Box<dyn ConnectionRateLimiter>,
+    pub(super) connection_rate: Box<dyn ConnectionRateLimiter>,
     pub(super) stats: Arc<AcceptorStats>,
-    pub(super) recency: Arc<Freshness>,
+    pub(super) freshness: Arc<Freshness>,
 }
 
 impl ClientPorts {
     /// Starts accepting clients.
     pub(super) fn open(self, published: &ArcSwap<Snapshot>) -> Result<Acceptor, StartError> {
-        let Self { ports, sockets, limits, arrivals, stats, recency } = self;
+        let Self { ports, sockets, limits, connection_rate: arrivals, stats, freshness } = self;
         let listeners = ports.into_iter().map(ReservedPort::listen).collect::<Result<Vec<_>, _>>()?;
-        wait_for_leaders(published, &recency);
+        wait_for_leaders(published, &freshness);
         Acceptor::start_limited(listeners, sockets, limits, arrivals, stats).map_err(StartError::Acceptor)
     }
 }
@@ -218,16 +218,16 @@ impl ClientPorts {
 /// Waits up to `LEADERS_WAIT` until all partition leaders are known and the node has confirmed that its ACLs
 /// are current. The ports are already listening, so a client that connects immediately waits in the backlog
 /// instead of getting a retriable error.
-fn wait_for_leaders(published: &ArcSwap<Snapshot>, recency: &Freshness) {
-    let begun = Instant::now();
+fn wait_for_leaders(published: &ArcSwap<Snapshot>, freshness: &Freshness) {
+    let started_at = Instant::now();
     let are_led = |snapshot: &Snapshot| {
         let mut partitions = snapshot.topics.values().flat_map(|topic| &topic.partitions);
         snapshot.controller.is_some()
             && partitions.all(|partition| partition.leader.is_some())
-            && recency.holds(clock::boottime_ms())
+            && freshness.holds(clock::boottime_ms())
     };
     // Corrupt partitions never get a leader, so the wait needs a timeout.
-    while begun.elapsed() < LEADERS_WAIT && !are_led(&published.load()) {
+    while started_at.elapsed() < LEADERS_WAIT && !are_led(&published.load()) {
         std::thread::park_timeout(METADATA_POLL_INTERVAL.0);
     }
 }

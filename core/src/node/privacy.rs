@@ -9,7 +9,7 @@ use crate::config::server::ServerConfig;
 
 /// Creates missing directories with mode 700. Returns a warning for each existing directory that all users
 /// can access.
-pub(super) fn make_directories(config: &ServerConfig) -> Vec<String> {
+pub(super) fn create_directories(config: &ServerConfig) -> Vec<String> {
     if !config.security.listeners.values().any(|listener| listener.protocol.has_sasl()) {
         return Vec::new();
     }

@@ -118,10 +118,10 @@ impl ShardTask {
     async fn serve(self) -> Result<(), String> {
         let Self {
             start,
-            mail,
+            mail: messages,
             sockets,
             moved,
-            ways,
+            ways: channels,
             of_all,
             share_sessions,
             senders,
@@ -148,7 +148,7 @@ impl ShardTask {
         let shard = Rc::new(RefCell::new(start.open(&*disk).map_err(text)?));
         let opening_write = shard.borrow().durable_wal_write();
         marked.iter().for_each(|wal| mark_wal(&*disk, wal, opening_write));
-        let mailbox = mail.bind().map_err(text)?;
+        let mailbox = messages.bind().map_err(text)?;
         let sockets = sockets.bind().map_err(text)?;
         let own = &senders[usize::from(seed.shard.0)];
         let helpers = start_threads(seed.shard, JobClass::Request, own).map_err(text)?;
@@ -184,7 +184,7 @@ impl ShardTask {
         });
         peers.serve_relayed(crate::handlers::relay::server(&context));
         let bounds = connection_config(config, seed.shard_count, &memory);
-        let connections = Connections::budgeted(Rc::new(BrokerService(context)), bounds, ways, responses);
+        let connections = Connections::budgeted(Rc::new(BrokerService(context)), bounds, channels, responses);
         let stop = Rc::new(Wake::new());
         if let Some(sockets) = peer_sockets {
             let sockets = sockets.bind().map_err(text)?;

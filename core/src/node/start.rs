@@ -151,7 +151,7 @@ pub struct Opened {
     /// The node's authentication and authorization state.
     pub security: Arc<NodeSecurity>,
     /// The certificate reloaders.
-    pub keepers: CertificateReloaders,
+    pub reloaders: CertificateReloaders,
     /// The shards.
     pub shards: Vec<ShardStart>,
     /// The Kafka ports. They are reserved against other processes, but not listening yet.
@@ -193,9 +193,9 @@ pub fn open(config: &ServerConfig) -> Result<Opened, StartError> {
     super::cores::restrict_to(&config.cores).map_err(StartError::Shard)?;
     super::heap::configure();
     let runtime = choose_runtime(config)?;
-    let (keepers, mut security) = CertificateReloaders::open(&config.security)?;
-    let recency = Arc::new(Freshness::new(config.security.authorization.is_some()));
-    security.recency = recency.clone();
+    let (reloaders, mut security) = CertificateReloaders::open(&config.security)?;
+    let freshness = Arc::new(Freshness::new(config.security.authorization.is_some()));
+    security.recency = freshness.clone();
     security.audit.counts.name_listeners(config.listeners.keys());
     let security = Arc::new(security);
     let store_threads = usable_cpu_count().div_ceil(CORES_PER_STORE_THREAD);
@@ -211,7 +211,7 @@ pub fn open(config: &ServerConfig) -> Result<Opened, StartError> {
         .iter()
         .chain([&config.data_dir])
         .try_for_each(|path| refuse_kafka_directory(&OsDisk, path))?;
-    let open_directories = super::privacy::make_directories(config);
+    let open_directories = super::privacy::create_directories(config);
     let mut locks = vec![DirectoryLock::acquire(&config.data_dir)?];
     preflight::check_data_directory(&config.data_dir)?;
     // Lock `wal_dir` too, because two nodes may have been configured with the same one.
@@ -221,8 +221,8 @@ pub fn open(config: &ServerConfig) -> Result<Opened, StartError> {
     }
     let listeners = reserve_all(config)?;
     let raft = bind_raft(config)?;
-    let protection = Protection::new(security.clone(), keepers.admin(), keepers.links_identity());
-    let (protection, console_protection) = protection.with_console(keepers.console());
+    let protection = Protection::new(security.clone(), reloaders.admin(), reloaders.links_identity());
+    let (protection, console_protection) = protection.with_console(reloaders.console());
     // ORDER: raise the limit first, because the HTTP servers derive their connection limit from it.
     let open_files = preflight::raise_open_files();
     let admin = open_admin(config, protection)?;
@@ -242,7 +242,7 @@ pub fn open(config: &ServerConfig) -> Result<Opened, StartError> {
     let descriptors =
         Descriptors::share(open_files, shards, config.raft.is_some())?.with_http(console.is_some());
     let descriptors = if store.is_some() { descriptors.with_store() } else { descriptors };
-    descriptors.tell();
+    descriptors.log();
     let memory = MemoryBudget::choose(config.memory, shards);
     let memory = if store.is_some() { memory.with_store() } else { memory };
     let files = Arc::new(FileCache::new(descriptors.files));
@@ -251,7 +251,7 @@ pub fn open(config: &ServerConfig) -> Result<Opened, StartError> {
     let disk: Arc<dyn Disk> =
         Arc::new(ScheduledDisk::new(inner, scheduler.clone(), wal_root, &config.data_dir));
     let first_users = first_users(&config.security)?;
-    let setup = DataSetup { first_users, recency, ..setup(config, &identity, files, &memory) };
+    let setup = DataSetup { first_users, recency: freshness, ..setup(config, &identity, files, &memory) };
     let identity = data::fit_shards(&*disk, &setup, identity)?;
     let own = own_registration(config, &identity, &listeners, raft.as_ref());
     let (advertised, incarnation) = (own.raft.clone(), own.incarnation);
@@ -260,8 +260,8 @@ pub fn open(config: &ServerConfig) -> Result<Opened, StartError> {
     let identity = mark_store_use(config, identity, &snapshot, &*disk)?;
     let metrics = shards.iter().map(|start| start.seed.metrics.clone()).collect();
     let network = raft.map(|listener| {
-        let security =
-            link_security(config.security.links.mode, &keepers).with_joining(&config.security.links.joining);
+        let security = link_security(config.security.links.mode, &reloaders)
+            .with_joining(&config.security.links.joining);
         (listener, peer_network(config, &identity, incarnation, &snapshot, advertised.as_ref(), security))
     });
     Ok(Opened {
@@ -270,7 +270,7 @@ pub fn open(config: &ServerConfig) -> Result<Opened, StartError> {
         incarnation,
         snapshot,
         security,
-        keepers,
+        reloaders,
         shards,
         listeners,
         network,
@@ -314,7 +314,7 @@ fn first_users(config: &SecurityConfig) -> Result<Vec<PasswordChange>, StartErro
     let Some(path) = &config.first_users else { return Ok(Vec::new()) };
     let text = file::read(path, Latin1::InComments).map_err(|error| error.to_string());
     let users = text.and_then(|text| first_users::parse(&text));
-    users.map_err(|why| StartError::FirstUsers { path: path.clone(), why })
+    users.map_err(|reason| StartError::FirstUsers { path: path.clone(), why: reason })
 }
 
 /// Returns the configured I/O runtime, or the best one that the machine supports.
@@ -323,9 +323,9 @@ fn choose_runtime(config: &ServerConfig) -> Result<Runtime, StartError> {
         preflight::check_machine(runtime)?;
         return Ok(runtime);
     }
-    let (runtime, why) = preflight::choose_runtime()?;
-    if let Some(why) = why {
-        tracing::info!("using the epoll runtime, which is as safe as io_uring but slightly slower: {why}");
+    let (runtime, reason) = preflight::choose_runtime()?;
+    if let Some(reason) = reason {
+        tracing::info!("using the epoll runtime, which is as safe as io_uring but slightly slower: {reason}");
     }
     Ok(runtime)
 }
@@ -343,7 +343,7 @@ fn open_identity(config: &ServerConfig, disk: &dyn Disk) -> Result<Identity, Sta
     });
     // ORDER: the identity must be durable before any data is written to the directory (core/docs/safety.md,
     // rule 8).
-    Ok(wal_place::settle(disk, &config.data_dir, identity, is_new, config.wal_dir.as_deref())?)
+    Ok(wal_place::locate(disk, &config.data_dir, identity, is_new, config.wal_dir.as_deref())?)
 }
 
 /// Returns the default shard count for a new data directory: one shard per core, except that a two-core
@@ -446,14 +446,14 @@ fn peer_network(
     PeerNetwork::new(incarnation, &ours, configured, snapshot, security, config.timing)
 }
 
-fn link_security(mode: LinksMode, keepers: &CertificateReloaders) -> LinkSecurity {
+fn link_security(mode: LinksMode, reloaders: &CertificateReloaders) -> LinkSecurity {
     let mode = match mode {
         LinksMode::Plain => LinkMode::Plain,
         LinksMode::Accept => LinkMode::Accept,
         LinksMode::Dial => LinkMode::Dial,
         LinksMode::Require => LinkMode::Require,
     };
-    keepers.links().map_or_else(LinkSecurity::default, |tls| LinkSecurity::new(mode, tls, is_for_host))
+    reloaders.links().map_or_else(LinkSecurity::default, |tls| LinkSecurity::new(mode, tls, is_for_host))
 }
 
 /// Starts the admin endpoint early, so that health checks see the node as alive during a long recovery.
@@ -597,24 +597,24 @@ mod tests {
             std::fs::write(&path, text).unwrap();
             std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o600)).unwrap();
         }
-        let place = folder.path().display();
+        let directory = folder.path().display();
         let text = format!(
-            "data_dir = \"{place}/data\"\nshards = 1\n[bind]\nkafka = \"127.0.0.1:0\"\nadmin = \"127.0.0.1:0\"\n[tls]\n\
-             certificate = \"{place}/node.pem\"\nkey = \"{place}/node.key\"\ntrusted = \"{place}/ca.pem\"\nadmin = true\n"
+            "data_dir = \"{directory}/data\"\nshards = 1\n[bind]\nkafka = \"127.0.0.1:0\"\nadmin = \"127.0.0.1:0\"\n[tls]\n\
+             certificate = \"{directory}/node.pem\"\nkey = \"{directory}/node.key\"\ntrusted = \"{directory}/ca.pem\"\nadmin = true\n"
         );
         let config = resolve(Some(("node.toml", &text)), &BTreeMap::new(), &StartArgs::default()).unwrap();
         let opened = super::open(&config).unwrap();
         let trusted = Some(folder.path().join("ca.pem"));
         let client = client(&ClientSettings { trusted, ..ClientSettings::default() }).unwrap();
-        for (path, told) in
+        for (path, reported) in
             [("/health/ready", "the certificate for admin expires in"), ("/metrics", "starting")]
         {
             let tls = ClientConnection::new(client.clone(), "127.0.0.1".try_into().unwrap()).unwrap();
             let mut stream = StreamOwned::new(tls, TcpStream::connect(opened.admin.address()).unwrap());
             stream.write_all(format!("GET {path} HTTP/1.1\r\n\r\n").as_bytes()).unwrap();
-            let mut answer = String::new();
-            stream.read_to_string(&mut answer).unwrap();
-            assert!(answer.starts_with("HTTP/1.1 503 ") && answer.contains(told), "{answer}");
+            let mut response = String::new();
+            stream.read_to_string(&mut response).unwrap();
+            assert!(response.starts_with("HTTP/1.1 503 ") && response.contains(reported), "{response}");
         }
     }
 

@@ -67,7 +67,7 @@ pub enum WalLocationError {
 ///
 /// # Errors
 /// If the WAL is not where it should be. Nothing has been changed.
-pub(super) fn settle(
+pub(super) fn locate(
     disk: &dyn Disk,
     data_dir: &Path,
     identity: Identity,
@@ -151,16 +151,21 @@ mod tests {
 
     const DATA: &str = "/data";
 
-    /// Creates a WAL in each of `places`, records `known` as its location, and starts the node with `wanted`.
-    fn start(places: &[&str], known: &str, is_new: bool, wanted: Option<&str>) -> Result<String, String> {
+    /// Creates a WAL in each of `directories`, records `known` as its location, and starts the node with `wanted`.
+    fn start(
+        directories: &[&str],
+        known: &str,
+        is_new: bool,
+        wanted: Option<&str>,
+    ) -> Result<String, String> {
         let disk = SimDisk::new(1);
-        for place in places {
-            disk.create_dir_all(&Path::new(place).join("wal/0")).unwrap();
+        for directory in directories {
+            disk.create_dir_all(&Path::new(directory).join("wal/0")).unwrap();
         }
         let mut identity = Identity::new(NodeId(1), [7; 16], 1);
         identity.wal_dir = (known != DATA).then(|| known.into());
         identity.store(&disk, Path::new(DATA)).unwrap();
-        let settled = settle(&disk, Path::new(DATA), identity, is_new, wanted.map(Path::new));
+        let settled = locate(&disk, Path::new(DATA), identity, is_new, wanted.map(Path::new));
         let settled = settled.map_err(|error| error.to_string())?;
         let stored = Identity::load(&disk, Path::new(DATA), NodeId(1)).unwrap();
         assert_eq!(stored.as_ref(), Some(&settled), "the location in use is recorded");
@@ -192,23 +197,24 @@ mod tests {
         // Simulate a first start that failed before the identity was stored, then starts that find the stored
         // identity.
         create_dirs_durably(&disk, &wal.join("wal")).unwrap();
-        let identity = settle(&disk, data, fresh(), true, Some(wal)).unwrap();
+        let identity = locate(&disk, data, fresh(), true, Some(wal)).unwrap();
         for wanted in [Some(wal), None] {
-            assert_eq!(settle(&disk, data, identity.clone(), false, wanted).unwrap(), identity);
+            assert_eq!(locate(&disk, data, identity.clone(), false, wanted).unwrap(), identity);
         }
     }
 
     #[test]
     fn never_starts_a_second_wal() {
-        let refused = |places, known, is_new, wanted| start(places, known, is_new, wanted).unwrap_err();
-        let text = refused(&[DATA], DATA, false, Some("/fast"));
+        let rejected =
+            |directories, known, is_new, wanted| start(directories, known, is_new, wanted).unwrap_err();
+        let text = rejected(&[DATA], DATA, false, Some("/fast"));
         assert!(text.contains("mv '/data/wal' '/fast/'"), "{text}");
-        let text = refused(&[DATA, "/fast"], DATA, false, Some("/fast"));
+        let text = rejected(&[DATA, "/fast"], DATA, false, Some("/fast"));
         assert!(text.contains("remove /fast/wal, move /data/wal again"), "{text}");
-        let text = refused(&["/fast"], DATA, true, Some("/fast"));
+        let text = rejected(&["/fast"], DATA, true, Some("/fast"));
         assert!(text.contains("never run"), "{text}");
         for wanted in [None, Some("/fast"), Some("/other")] {
-            let text = refused(&[], "/fast", false, wanted);
+            let text = rejected(&[], "/fast", false, wanted);
             assert!(text.contains("is its disk mounted?"), "{text}");
         }
     }

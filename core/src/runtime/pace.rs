@@ -7,7 +7,7 @@
 //! between.
 
 /// Target maximum duration of a step: a fraction of the keepalive interval of peer connections.
-const TURN_MS: u64 = 20;
+const STEP_MS: u64 = 20;
 
 /// Upper bound of the limit on Raft group visits per step.
 const VISITS_MAX: usize = 1024;
@@ -30,9 +30,9 @@ impl Default for Pace {
 impl Pace {
     /// Returns how many Raft groups the next step may visit, given the last step's visits and duration.
     pub fn after(&mut self, visits: usize, took_ms: u64) -> usize {
-        if took_ms > TURN_MS && visits >= VISITS_MIN {
+        if took_ms > STEP_MS && visits >= VISITS_MIN {
             self.visits_max = (visits.min(self.visits_max) / 2).max(VISITS_MIN);
-        } else if took_ms <= TURN_MS / 2 && visits >= self.visits_max {
+        } else if took_ms <= STEP_MS / 2 && visits >= self.visits_max {
             self.visits_max = (self.visits_max * 2).min(VISITS_MAX);
         }
         self.visits_max

@@ -124,16 +124,16 @@ pub struct Pump {
     pub uses_dsync: bool,
     /// The object store, and the shard's own mailbox for the results.
     pub store: Option<(Arc<Store>, Sender<MailboxItem>)>,
-    own_handover_told: bool,
-    own_stop_told: bool,
+    is_handover_counted: bool,
+    is_stop_counted: bool,
     pace: Pace,
     /// Time of the last load measurement (monotonic ms), and the thread's CPU time at that point.
     load_from: (u64, u64),
-    turns: Rc<LocalQueue<TurnWrite>>,
+    wal_writes: Rc<LocalQueue<TurnWrite>>,
     pub(crate) queues: JobQueues,
     /// The shard's counters for the I/O scheduler.
     pub(crate) load: SharedLoad,
-    unanswered: Option<safety::Outstanding>,
+    outstanding: Option<safety::Outstanding>,
     /// Time of the pump's next unconditional wake-up, and the timer task that triggers it.
     alarm: Option<(u64, Task)>,
 }
@@ -167,14 +167,14 @@ impl Pump {
             on_outdated: Box::new(|_| std::process::abort()),
             uses_dsync: false,
             store: None,
-            own_handover_told: false,
-            own_stop_told: false,
+            is_handover_counted: false,
+            is_stop_counted: false,
             pace: Pace::default(),
             load_from: (now().mono_ms, clock::thread_cpu_ns()),
-            turns: Rc::new(LocalQueue::new(1)),
+            wal_writes: Rc::new(LocalQueue::new(1)),
             queues: JobQueues::default(),
             load: SharedLoad::default(),
-            unanswered: None,
+            outstanding: None,
             alarm: None,
         }
     }
@@ -184,7 +184,7 @@ impl Pump {
         let metrics = self.shard.borrow().metrics().clone();
         let files = self.shard.borrow().files();
         let wal = wal_task::start(
-            self.turns.clone(),
+            self.wal_writes.clone(),
             self.router.clone(),
             metrics,
             self.load.clone(),
@@ -203,10 +203,10 @@ impl Pump {
             let handled = self.handle_inbox(present);
             self.router.caught_up();
             self.peers.resume();
-            let more = self.shard.borrow_mut().turn(present);
+            let more = self.shard.borrow_mut().step(present);
             self.shard.borrow_mut().report_inbox(handled, self.router.queued());
             let outputs = self.shard.borrow_mut().take_outputs();
-            self.carry_out(outputs);
+            self.execute(outputs);
             self.record_step_duration(present, ran_before_ns, visits_before);
             self.measure_load(present);
             let flushed = self.router.flush();
@@ -257,8 +257,8 @@ impl Pump {
 
     /// Records a long step as a pause. If the step visited many Raft groups, also adapts the visit limit to
     /// the step's duration.
-    fn record_step_duration(&mut self, begun: Now, ran_before_ns: u64, visits_before: u64) {
-        let took_ms = clock::boottime_ms().saturating_sub(begun.mono_ms);
+    fn record_step_duration(&mut self, started_at: Now, ran_before_ns: u64, visits_before: u64) {
+        let took_ms = clock::boottime_ms().saturating_sub(started_at.mono_ms);
         if took_ms > PAUSE_MS {
             let ran_ms = (clock::thread_cpu_ns() - ran_before_ns) / 1_000_000;
             self.shard.borrow().metrics().pauses.note(Cause::of_turn(took_ms, ran_ms), took_ms);
@@ -285,13 +285,13 @@ impl Pump {
     /// Returns whether all shards have stopped and their connections are closed. Until then, frames and
     /// requests for other shards still pass through this one.
     fn is_done(&mut self) -> bool {
-        if !self.shard.borrow().serves() && !std::mem::replace(&mut self.own_handover_told, true) {
+        if !self.shard.borrow().serves() && !std::mem::replace(&mut self.is_handover_counted, true) {
             self.remaining.leading.fetch_sub(1, Ordering::AcqRel);
         }
         if !self.shard.borrow().has_stopped() || self.queues.holds_jobs() {
             return false;
         }
-        if !std::mem::replace(&mut self.own_stop_told, true) {
+        if !std::mem::replace(&mut self.is_stop_counted, true) {
             self.remaining.running.fetch_sub(1, Ordering::AcqRel);
         }
         let none_left = |count: &AtomicUsize| count.load(Ordering::Acquire) == 0;
@@ -301,8 +301,8 @@ impl Pump {
     /// Sleeps until a message arrives or the next timer is due.
     async fn wait(&mut self, flushed: bool) {
         let busy = self.shard.borrow().has_work_in_flight();
-        self.unanswered =
-            if busy { self.unanswered.take().or_else(|| Some(safety::outstanding())) } else { None };
+        self.outstanding =
+            if busy { self.outstanding.take().or_else(|| Some(safety::outstanding())) } else { None };
         let now_ms = now().mono_ms;
         let longest_ms = if self.shard.borrow().has_stopped() { STOPPED_WAIT_MS } else { IDLE_WAIT_MS };
         let latest_ms = now_ms + if flushed { longest_ms } else { 1 };
@@ -326,12 +326,12 @@ impl Pump {
         self.alarm = Some((at_ms, task));
     }
 
-    fn carry_out(&mut self, outputs: Outputs) {
+    fn execute(&mut self, outputs: Outputs) {
         if let Some(evidence) = outputs.outdated {
             (self.on_outdated)(&evidence);
         }
-        if let Some(why) = outputs.fatal {
-            tracing::error!(why, "this node stops");
+        if let Some(reason) = outputs.fatal {
+            tracing::error!(why = reason, "this node stops");
             std::process::abort();
         }
         if let Some((snapshot, changes)) = outputs.publish {
@@ -349,7 +349,7 @@ impl Pump {
                 continue;
             }
             if call.origin == self.router.shard() {
-                self.router.answer(call.id, reply);
+                self.router.deliver_reply(call.id, reply);
             } else {
                 self.router.send(call.origin, Message::Reply { id: call.id, reply });
             }
@@ -357,10 +357,10 @@ impl Pump {
         self.peers.send(outputs.peer);
         // Tasks run in the order in which they are woken, so the responses above are sent before the WAL
         // write is encoded.
-        if let Some(turn) = outputs.turn {
+        if let Some(wal_write) = outputs.turn {
             // The queue is empty, because the shard starts a WAL write only after the previous write is
             // durable. By then the WAL task has dequeued the previous write.
-            assert!(self.turns.push(turn).is_ok(), "at most one WAL write is in flight");
+            assert!(self.wal_writes.push(wal_write).is_ok(), "at most one WAL write is in flight");
         }
         for (id, request) in outputs.store {
             let (store, mailbox) =
@@ -399,9 +399,9 @@ pub async fn run_mailbox(
     on_stop: Rc<Wake>,
 ) {
     loop {
-        while let Some(mail) = mailbox.try_recv() {
-            router.room().await;
-            match mail {
+        while let Some(items) = mailbox.try_recv() {
+            router.wait_for_capacity().await;
+            match items {
                 MailboxItem::Message(message) => router.take_in(message),
                 MailboxItem::Messages(messages) => {
                     messages.into_iter().for_each(|message| router.take_in(message))
@@ -411,9 +411,13 @@ pub async fn run_mailbox(
                     router.receive(Inbound::Event(Event::StoreDone(id, result)))
                 }
                 MailboxItem::Inspect(inquiry) => router.receive(Inbound::Inspect(inquiry)),
-                MailboxItem::Ask(request, answer) => {
+                MailboxItem::Ask(request, response) => {
                     // The admin endpoint may have timed out.
-                    router.ask_then(router.shard(), request, Box::new(move |reply| drop(answer.send(reply))));
+                    router.request_with_callback(
+                        router.shard(),
+                        request,
+                        Box::new(move |reply| drop(response.send(reply))),
+                    );
                 }
                 MailboxItem::Relay(call) => peers.relay(*call),
                 MailboxItem::Heard(node, address) => peers.heard(node, address),

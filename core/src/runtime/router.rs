@@ -2,7 +2,7 @@
 //! delivers the reply exactly once.
 //!
 //! There is one router per shard, shared by the shard's connections and its pump (`Rc`, one thread).
-//! [`Router::ask`] queues the request immediately, so requests reach the owning shard in the order in which
+//! [`Router::request`] queues the request immediately, so requests reach the owning shard in the order in which
 //! they were made. The returned future only waits for the reply.
 //!
 //! Messages to the same shard are batched per loop iteration, and sent after the iteration's tasks have run.
@@ -63,7 +63,7 @@ pub type Then = Box<dyn FnOnce(Reply)>;
 /// The callers that wait for a reply. A reused slot gets a new id, so a late reply finds no caller.
 #[derive(Default)]
 struct Waiting {
-    places: Vec<(u32, Option<Then>)>,
+    slots: Vec<(u32, Option<Then>)>,
     free: Vec<u32>,
     count: usize,
 }
@@ -71,33 +71,33 @@ struct Waiting {
 impl Waiting {
     /// Stores `then` and returns its id, which is never 0.
     fn put(&mut self, then: Then) -> u64 {
-        let place = self.free.pop().unwrap_or_else(|| {
-            self.places.push((0, None));
+        let index = self.free.pop().unwrap_or_else(|| {
+            self.slots.push((0, None));
             // The cast is lossless: `u32::MAX` pending requests would not fit in memory.
-            (self.places.len() - 1) as u32
+            (self.slots.len() - 1) as u32
         });
-        let (generation, kept) = &mut self.places[place as usize];
+        let (generation, kept) = &mut self.slots[index as usize];
         *generation = generation.wrapping_add(1).max(1);
         *kept = Some(then);
         self.count += 1;
-        u64::from(*generation) << 32 | u64::from(place)
+        u64::from(*generation) << 32 | u64::from(index)
     }
 
     fn take(&mut self, id: u64) -> Option<Then> {
-        let place = (id & u64::from(u32::MAX)) as u32;
-        let (generation, kept) = self.places.get_mut(place as usize)?;
+        let index = (id & u64::from(u32::MAX)) as u32;
+        let (generation, kept) = self.slots.get_mut(index as usize)?;
         if u64::from(*generation) != id >> 32 {
             return None;
         }
         let then = kept.take()?;
-        self.free.push(place);
+        self.free.push(index);
         self.count -= 1;
         Some(then)
     }
 }
 
 /// The outgoing channel to one shard.
-struct Way {
+struct ShardChannel {
     outbox: Outbox<MailboxItem>,
     /// Messages for the next batch.
     gathered: Vec<Message>,
@@ -105,24 +105,24 @@ struct Way {
     posted: u64,
 }
 
-impl Way {
+impl ShardChannel {
     fn new(mailbox: Sender<MailboxItem>) -> Self {
         Self { outbox: Outbox::new(mailbox), gathered: Vec::new(), posted: 0 }
     }
 
     fn post_gathered(&mut self) {
-        let mail = match self.gathered.len() {
+        let items = match self.gathered.len() {
             0..=1 => self.gathered.pop().map(MailboxItem::Message),
             _ => Some(MailboxItem::Messages(std::mem::take(&mut self.gathered))),
         };
-        if let Some(mail) = mail {
-            self.post(mail);
+        if let Some(items) = items {
+            self.post(items);
         }
     }
 
-    fn post(&mut self, mail: MailboxItem) {
+    fn post(&mut self, items: MailboxItem) {
         self.posted += 1;
-        self.outbox.send(mail);
+        self.outbox.send(items);
     }
 }
 
@@ -151,8 +151,8 @@ pub struct Router {
     urgent: RefCell<VecDeque<Inbound>>,
     wake: Wake,
     /// Signalled when the inbox is no longer full.
-    room: Wake,
-    ways: RefCell<Vec<Way>>,
+    has_drained: Wake,
+    channels: RefCell<Vec<ShardChannel>>,
     /// Signalled when a message is queued for another shard.
     gathered: Wake,
     waiting: RefCell<Waiting>,
@@ -170,8 +170,8 @@ impl Router {
             inbox: RefCell::default(),
             urgent: RefCell::default(),
             wake: Wake::new(),
-            room: Wake::new(),
-            ways: RefCell::new(senders.iter().cloned().map(Way::new).collect()),
+            has_drained: Wake::new(),
+            channels: RefCell::new(senders.iter().cloned().map(ShardChannel::new).collect()),
             gathered: Wake::new(),
             waiting: RefCell::default(),
         }
@@ -211,14 +211,14 @@ impl Router {
     }
 
     /// Sends a request to `shard`. The request is already queued when this returns.
-    pub fn ask(&self, shard: ShardId, request: Request) -> (Call, OneShotReceiver<Reply>) {
+    pub fn request(&self, shard: ShardId, request: Request) -> (Call, OneShotReceiver<Reply>) {
         let (sender, receiver) = oneshot();
-        (self.ask_then(shard, request, Box::new(move |reply| sender.send(reply))), receiver)
+        (self.request_with_callback(shard, request, Box::new(move |reply| sender.send(reply))), receiver)
     }
 
-    /// Like [`Router::ask`], but passes the reply to a callback. No task has to wait, which makes Produce
+    /// Like [`Router::request`], but passes the reply to a callback. No task has to wait, which makes Produce
     /// cheaper.
-    pub fn ask_then(&self, shard: ShardId, request: Request, then: Then) -> Call {
+    pub fn request_with_callback(&self, shard: ShardId, request: Request, then: Then) -> Call {
         let id = self.waiting.borrow_mut().put(then);
         let call = Call { origin: self.shard, id };
         self.send(shard, Message::Event(Event::Request { call, request }));
@@ -226,7 +226,7 @@ impl Router {
     }
 
     /// Sends a request without waiting for a reply.
-    pub fn tell(&self, shard: ShardId, request: Request) {
+    pub fn notify(&self, shard: ShardId, request: Request) {
         let call = Call { origin: self.shard, id: 0 };
         self.send(shard, Message::Event(Event::Request { call, request }));
     }
@@ -236,11 +236,11 @@ impl Router {
         if shard == self.shard {
             return self.take_in(message);
         }
-        let mut ways = self.ways.borrow_mut();
-        let Some(way) = ways.get_mut(usize::from(shard.0)) else { return };
-        way.gathered.push(message);
-        if way.gathered.len() == MESSAGES_PER_BATCH {
-            way.post_gathered();
+        let mut channels = self.channels.borrow_mut();
+        let Some(channel) = channels.get_mut(usize::from(shard.0)) else { return };
+        channel.gathered.push(message);
+        if channel.gathered.len() == MESSAGES_PER_BATCH {
+            channel.post_gathered();
         }
         // Notify even if the batch was just posted, because the mailbox may have been full.
         self.gathered.notify();
@@ -250,25 +250,25 @@ impl Router {
     pub(crate) fn take_in(&self, message: Message) {
         match message {
             Message::Event(event) => self.receive(Inbound::Event(event)),
-            Message::Reply { id, reply } => self.answer(id, reply),
+            Message::Reply { id, reply } => self.deliver_reply(id, reply),
         }
     }
 
     /// Returns whether `shard` can accept more messages from other nodes. Messages between shards of this
     /// node are always accepted.
-    pub(crate) fn has_room(&self, shard: ShardId) -> bool {
+    pub(crate) fn has_capacity(&self, shard: ShardId) -> bool {
         if shard == self.shard {
             return !self.is_full();
         }
-        self.ways.borrow().get(usize::from(shard.0)).is_some_and(|way| way.outbox.has_room())
+        self.channels.borrow().get(usize::from(shard.0)).is_some_and(|channel| channel.outbox.has_capacity())
     }
 
     /// Notifies the other shards that `node` has connected to this node.
-    pub(crate) fn heard_of(&self, node: NodeId, address: Option<&Arc<str>>) {
+    pub(crate) fn broadcast_connected(&self, node: NodeId, address: Option<&Arc<str>>) {
         let own = usize::from(self.shard.0);
-        let mut ways = self.ways.borrow_mut();
-        for (_, way) in ways.iter_mut().enumerate().filter(|(shard, _)| *shard != own) {
-            way.post(MailboxItem::Heard(node, address.cloned()));
+        let mut channels = self.channels.borrow_mut();
+        for (_, channel) in channels.iter_mut().enumerate().filter(|(shard, _)| *shard != own) {
+            channel.post(MailboxItem::Heard(node, address.cloned()));
         }
         self.gathered.notify();
     }
@@ -288,9 +288,9 @@ impl Router {
     }
 
     /// Delivers a reply to its caller.
-    pub(crate) fn answer(&self, id: u64, reply: Reply) {
-        let asker = self.waiting.borrow_mut().take(id);
-        if let Some(then) = asker {
+    pub(crate) fn deliver_reply(&self, id: u64, reply: Reply) {
+        let requester = self.waiting.borrow_mut().take(id);
+        if let Some(then) = requester {
             then(reply);
         }
     }
@@ -320,9 +320,9 @@ impl Router {
     }
 
     /// Waits while the pump's queue is full. Incoming messages stay in the mailbox meanwhile.
-    pub(crate) async fn room(&self) {
+    pub(crate) async fn wait_for_capacity(&self) {
         while self.is_full() {
-            self.room.wait().await;
+            self.has_drained.wait().await;
         }
     }
 
@@ -330,7 +330,7 @@ impl Router {
     /// pump's queue is no longer full.
     pub(crate) fn caught_up(&self) {
         if !self.is_full() {
-            self.room.notify();
+            self.has_drained.notify();
         }
     }
 
@@ -342,11 +342,11 @@ impl Router {
     /// Sends the messages queued for other shards, after any earlier batches that found a mailbox full.
     /// Returns false if some are still unsent.
     pub(crate) fn flush(&self) -> bool {
-        let mut ways = self.ways.borrow_mut();
+        let mut channels = self.channels.borrow_mut();
         let mut flushed = true;
-        for way in ways.iter_mut() {
-            way.post_gathered();
-            flushed &= way.outbox.flush();
+        for channel in channels.iter_mut() {
+            channel.post_gathered();
+            flushed &= channel.outbox.flush();
         }
         flushed
     }
@@ -354,7 +354,7 @@ impl Router {
     /// Returns the number of message batches sent to other shards.
     #[must_use]
     pub fn posted_count(&self) -> u64 {
-        self.ways.borrow().iter().map(|way| way.posted).sum()
+        self.channels.borrow().iter().map(|channel| channel.posted).sum()
     }
 }
 
@@ -394,13 +394,14 @@ mod tests {
                 Message::Reply { id, .. } => id,
                 Message::Event(event) => panic!("{event:?}"),
             };
-            let mail = std::iter::from_fn(|| mailboxes[shard].try_recv());
-            mail.map(|mail| match mail {
-                MailboxItem::Message(message) => vec![id(message)],
-                MailboxItem::Messages(messages) => messages.into_iter().map(id).collect(),
-                other => panic!("{other:?}"),
-            })
-            .collect()
+            let items = std::iter::from_fn(|| mailboxes[shard].try_recv());
+            items
+                .map(|items| match items {
+                    MailboxItem::Message(message) => vec![id(message)],
+                    MailboxItem::Messages(messages) => messages.into_iter().map(id).collect(),
+                    other => panic!("{other:?}"),
+                })
+                .collect()
         };
         send(1, 0..20);
         send(2, 20..21);
@@ -439,10 +440,10 @@ mod tests {
     #[test]
     fn reply_reaches_its_caller_once_and_a_late_reply_is_dropped() {
         let mut waiting = Waiting::default();
-        let heard = Rc::new(RefCell::new(Vec::new()));
+        let received = Rc::new(RefCell::new(Vec::new()));
         let then = |name: &'static str| -> Then {
-            let heard = heard.clone();
-            Box::new(move |_| heard.borrow_mut().push(name))
+            let received = received.clone();
+            Box::new(move |_| received.borrow_mut().push(name))
         };
         let first = waiting.put(then("first"));
         let second = waiting.put(then("second"));
@@ -455,7 +456,7 @@ mod tests {
         assert_eq!(waiting.count, 2);
         waiting.take(third).expect("the caller is waiting")(Reply::Unavailable);
         waiting.take(second).expect("the caller is waiting")(Reply::Unavailable);
-        assert_eq!(*heard.borrow(), ["first", "third", "second"]);
+        assert_eq!(*received.borrow(), ["first", "third", "second"]);
         assert_eq!(waiting.count, 0);
     }
 }

@@ -27,10 +27,10 @@ const BUFFER_BYTES_MAX: usize = 8 << 20;
 const LONG_BUFFER_KEPT: Duration = Duration::from_secs(1);
 
 /// Time for which a partition file stays open after its last direct write.
-const PLACED_FILE_KEPT: Duration = Duration::from_secs(1);
+const DIRECT_FILE_KEPT: Duration = Duration::from_secs(1);
 
 /// Maximum number of partition files open for direct writes.
-const PLACED_FILES_MAX: usize = 256;
+const DIRECT_FILES_MAX: usize = 256;
 
 /// Performs WAL writes (each is one "turn") on the event loop.
 #[derive(Default)]
@@ -38,8 +38,8 @@ pub(super) struct WalWriter {
     /// The slot number and the open file of the current WAL segment. The file is closed when a write goes to
     /// another slot, which happens once per segment.
     open: Option<(u32, DirectFile)>,
-    placed: Rc<RefCell<Vec<OpenFile>>>,
-    buffer: Rc<RefCell<TurnBuffer>>,
+    direct_files: Rc<RefCell<Vec<OpenFile>>>,
+    buffer: Rc<RefCell<WriteBuffer>>,
     /// Whether to use a single write with `RWF_DSYNC` instead of a write and a sync. Applies only to WAL
     /// writes that include no direct writes.
     uses_dsync: bool,
@@ -56,7 +56,7 @@ struct OpenFile {
 /// The buffer shared by successive WAL writes. Allocating and zeroing fresh memory for a large write costs
 /// several times as much as copying the data.
 #[derive(Default)]
-struct TurnBuffer {
+struct WriteBuffer {
     bytes: Option<Arc<AlignedBuffer>>,
     /// Whether a large write has used the buffer since the last check. `None` while no task is running to
     /// free the buffer.
@@ -73,42 +73,45 @@ impl AsRef<[u8]> for Lent {
 }
 
 impl TurnDevice for WalWriter {
-    async fn write_turn(&mut self, turn: &TurnWrite) -> Result<WalWriteNumber, WalError> {
-        let path = &turn.path;
-        let file =
-            self.file(turn.slot, path).await.and_then(still_named).map_err(WalError::io(OPENING, path))?;
+    async fn write_turn(&mut self, wal_write: &TurnWrite) -> Result<WalWriteNumber, WalError> {
+        let path = &wal_write.path;
+        let file = self
+            .file(wal_write.slot, path)
+            .await
+            .and_then(still_named)
+            .map_err(WalError::io(OPENING, path))?;
         // ORDER: open all files before the first write, so that running out of file descriptors leaves the
         // disk unchanged.
-        let runs = runs(&turn.placed);
+        let runs = runs(&wal_write.placed);
         let mut placed_into = Vec::with_capacity(runs.len());
         for run in &runs {
-            let file = self.placed_file(&run[0].file).await.and_then(still_named);
+            let file = self.direct_file(&run[0].file).await.and_then(still_named);
             placed_into.push(file.map_err(WalError::io(OPENING, &run[0].file.path))?);
         }
-        let bytes = self.encode(turn, &runs).await.map_err(WalError::io(WRITE, path))?;
-        let frames = bytes.slice(..turn.padded_len);
-        if turn.placed.is_empty() {
+        let bytes = self.encode(wal_write, &runs).await.map_err(WalError::io(WRITE, path))?;
+        let frames = bytes.slice(..wal_write.padded_len);
+        if wal_write.placed.is_empty() {
             let write = if self.uses_dsync { DirectFile::write_dsync } else { DirectFile::write_durably };
-            let written = write(&file, frames, turn.position).end().await;
-            return written.map(|()| turn.turn).map_err(of_file(path));
+            let written = write(&file, frames, wal_write.position).end().await;
+            return written.map(|()| wal_write.turn).map_err(of_file(path));
         }
-        let mut begun = vec![(path.as_path(), file.write(frames, turn.position))];
-        let mut at = turn.padded_len;
+        let mut submitted = vec![(path.as_path(), file.write(frames, wal_write.position))];
+        let mut at = wal_write.padded_len;
         for (run, file) in runs.iter().zip(&placed_into) {
             let end = at + run.iter().map(|write| write.data.len()).sum::<usize>();
-            begun.push((&run[0].file.path, file.write(bytes.slice(at..end), run[0].position)));
+            submitted.push((&run[0].file.path, file.write(bytes.slice(at..end), run[0].position)));
             at = end;
         }
         // ORDER: all writes have completed when this returns, even on failure, because the same WAL write may
         // be retried.
-        end_all(begun).await?;
+        end_all(submitted).await?;
         let mut syncs = vec![(path.as_path(), file.sync())];
         for (number, (run, file)) in runs.iter().zip(&placed_into).enumerate() {
             if runs[..number].iter().all(|before| !Arc::ptr_eq(&before[0].file, &run[0].file)) {
                 syncs.push((&run[0].file.path, file.sync()));
             }
         }
-        end_all(syncs).await.map(|()| turn.turn)
+        end_all(syncs).await.map(|()| wal_write.turn)
     }
 }
 
@@ -128,10 +131,10 @@ fn runs(writes: &[PlacedWrite]) -> Vec<Vec<&PlacedWrite>> {
 }
 
 /// Waits for all operations and returns the first error.
-async fn end_all(begun: Vec<(&Path, Begun)>) -> Result<(), WalError> {
+async fn end_all(submitted: Vec<(&Path, Begun)>) -> Result<(), WalError> {
     let mut outcome = Ok(());
-    for (path, begun) in begun {
-        let ended = begun.end().await.map_err(of_file(path));
+    for (path, submitted) in submitted {
+        let ended = submitted.end().await.map_err(of_file(path));
         outcome = outcome.and(ended);
     }
     outcome
@@ -162,37 +165,37 @@ impl WalWriter {
         }
     }
 
-    async fn placed_file(&self, file: &Arc<PlacedFile>) -> io::Result<DirectFile> {
+    async fn direct_file(&self, file: &Arc<PlacedFile>) -> io::Result<DirectFile> {
         // Compare by identity, not by path: the path may refer to another file by now.
         let known = |open: &&mut OpenFile| Arc::ptr_eq(&open.file, file);
-        if let Some(open) = self.placed.borrow_mut().iter_mut().find(known) {
+        if let Some(open) = self.direct_files.borrow_mut().iter_mut().find(known) {
             open.is_used = true;
             return Ok(open.direct.clone());
         }
         let direct = DirectFile::open(&file.path).await?;
-        let mut placed = self.placed.borrow_mut();
-        if placed.is_empty() {
-            spawn(close_when_unused(self.placed.clone()));
-        } else if placed.len() == PLACED_FILES_MAX {
-            placed.remove(0);
+        let mut direct_writes = self.direct_files.borrow_mut();
+        if direct_writes.is_empty() {
+            spawn(close_when_unused(self.direct_files.clone()));
+        } else if direct_writes.len() == DIRECT_FILES_MAX {
+            direct_writes.remove(0);
         }
-        placed.push(OpenFile { file: file.clone(), direct: direct.clone(), is_used: true });
+        direct_writes.push(OpenFile { file: file.clone(), direct: direct.clone(), is_used: true });
         Ok(direct)
     }
 
     /// Copies the WAL frames, followed by the direct writes, into aligned memory. This is the only copy of
     /// the record bytes.
-    async fn encode(&self, turn: &TurnWrite, runs: &[Vec<&PlacedWrite>]) -> io::Result<Bytes> {
-        let len = turn.written_len();
+    async fn encode(&self, wal_write: &TurnWrite, runs: &[Vec<&PlacedWrite>]) -> io::Result<Bytes> {
+        let len = wal_write.written_len();
         if len > BUFFER_BYTES_MAX {
-            return Ok(fill(&mut Arc::new(AlignedBuffer::new(len)?), turn, runs).await);
+            return Ok(fill(&mut Arc::new(AlignedBuffer::new(len)?), wal_write, runs).await);
         }
         let at_hand = self.buffer.borrow_mut().bytes.take_if(|buffer| buffer.as_bytes().len() >= len);
         let mut buffer = match at_hand {
             Some(buffer) => buffer,
             None => Arc::new(AlignedBuffer::new(len.next_power_of_two().max(BUFFER_BYTES))?),
         };
-        let bytes = fill(&mut buffer, turn, runs).await;
+        let bytes = fill(&mut buffer, wal_write, runs).await;
         let mut common = self.buffer.borrow_mut();
         common.bytes = Some(buffer);
         let is_looked_after = len <= BUFFER_BYTES || common.is_needed.replace(true).is_some();
@@ -205,26 +208,26 @@ impl WalWriter {
 }
 
 /// Encodes a WAL write into a buffer that no earlier write still references.
-async fn fill(buffer: &mut Arc<AlignedBuffer>, turn: &TurnWrite, runs: &[Vec<&PlacedWrite>]) -> Bytes {
+async fn fill(buffer: &mut Arc<AlignedBuffer>, wal_write: &TurnWrite, runs: &[Vec<&PlacedWrite>]) -> Bytes {
     let unshared = Arc::get_mut(buffer).expect("the previous WAL write has completed");
-    let (frames, mut rest) = unshared.as_mut_bytes().split_at_mut(turn.padded_len);
-    turn.encode_into(frames, &yield_now).await;
+    let (frames, mut rest) = unshared.as_mut_bytes().split_at_mut(wal_write.padded_len);
+    wal_write.encode_into(frames, &yield_now).await;
     for write in runs.iter().flatten() {
         let (blocks, after) = rest.split_at_mut(write.data.len());
         copy_in_steps(blocks, &write.data, &yield_now).await;
         rest = after;
     }
-    Bytes::from_owner(Lent(buffer.clone())).slice(..turn.written_len())
+    Bytes::from_owner(Lent(buffer.clone())).slice(..wal_write.written_len())
 }
 
 /// Frees an enlarged buffer once WAL writes are small again.
-async fn free_when_unused(buffer: Rc<RefCell<TurnBuffer>>) {
+async fn free_when_unused(buffer: Rc<RefCell<WriteBuffer>>) {
     loop {
         sleep(LONG_BUFFER_KEPT).await;
         let mut buffer = buffer.borrow_mut();
         if !buffer.is_needed.replace(false).unwrap_or_default() {
             // A write in flight keeps the buffer alive until it completes.
-            *buffer = TurnBuffer::default();
+            *buffer = WriteBuffer::default();
             return;
         }
     }
@@ -232,12 +235,12 @@ async fn free_when_unused(buffer: Rc<RefCell<TurnBuffer>>) {
 
 /// Closes partition files that have had no direct write for a while. A deleted file keeps its disk space
 /// while it is open.
-async fn close_when_unused(placed: Rc<RefCell<Vec<OpenFile>>>) {
+async fn close_when_unused(direct: Rc<RefCell<Vec<OpenFile>>>) {
     loop {
-        sleep(PLACED_FILE_KEPT).await;
-        let mut placed = placed.borrow_mut();
-        placed.retain_mut(|open| std::mem::take(&mut open.is_used));
-        if placed.is_empty() {
+        sleep(DIRECT_FILE_KEPT).await;
+        let mut direct = direct.borrow_mut();
+        direct.retain_mut(|open| std::mem::take(&mut open.is_used));
+        if direct.is_empty() {
             return;
         }
     }
@@ -266,23 +269,23 @@ mod tests {
         LogEntry { index, term: Term(1), kind: EntryKind::ConfChange, base_offset, data }
     }
 
-    async fn write_all_turns(wal: &mut ShardWal, file: &mut WalWriter) {
+    async fn write_all(wal: &mut ShardWal, file: &mut WalWriter) {
         while wal.has_pending() {
             if let Some(job) = wal.next_job(0) {
                 wal.job_done(job.run(&OsDisk), 0).unwrap();
             }
-            while let Some(turn) = wal.start_turn() {
-                if turn.written_len() > BUFFER_BYTES_MAX {
-                    let (mut encoding, mut pauses) = (pin!(file.encode(&turn, &[])), 0);
+            while let Some(wal_write) = wal.start_turn() {
+                if wal_write.written_len() > BUFFER_BYTES_MAX {
+                    let (mut encoding, mut pauses) = (pin!(file.encode(&wal_write, &[])), 0);
                     while poll_once(&mut encoding).await.is_none() {
                         pauses += 1;
                     }
                     assert!(
-                        pauses >= turn.written_len() >> 20,
+                        pauses >= wal_write.written_len() >> 20,
                         "other tasks run after each MiB of fresh memory"
                     );
                 }
-                let done = file.write_turn(&turn).await.unwrap();
+                let done = file.write_turn(&wal_write).await.unwrap();
                 wal.turn_done(done);
             }
         }
@@ -301,7 +304,7 @@ mod tests {
                 let mut file = WalWriter::new(true);
                 for index in 1..=3 {
                     wal.put_entry(GROUP, RaftIndex(0), &entry(index, 5_000));
-                    write_all_turns(&mut wal, &mut file).await;
+                    write_all(&mut wal, &mut file).await;
                 }
             });
             shards.unwrap().join();
@@ -338,14 +341,14 @@ mod tests {
             let common = |file: &WalWriter| file.buffer.borrow().bytes.as_ref().map(|it| it.as_bytes().len());
             for (index, bytes) in (1..).zip(sizes) {
                 wal.put_entry(GROUP, RaftIndex(0), &entry(index, bytes));
-                write_all_turns(&mut wal, &mut file).await;
+                write_all(&mut wal, &mut file).await;
                 let expected = if index == 1 { BUFFER_BYTES } else { 4 << 20 };
                 assert_eq!(common(&file), Some(expected), "buffer size after entry {index}");
             }
             sleep(LONG_BUFFER_KEPT * 5 / 2).await;
             assert_eq!(common(&file), None, "the enlarged buffer is freed once WAL writes are small again");
             wal.close();
-            write_all_turns(&mut wal, &mut file).await;
+            write_all(&mut wal, &mut file).await;
         });
         shards.unwrap().join();
         let recovered = recover(&OsDisk, &config).unwrap();

@@ -26,11 +26,11 @@ use crate::runtime::DESCRIPTORS_REMEDY;
 use crate::shard::Event;
 
 /// Delay before a WAL write that failed with a transient error is retried.
-const TURN_RETRY: Duration = Duration::from_millis(50);
+const WRITE_RETRY: Duration = Duration::from_millis(50);
 
 /// Starts the task on the calling shard.
 pub(crate) fn start(
-    turns: Rc<LocalQueue<TurnWrite>>,
+    wal_writes: Rc<LocalQueue<TurnWrite>>,
     router: Rc<Router>,
     metrics: Arc<ShardMetrics>,
     load: SharedLoad,
@@ -39,16 +39,16 @@ pub(crate) fn start(
 ) -> Task {
     match Runtime::current() {
         Runtime::Glommio => {
-            spawn_task(write_turns(TurnWriter::new(yield_now), turns, router, metrics, load, files))
+            spawn_task(run_wal_writes(TurnWriter::new(yield_now), wal_writes, router, metrics, load, files))
         }
-        _ => spawn_task(write_turns(WalWriter::new(uses_dsync), turns, router, metrics, load, files)),
+        _ => spawn_task(run_wal_writes(WalWriter::new(uses_dsync), wal_writes, router, metrics, load, files)),
     }
 }
 
 /// Performs the shard's WAL writes in order. Never cancelled while a write is in flight.
-async fn write_turns(
+async fn run_wal_writes(
     mut device: impl TurnDevice,
-    turns: Rc<LocalQueue<TurnWrite>>,
+    wal_writes: Rc<LocalQueue<TurnWrite>>,
     router: Rc<Router>,
     metrics: Arc<ShardMetrics>,
     load: SharedLoad,
@@ -57,15 +57,15 @@ async fn write_turns(
     let warning = LogRateLimit::default();
     let mut again = None;
     loop {
-        let turn = match again.take() {
-            Some(turn) => turn,
-            None => turns.pop().await,
+        let wal_write = match again.take() {
+            Some(wal_write) => wal_write,
+            None => wal_writes.pop().await,
         };
-        let begun_ns = clock::monotonic_ns();
-        match device.write_turn(&turn).await {
+        let started_ns = clock::monotonic_ns();
+        match device.write_turn(&wal_write).await {
             Ok(number) => {
-                let took_us = (clock::monotonic_ns() - begun_ns) / 1_000;
-                load.wal_written(turn.written_len(), took_us);
+                let took_us = (clock::monotonic_ns() - started_ns) / 1_000;
+                load.wal_written(wal_write.written_len(), took_us);
                 metrics.wal_sync.record(took_us);
                 metrics.pauses.note(Cause::Disk, took_us / 1_000);
                 router.receive(Inbound::Event(Event::TurnDurable(number)));
@@ -80,8 +80,8 @@ async fn write_turns(
                 if !is_full {
                     files.make_room();
                 }
-                sleep(TURN_RETRY).await;
-                again = Some(turn);
+                sleep(WRITE_RETRY).await;
+                again = Some(wal_write);
             }
             Err(error) => {
                 // The contents of the disk are unknown now, and a second fsync could falsely report success.

@@ -18,11 +18,11 @@ use super::{NodeSecurity, SecurityState};
 /// A client's permissions.
 #[derive(Clone, Debug, Default)]
 pub struct Access {
-    rights: Option<Arc<Rights>>,
+    permissions: Option<Arc<Permissions>>,
 }
 
 #[derive(Debug)]
-struct Rights {
+struct Permissions {
     authorizer: Arc<Authorizer>,
     who: Principal,
     from: IpAddr,
@@ -63,8 +63,8 @@ impl Access {
         from: IpAddr,
         api: &'static str,
     ) -> Self {
-        let rights = security.authorization.as_ref().map(|config| {
-            Arc::new(Rights {
+        let permissions = security.authorization.as_ref().map(|config| {
+            Arc::new(Permissions {
                 authorizer: match security.recency.holds(now_ms()) {
                     true => security.authorizer(state, config),
                     false => Arc::new(Authorizer::without_lists(&config.rules)),
@@ -76,21 +76,21 @@ impl Access {
                 audit: security.audit.clone(),
             })
         });
-        Self { rights }
+        Self { permissions }
     }
 
     /// Returns whether ACLs are enabled.
     #[must_use]
     pub fn is_limited(&self) -> bool {
-        self.rights.is_some()
+        self.permissions.is_some()
     }
 
     /// Returns whether the client may perform `operation` on the named resource. A denial is logged.
     #[must_use]
     pub fn may(&self, operation: Operation, resource: ResourceType, name: &str) -> bool {
-        let Some(rights) = &self.rights else { return true };
-        rights.authorizer.allows(&rights.who, rights.from, operation, resource, name)
-            || rights.refuse(operation, resource, name)
+        let Some(permissions) = &self.permissions else { return true };
+        permissions.authorizer.allows(&permissions.who, permissions.from, operation, resource, name)
+            || permissions.deny(operation, resource, name)
     }
 
     /// As [`Self::may`], for the cluster.
@@ -110,8 +110,8 @@ impl Access {
     /// alternative with [`Self::may`], which logs the denial.
     #[must_use]
     pub fn has(&self, operation: Operation, resource: ResourceType, name: &str) -> bool {
-        let Some(rights) = &self.rights else { return true };
-        rights.authorizer.allows(&rights.who, rights.from, operation, resource, name)
+        let Some(permissions) = &self.permissions else { return true };
+        permissions.authorizer.allows(&permissions.who, permissions.from, operation, resource, name)
     }
 
     /// As [`Self::has`], for the cluster.
@@ -123,33 +123,34 @@ impl Access {
     /// Like [`Self::may`], but without logging, for filtering the entries that the client may see.
     #[must_use]
     pub fn sees(&self, operation: Operation, resource: ResourceType, name: &str) -> bool {
-        self.rights.as_ref().is_none_or(|rights| !rights.enforce) || self.has(operation, resource, name)
+        self.permissions.as_ref().is_none_or(|permissions| !permissions.enforce)
+            || self.has(operation, resource, name)
     }
 
     /// Returns whether the client may perform `operation` on at least one possible resource of this type. A
     /// denial is logged.
     #[must_use]
     pub fn may_any(&self, operation: Operation, resource: ResourceType) -> bool {
-        let Some(rights) = &self.rights else { return true };
-        rights.authorizer.allows_any(&rights.who, rights.from, operation, resource)
-            || rights.refuse(operation, resource, EVERY_NAME)
+        let Some(permissions) = &self.permissions else { return true };
+        permissions.authorizer.allows_any(&permissions.who, permissions.from, operation, resource)
+            || permissions.deny(operation, resource, EVERY_NAME)
     }
 
     /// Returns the `authorized_operations` bit field for a resource.
     #[must_use]
     pub fn operations(&self, resource: ResourceType, name: &str) -> i32 {
-        match &self.rights {
-            Some(rights) if rights.enforce => {
-                rights.authorizer.operations(&rights.who, rights.from, resource, name)
+        match &self.permissions {
+            Some(permissions) if permissions.enforce => {
+                permissions.authorizer.operations(&permissions.who, permissions.from, resource, name)
             }
             _ => resource.operations().iter().fold(0, |bits, operation| bits | operation.bit()),
         }
     }
 }
 
-impl Rights {
+impl Permissions {
     /// Logs a denial. Returns whether the operation may proceed anyway, because ACLs are not enforced.
-    fn refuse(&self, operation: Operation, resource: ResourceType, name: &str) -> bool {
+    fn deny(&self, operation: Operation, resource: ResourceType, name: &str) -> bool {
         let Self { authorizer, who, from, api, enforce, audit } = self;
         if *enforce { &audit.counts.refused } else { &audit.counts.let_through }.add(1);
         if audit.may_log(who) {

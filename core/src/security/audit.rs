@@ -26,7 +26,7 @@ const PRINCIPALS_MAX: usize = 10_000;
 #[derive(Debug, Default)]
 pub struct Audit {
     /// Start of the current window and number of denials in it, per principal.
-    refusals: Mutex<BTreeMap<Principal, (u64, u32)>>,
+    denials: Mutex<BTreeMap<Principal, (u64, u32)>>,
     /// Counters for all events, whether logged or not.
     pub counts: SecurityMetrics,
 }
@@ -35,11 +35,11 @@ impl Audit {
     /// Counts a denial for this principal, and returns whether it is within the logging limit.
     pub fn may_log(&self, who: &Principal) -> bool {
         let now_ms = clock::monotonic_ms();
-        let mut refusals = self.refusals.lock().unwrap_or_else(PoisonError::into_inner);
-        if refusals.len() >= PRINCIPALS_MAX {
-            refusals.clear();
+        let mut rejections = self.denials.lock().unwrap_or_else(PoisonError::into_inner);
+        if rejections.len() >= PRINCIPALS_MAX {
+            rejections.clear();
         }
-        let (since_ms, count) = refusals.entry(who.clone()).or_insert((now_ms, 0));
+        let (since_ms, count) = rejections.entry(who.clone()).or_insert((now_ms, 0));
         if now_ms >= *since_ms + WINDOW_MS {
             if *count > LINES_MAX {
                 let left_out = *count - LINES_MAX;
@@ -91,14 +91,14 @@ impl Audit {
     }
 
     /// Logs a failed authentication.
-    pub fn failed_login(&self, peer: IpAddr, listener: &str, why: &dyn std::fmt::Display) {
+    pub fn failed_login(&self, peer: IpAddr, listener: &str, reason: &dyn std::fmt::Display) {
         // All unauthenticated clients share one rate limit.
         if self.may_log(&Principal::anonymous()) {
             tracing::info!(
                 target: "audit",
                 host = %peer.to_canonical(),
                 listener,
-                reason = %escaped(why),
+                reason = %escaped(reason),
                 "login failed"
             );
         }

@@ -53,18 +53,19 @@ impl CertificateReloaders {
         let (mut listeners, mut gates) = (Vec::new(), BTreeMap::new());
         let open = |settings| Keeper::with_passwords(settings, &config.passwords);
         for (name, listener) in &config.listeners {
-            let place = || format!("listener {name}");
-            let keeper = listener.tls.clone().map(open).transpose();
-            let keeper = keeper.map_err(|source| SecurityError::Certificate { place: place(), source })?;
+            let location = || format!("listener {name}");
+            let reloader = listener.tls.clone().map(open).transpose();
+            let reloader =
+                reloader.map_err(|source| SecurityError::Certificate { place: location(), source })?;
             let gate = Gate {
                 protocol: listener.protocol,
                 mechanisms: listener.mechanisms.clone(),
-                identity: keeper.as_ref().map(Keeper::current),
+                identity: reloader.as_ref().map(Keeper::current),
                 mapping: MappingRules::parse(&listener.mapping).map_err(SecurityError::Mapping)?,
                 reauthenticate_ms: listener.reauthenticate_ms,
             };
             gates.insert(name.clone(), Arc::new(gate));
-            listeners.extend(keeper.map(|keeper| (place(), keeper)));
+            listeners.extend(reloader.map(|reloader| (location(), reloader)));
         }
         let admin = config.admin.clone().map(open).transpose();
         let admin =
@@ -115,30 +116,30 @@ impl CertificateReloaders {
 
     /// Reloads the certificates whose files have changed, or all of them if `is_forced` is set.
     pub fn look(&mut self, is_forced: bool) {
-        for (place, keeper) in &mut self.listeners {
-            take_in(place, keeper, is_forced);
+        for (location, reloader) in &mut self.listeners {
+            take_in(location, reloader, is_forced);
         }
-        if let Some(keeper) = &mut self.admin {
-            take_in("admin endpoint", keeper, is_forced);
+        if let Some(reloader) = &mut self.admin {
+            take_in("admin endpoint", reloader, is_forced);
         }
-        if let Some(keeper) = &mut self.console {
-            take_in("console", keeper, is_forced);
+        if let Some(reloader) = &mut self.console {
+            take_in("console", reloader, is_forced);
         }
-        if let Some(keeper) = &mut self.links {
-            take_in("links", keeper, is_forced);
+        if let Some(reloader) = &mut self.links {
+            take_in("links", reloader, is_forced);
         }
     }
 }
 
-fn take_in<T>(place: &str, keeper: &mut Keeper<T>, is_forced: bool) {
-    match if is_forced { Some(keeper.reload()) } else { keeper.look() } {
+fn take_in<T>(location: &str, reloader: &mut Keeper<T>, is_forced: bool) {
+    match if is_forced { Some(reloader.reload()) } else { reloader.look() } {
         None => {}
         Some(Ok(Reloaded { expires_at_s, warnings })) => {
-            tracing::info!(place, expires_at_s, "certificate reloaded: new connections use it");
-            warnings.iter().for_each(|warning| tracing::warn!(place, "{warning}"));
+            tracing::info!(place = location, expires_at_s, "certificate reloaded: new connections use it");
+            warnings.iter().for_each(|warning| tracing::warn!(place = location, "{warning}"));
         }
         Some(Err(error)) => {
-            tracing::error!(place, %error, "certificate not loaded: the old one stays in use");
+            tracing::error!(place = location, %error, "certificate not loaded: the old one stays in use");
         }
     }
 }

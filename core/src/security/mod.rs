@@ -94,11 +94,11 @@ pub struct NodeSecurity {
     /// copy is current.
     pub recency: Arc<Freshness>,
     /// Cached authorizer for the most recently used security state.
-    authorizer: ArcSwapOption<Judge>,
+    authorizer: ArcSwapOption<CachedAuthorizer>,
 }
 
 /// An authorizer, and the version of the security state that it was built from.
-struct Judge {
+struct CachedAuthorizer {
     /// [`SecurityState::changes`].
     changes: u64,
     authorizer: Arc<Authorizer>,
@@ -140,7 +140,7 @@ impl NodeSecurity {
     /// The caller must close the connection without a response, so that the client retries with other nodes.
     /// A client that received an authorization error would not retry.
     #[must_use]
-    pub fn turns_away(&self, identity: &Identity, from: IpAddr, now_ms: impl FnOnce() -> u64) -> bool {
+    pub fn rejects(&self, identity: &Identity, from: IpAddr, now_ms: impl FnOnce() -> u64) -> bool {
         let Some(config) = self.authorization.as_ref().filter(|_| self.is_behind(now_ms)) else {
             return false;
         };
@@ -154,14 +154,14 @@ impl NodeSecurity {
 
     /// Returns the authorizer for the ACLs in `state`, rebuilding it if they have changed.
     fn authorizer(&self, state: &SecurityState, config: &AuthorizationConfig) -> Arc<Authorizer> {
-        if let Some(judge) = &*self.authorizer.load()
-            && judge.changes == state.changes
+        if let Some(cached) = &*self.authorizer.load()
+            && cached.changes == state.changes
         {
-            return judge.authorizer.clone();
+            return cached.authorizer.clone();
         }
         let authorizer = Arc::new(Authorizer::new(&state.acls, &config.rules));
-        let judge = Judge { changes: state.changes, authorizer: authorizer.clone() };
-        self.authorizer.store(Some(Arc::new(judge)));
+        let cached = CachedAuthorizer { changes: state.changes, authorizer: authorizer.clone() };
+        self.authorizer.store(Some(Arc::new(cached)));
         authorizer
     }
 }
@@ -181,12 +181,12 @@ mod tests {
     fn serves_only_super_users_while_acls_may_be_stale() {
         let rules =
             AuthorizerRules { super_users: vec!["User:root".into()], allow_everyone_if_no_acl_found: true };
-        let recency = Arc::new(Freshness::new(true));
-        recency.confirm(1_000);
+        let freshness = Arc::new(Freshness::new(true));
+        freshness.confirm(1_000);
         for enforce in [true, false] {
             let authorization = AuthorizationConfig { rules: rules.clone(), enforce };
             let mut security = NodeSecurity::new(BTreeMap::new(), Some(authorization), None);
-            security.recency = recency.clone();
+            security.recency = freshness.clone();
             let state = SecurityState { acls: AclSet::default(), ..SecurityState::default() };
             let may = |user: &str, now_ms: u64| {
                 let identity = Identity::of_certificate(Principal::user(user), None);
@@ -196,7 +196,7 @@ mod tests {
             };
             let is_turned_away = |user: &str, now_ms: u64| {
                 let identity = Identity::of_certificate(Principal::user(user), None);
-                security.turns_away(&identity, IpAddr::V4(Ipv4Addr::LOCALHOST), || now_ms)
+                security.rejects(&identity, IpAddr::V4(Ipv4Addr::LOCALHOST), || now_ms)
             };
             let late_ms = 1_000 + STALENESS_MAX_MS;
             assert!(may("alice", late_ms - 1) && may("root", late_ms));

@@ -47,10 +47,10 @@ impl Bucket {
     /// Opens the store that the nodes use.
     pub(super) fn open(view: &StoreView, args: &StoreAccessArgs) -> Result<Self, Failure> {
         let cluster = store_of(view)?.clone();
-        let refuse = |why: &str| Failure::Refused(format!("object store {}: {why}", cluster.url));
-        let url = StoreUrl::parse(&cluster.url).map_err(refuse)?;
+        let reject = |reason: &str| Failure::Refused(format!("object store {}: {reason}", cluster.url));
+        let url = StoreUrl::parse(&cluster.url).map_err(reject)?;
         if matches!(url, StoreUrl::Bucket { .. }) && args.store_credentials.is_none() {
-            return Err(refuse(
+            return Err(reject(
                 "this command reads the bucket itself, so pass --store-credentials with environment, instance or a file",
             ));
         }
@@ -59,16 +59,16 @@ impl Bucket {
             .as_deref()
             .map(check_endpoint)
             .transpose()
-            .map_err(|why| refuse(&format!("--store-endpoint {why}")))?;
+            .map_err(|reason| reject(&format!("--store-endpoint {reason}")))?;
         let credentials = args.store_credentials.as_deref().map(parse_credentials);
         let (region, ca_file) = (cluster.region.clone(), args.store_ca_file.clone());
         let settings = StoreSettings { url, endpoint, region, credentials, ca_file };
         let store = Store::open(&settings, 2).map_err(|error| Failure::Refused(error.to_string()))?;
         if !cluster.is_identified {
             let reasons = view.warnings().join("; ");
-            let why =
+            let reason =
                 if reasons.is_empty() { "every node must be up and have this version" } else { &reasons };
-            return Err(refuse(&format!("the cluster has not been able to use it yet: {why}")));
+            return Err(reject(&format!("the cluster has not been able to use it yet: {reason}")));
         }
         store.set_cluster(&cluster.cluster_id);
         let bucket = Self { store, cluster };
@@ -82,8 +82,8 @@ impl Bucket {
     }
 
     /// Returns an error that names the store.
-    pub(super) fn failure(&self, why: &str) -> Failure {
-        Failure::Refused(format!("object store {}: {why}", self.store.url()))
+    pub(super) fn failure(&self, reason: &str) -> Failure {
+        Failure::Refused(format!("object store {}: {reason}", self.store.url()))
     }
 
     /// Returns `None` if the object does not exist.
@@ -98,7 +98,7 @@ impl Bucket {
         match result {
             Ok(response) => Ok(Some(response)),
             Err(StoreError::NotFound) => Ok(None),
-            Err(StoreError::Failed(why)) => Err(self.failure(&why)),
+            Err(StoreError::Failed(reason)) => Err(self.failure(&reason)),
         }
     }
 

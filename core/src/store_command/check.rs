@@ -95,12 +95,12 @@ fn check_partition(
     let restored = RestoredTopic { origins, partitions: Vec::new() };
     let (cluster, directory) =
         (&bucket.cluster.cluster_id, Directory { topic_id: topic.id, partition: name.1 });
-    let place = PartitionDirectory { bucket, cluster, directory, restored: Some(&restored) };
-    let (listing, log_start) = (place.list()?.0, KafkaOffset(state.log_start));
-    let mut audit = Audit::of(&list, log_start, &listing, &mut |key, size| place.footer(key, size))?;
+    let fixture = PartitionDirectory { bucket, cluster, directory, restored: Some(&restored) };
+    let (listing, log_start) = (fixture.list()?.0, KafkaOffset(state.log_start));
+    let mut audit = Audit::of(&list, log_start, &listing, &mut |key, size| fixture.footer(key, size))?;
     // The directories of earlier clusters may have objects of a cluster that is still running.
-    audit.orphans.retain(|key| place.cluster_of(key) == cluster);
-    audit.newer.retain(|key| place.cluster_of(key) == cluster && key.next > list.end());
+    audit.orphans.retain(|key| fixture.cluster_of(key) == cluster);
+    audit.newer.retain(|key| fixture.cluster_of(key) == cluster && key.next > list.end());
     let mut finding = Finding {
         objects: audit.present.len() as u64,
         bytes: audit.present.iter().map(Row::object_bytes).sum(),
@@ -113,7 +113,7 @@ fn check_partition(
         } else {
             ""
         };
-        format!("offsets {} to {}: {} {fault}{copy}", key.from, key.next.plus(-1), place.path(key))
+        format!("offsets {} to {}: {} {fault}{copy}", key.from, key.next.plus(-1), fixture.path(key))
     };
     for key in &audit.lost {
         let fault = if listing.objects.contains_key(key) { "has the wrong size" } else { "is missing" };
@@ -131,7 +131,7 @@ fn check_partition(
         args.delete_orphans && audit.orphans.iter().any(|key| key.from < row.next() && row.from < key.next)
     };
     for row in audit.present.iter().filter(|row| args.read || replaces_orphan(row)) {
-        if !place.is_intact(&row.key, row.object_bytes())? {
+        if !fixture.is_intact(&row.key, row.object_bytes())? {
             finding.problems.push(describe(&row.key, "is corrupt"));
         }
     }
@@ -145,12 +145,12 @@ fn check_partition(
     for key in audit.orphans.iter().filter(|_| args.delete_orphans) {
         // An orphan may hold the same records as an object that is lost.
         if finding.problems.is_empty() {
-            bucket.execute(&StoreRequest::Delete(place.path(key)))?;
+            bucket.execute(&StoreRequest::Delete(fixture.path(key)))?;
         } else {
             finding.orphans -= 1;
             finding
                 .notes
-                .push(format!("the orphan {} is kept until the problems are fixed", place.path(key)));
+                .push(format!("the orphan {} is kept until the problems are fixed", fixture.path(key)));
         }
     }
     Ok(finding)

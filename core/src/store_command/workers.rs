@@ -33,10 +33,10 @@ pub(super) fn for_each<T: Sync, S, R: Send>(
     let run = || {
         let (mut state, mut results) = (init(), Vec::new());
         loop {
-            let place = next.fetch_add(1, Ordering::Relaxed);
-            let Some(item) = items.get(place) else { return results };
+            let index = next.fetch_add(1, Ordering::Relaxed);
+            let Some(item) = items.get(index) else { return results };
             let result = work(&mut state, item).inspect_err(|_| next.store(items.len(), Ordering::Relaxed));
-            results.push((place, result));
+            results.push((index, result));
             bar.inc(1);
         }
     };
@@ -48,6 +48,6 @@ pub(super) fn for_each<T: Sync, S, R: Send>(
             .collect()
     });
     bar.finish_and_clear();
-    results.sort_unstable_by_key(|(place, _)| *place);
+    results.sort_unstable_by_key(|(index, _)| *index);
     results.into_iter().map(|(_, result)| result).collect()
 }

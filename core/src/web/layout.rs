@@ -153,8 +153,8 @@ pub(super) fn table(label: &str, columns: &[&str], rows: &Markup) -> Markup {
 }
 
 /// Returns a row of figures, each with its name.
-pub(super) fn figures(figures: &[(&str, &dyn maud::Render)]) -> Markup {
-    html! { dl.figures { @for (name, value) in figures { div { dt { (name) } dd { (value.render()) } } } } }
+pub(super) fn stat_row(stats: &[(&str, &dyn maud::Render)]) -> Markup {
+    html! { dl.figures { @for (name, value) in stats { div { dt { (name) } dd { (value.render()) } } } } }
 }
 
 /// Returns the placeholder of a list without rows.

@@ -15,7 +15,7 @@ use super::params::{Params, link};
 use super::visit::Problem;
 use super::{NodeHandle, State, guard, layout};
 use crate::admin::Credentials;
-use crate::http::{Request, Response, Visitor};
+use crate::http::{ClientInfo, Request, Response};
 use crate::security::identity::Identity;
 
 /// The path of the login form, which is also the subject of that form's token.
@@ -48,7 +48,7 @@ impl State {
     pub(super) fn user_of(
         &self,
         request: &Request,
-        visitor: &Visitor,
+        client: &ClientInfo,
         node: &NodeHandle,
     ) -> Result<Option<User>, Problem> {
         let without_session = |identity| User { identity, session: None };
@@ -69,9 +69,9 @@ impl State {
             }
         }
         let Some(credentials) = Credentials::of(request.headers()) else {
-            return Ok(self.protection.certified_as_for_kafka(visitor).map(without_session));
+            return Ok(self.protection.certified_as_for_kafka(client).map(without_session));
         };
-        let identity = self.protection.log_in(&credentials, visitor.address, &security);
+        let identity = self.protection.log_in(&credentials, client.address, &security);
         identity.map(without_session).map(Some).ok_or_else(|| Problem::new(403, REJECTED))
     }
 
@@ -79,7 +79,7 @@ impl State {
     pub(super) fn login_page(
         &self,
         request: &Request,
-        visitor: &Visitor,
+        client: &ClientInfo,
         node: &NodeHandle,
         params: &Params,
     ) -> Result<Response, Problem> {
@@ -94,7 +94,7 @@ impl State {
                 token => Credentials::Token(token.to_owned()),
             };
             let security = node.snapshot.load().security.clone();
-            if let Some(identity) = self.protection.log_in(&credentials, visitor.address, &security) {
+            if let Some(identity) = self.protection.log_in(&credentials, client.address, &security) {
                 let id = self.sessions.start(identity, now_ms());
                 return Ok(with_cookie(guard::redirect(params.get("next")), request, node, &id));
             }

@@ -40,10 +40,10 @@ use self::params::Params;
 use self::records::Searches;
 use self::sessions::Sessions;
 use self::tunnel::Throttles;
-use self::visit::{Problem, Visit};
+use self::visit::{PageRequest, Problem};
 use crate::admin::Protection;
 use crate::config::server::console::ConsoleConfig;
-use crate::http::{Limits, Request, Response, Server, Site, Visitor};
+use crate::http::{ClientInfo, Limits, Request, Response, Server, Site};
 use crate::metadata::snapshot::Snapshot;
 use crate::runtime::pump::MailboxItem;
 
@@ -125,9 +125,8 @@ impl Site for State {
         self.protection.tls()
     }
 
-    fn respond(&self, request: &Request, visitor: &Visitor) -> Response {
-        self.try_respond(request, visitor)
-            .unwrap_or_else(|problem| self.reject(problem.status, &problem.text))
+    fn respond(&self, request: &Request, client: &ClientInfo) -> Response {
+        self.try_respond(request, client).unwrap_or_else(|problem| self.reject(problem.status, &problem.text))
     }
 
     fn reject(&self, status: u16, reason: &str) -> Response {
@@ -136,7 +135,7 @@ impl Site for State {
 }
 
 impl State {
-    fn try_respond(&self, request: &Request, visitor: &Visitor) -> Result<Response, Problem> {
+    fn try_respond(&self, request: &Request, client: &ClientInfo) -> Result<Response, Problem> {
         guard::check(request, &self.config.hosts)?;
         let (path, is_post) = (request.uri().path(), request.method() == Method::POST);
         if let Some((_, media_type, content)) = ASSETS.iter().find(|asset| asset.0 == path && !is_post) {
@@ -146,16 +145,16 @@ impl State {
             self.node.get().ok_or_else(|| Problem::new(503, "The node is starting. Reload in a moment."))?;
         let params = Params::of(request);
         if path == login::PATH {
-            return self.login_page(request, visitor, node, &params);
+            return self.login_page(request, client, node, &params);
         }
-        let Some(user) = self.user_of(request, visitor, node)? else { return Ok(login::redirect(request)) };
+        let Some(user) = self.user_of(request, client, node)? else { return Ok(login::redirect(request)) };
         if is_post {
             self.sessions.check_token(&user.token_subject(), params.get("token"))?;
             if path == "/logout" {
                 return Ok(self.log_out(request, &user, node));
             }
         }
-        Ok(self.show(request, visitor, node, &user, params))
+        Ok(self.show(request, client, node, &user, params))
     }
 
     /// Carries out the action of a POST, or renders a page. If an action fails, its page is shown again with the
@@ -163,37 +162,37 @@ impl State {
     fn show(
         &self,
         request: &Request,
-        visitor: &Visitor,
+        client: &ClientInfo,
         node: &Arc<NodeHandle>,
         user: &User,
         params: Params,
     ) -> Response {
         let route = pages::route(request.uri().path());
-        let mut visit = Visit::new(self, node, user, visitor.address, params, route.topic);
+        let mut page_request = PageRequest::new(self, node, user, client.address, params, route.topic);
         let mut failure = None;
         if request.method() == Method::POST {
             let done = match route.action {
                 None => Err(Problem::new(405, "This page has no form.")),
                 Some(_) if self.config.is_read_only => Err(Problem::new(403, layout::READ_ONLY)),
-                Some(action) => visit.change(action),
+                Some(action) => page_request.change(action),
             };
             match done {
                 Ok(location) => return guard::redirect(&location),
                 Err(problem) => failure = Some(problem),
             }
         }
-        let page = (route.page)(&mut visit).unwrap_or_else(|problem| {
-            visit.failure = Some(problem);
+        let page = (route.page)(&mut page_request).unwrap_or_else(|problem| {
+            page_request.failure = Some(problem);
             Page::failed()
         });
-        let failure = failure.or(visit.failure);
+        let failure = failure.or(page_request.failure);
         let frame = Frame {
             section: route.section,
             user,
-            token: &visit.token,
+            token: &page_request.token,
             node: node.snapshot.load().node.0,
             is_read_only: self.config.is_read_only,
-            warnings: &visit.warnings,
+            warnings: &page_request.warnings,
             failure: failure.as_ref(),
         };
         guard::html(failure.as_ref().map_or(200, |problem| problem.status), frame.around(&page))

@@ -19,7 +19,7 @@ use chronik_net_client::requests::{all_topics, topic_name};
 use chronik_security::acl::Operation;
 use kafka_protocol::protocol::{Decodable, Encodable, Message};
 
-use super::visit::{Problem, Visit};
+use super::visit::{PageRequest, Problem};
 
 /// The timestamps with which ListOffsets returns the start and the end of a partition.
 pub(super) const EARLIEST: i64 = -2;
@@ -53,9 +53,9 @@ impl Nodes {
     }
 }
 
-impl Visit<'_> {
+impl PageRequest<'_> {
     /// Sends a request to the console's own node.
-    pub(super) fn ask<A: Encodable + Message, B: Decodable>(
+    pub(super) fn send<A: Encodable + Message, B: Decodable>(
         &mut self,
         api: ApiKey,
         request: &A,
@@ -64,7 +64,7 @@ impl Visit<'_> {
     }
 
     /// Sends a request to one node. If the node does not respond, the page gets a warning.
-    pub(super) fn ask_node<A: Encodable + Message, B: Decodable>(
+    pub(super) fn send_to_node<A: Encodable + Message, B: Decodable>(
         &mut self,
         node: i32,
         api: ApiKey,
@@ -82,7 +82,7 @@ impl Visit<'_> {
         let request = DescribeClusterRequest::default()
             .with_include_cluster_authorized_operations(true)
             .with_include_fenced_brokers(true);
-        let mut cluster: DescribeClusterResponse = self.ask(ApiKey::DescribeCluster, &request)?;
+        let mut cluster: DescribeClusterResponse = self.send(ApiKey::DescribeCluster, &request)?;
         Problem::check(cluster.error_code, cluster.error_message.as_ref())?;
         cluster.brokers.sort_by_key(|node| node.broker_id);
         for node in cluster.brokers.iter().filter(|node| node.is_fenced) {
@@ -103,7 +103,7 @@ impl Visit<'_> {
     pub(super) fn topics(&mut self, names: Option<&[&str]>) -> Result<Vec<Topic>, Problem> {
         let named = |name: &&str| MetadataRequestTopic::default().with_name(Some(topic_name(name)));
         let request = all_topics().with_topics(names.map(|names| names.iter().map(named).collect()));
-        let mut topics = self.ask::<_, MetadataResponse>(ApiKey::Metadata, &request)?.topics;
+        let mut topics = self.send::<_, MetadataResponse>(ApiKey::Metadata, &request)?.topics;
         topics.sort_unstable_by(|one, other| one.name.cmp(&other.name));
         topics.iter_mut().for_each(|topic| topic.partitions.sort_by_key(|row| row.partition_index));
         Ok(topics)
@@ -127,10 +127,15 @@ impl Visit<'_> {
         let mut by_leader: BTreeMap<i32, BTreeMap<&str, Vec<ListOffsetsPartition>>> = BTreeMap::new();
         for topic in topics {
             for row in &topic.partitions {
-                let asked = ListOffsetsPartition::default()
+                let requested = ListOffsetsPartition::default()
                     .with_partition_index(row.partition_index)
                     .with_timestamp(timestamp);
-                by_leader.entry(row.leader_id.0).or_default().entry(name_of(topic)).or_default().push(asked);
+                by_leader
+                    .entry(row.leader_id.0)
+                    .or_default()
+                    .entry(name_of(topic))
+                    .or_default()
+                    .push(requested);
             }
         }
         let (mut offsets, mut lacks_leader) = (ByPartition::new(), by_leader.remove(&-1).is_some());
@@ -142,7 +147,8 @@ impl Visit<'_> {
                 .with_replica_id(BrokerId(-1))
                 .with_isolation_level(is_committed.into())
                 .with_topics(topics.into_iter().map(topic).collect());
-            let response: Option<ListOffsetsResponse> = self.ask_node(leader, ApiKey::ListOffsets, &request);
+            let response: Option<ListOffsetsResponse> =
+                self.send_to_node(leader, ApiKey::ListOffsets, &request);
             for topic in response.iter().flat_map(|response| &response.topics) {
                 lacks_leader |= topic.partitions.iter().any(|row| row.error_code != 0);
                 let rows = topic.partitions.iter().filter(|row| row.error_code == 0);
@@ -197,7 +203,7 @@ impl Visit<'_> {
         let mut responses = BTreeMap::new();
         for node in nodes.up() {
             if let Some(response) =
-                self.ask_node::<_, DescribeLogDirsResponse>(node, ApiKey::DescribeLogDirs, request)
+                self.send_to_node::<_, DescribeLogDirsResponse>(node, ApiKey::DescribeLogDirs, request)
             {
                 Problem::check(response.error_code, None)?;
                 responses.insert(node, response);

@@ -66,8 +66,8 @@ impl NodeTunnel {
         let late = || failed("no response in time");
         let frame = Bytes::copy_from_slice(frame.get(size_of::<i32>()..).unwrap_or_default());
         let is_first = node != own && frame.starts_with(&ApiKey::ApiVersions.key().to_be_bytes());
-        let patience = self.time_left().min(if is_first { FIRST_RESPONSE } else { Duration::MAX });
-        if patience.is_zero() || lock(&self.silent).contains(&node) {
+        let timeout = self.time_left().min(if is_first { FIRST_RESPONSE } else { Duration::MAX });
+        if timeout.is_zero() || lock(&self.silent).contains(&node) {
             return Err(late());
         }
         let request = Relayed {
@@ -80,7 +80,7 @@ impl NodeTunnel {
         let (reply, result) = mpsc::channel();
         let call = MailboxItem::Relay(Box::new(RelayCall { node: NodeId(node), request, reply }));
         self.node.shard.try_send(call).map_err(|_| failed("this node is overloaded or stopping"))?;
-        let result = result.recv_timeout(patience).map_err(|_| {
+        let result = result.recv_timeout(timeout).map_err(|_| {
             lock(&self.silent).insert(node);
             late()
         })?;

@@ -62,10 +62,10 @@ impl From<chronik_net_client::Error> for Problem {
 }
 
 /// A change. Returns the address of the page that shows its result.
-pub(super) type Action = fn(&mut Visit<'_>) -> Result<String, Problem>;
+pub(super) type Action = fn(&mut PageRequest<'_>) -> Result<String, Problem>;
 
 /// One request for a page.
-pub(super) struct Visit<'a> {
+pub(super) struct PageRequest<'a> {
     pub(super) params: Params,
     /// The topic in the page's path, if any.
     pub(super) topic: &'a str,
@@ -82,7 +82,7 @@ pub(super) struct Visit<'a> {
     pub(super) failure: Option<Problem>,
 }
 
-impl<'a> Visit<'a> {
+impl<'a> PageRequest<'a> {
     pub(super) fn new(
         state: &'a State,
         node: &Arc<NodeHandle>,

@@ -25,7 +25,7 @@ use kafka_protocol::messages::{
 use kafka_protocol::protocol::{Decodable, Encodable, StrBytes};
 
 /// Timeout for startup and responses, long enough for a busy machine.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A running server; killed when dropped.
 pub struct Server {
@@ -48,10 +48,10 @@ fn command(dir: &Path, more: &[&str]) -> Command {
 /// Starts a server that must fail with exit code 1 and exactly one error line. Returns that line.
 pub fn start_fails(dir: &Path, more: &[&str]) -> String {
     let output = command(dir, more).output().unwrap();
-    let said = String::from_utf8(output.stderr).unwrap();
-    assert_eq!(output.status.code(), Some(1), "{said}");
-    let lines: Vec<&str> = said.lines().filter(|line| line.starts_with("chronik-server: ")).collect();
-    assert_eq!(lines.len(), 1, "{said}");
+    let text = String::from_utf8(output.stderr).unwrap();
+    assert_eq!(output.status.code(), Some(1), "{text}");
+    let lines: Vec<&str> = text.lines().filter(|line| line.starts_with("chronik-server: ")).collect();
+    assert_eq!(lines.len(), 1, "{text}");
     lines[0].to_owned()
 }
 
@@ -69,8 +69,8 @@ pub fn free_segments(dir: &Path) {
     for round in 0..12u32 {
         let server = Server::start(dir);
         // Needing several rounds means that the machine is slow, so wait longer in each.
-        let patience = Duration::from_millis(600) * (2.max(round) - 1);
-        let freed = server.wait_for("WAL segment freed", patience);
+        let timeout = Duration::from_millis(600) * (2.max(round) - 1);
+        let freed = server.wait_for("WAL segment freed", timeout);
         server.stop();
         if freed {
             return;
@@ -92,10 +92,10 @@ impl Server {
             }
         });
         let mut server = Self { child, port: 0, log };
-        let begun = Instant::now();
+        let started_at = Instant::now();
         while !server.log().contains("ready") {
             let ended = server.child.try_wait().unwrap();
-            assert!(ended.is_none() && begun.elapsed() < PATIENCE, "{ended:?} {}", server.log());
+            assert!(ended.is_none() && started_at.elapsed() < TIMEOUT, "{ended:?} {}", server.log());
             std::thread::sleep(Duration::from_millis(5));
         }
         let log = server.log();
@@ -108,9 +108,9 @@ impl Server {
         self.log.lock().unwrap().clone()
     }
 
-    pub fn wait_for(&self, text: &str, patience: Duration) -> bool {
-        let begun = Instant::now();
-        while begun.elapsed() < patience {
+    pub fn wait_for(&self, text: &str, timeout: Duration) -> bool {
+        let started_at = Instant::now();
+        while started_at.elapsed() < timeout {
             if self.log().contains(text) {
                 return true;
             }
@@ -121,7 +121,7 @@ impl Server {
 
     pub fn client(&self) -> Client {
         let socket = TcpStream::connect(("127.0.0.1", self.port)).unwrap();
-        socket.set_read_timeout(Some(PATIENCE)).unwrap();
+        socket.set_read_timeout(Some(TIMEOUT)).unwrap();
         Client { socket, correlation: 0 }
     }
 
@@ -188,13 +188,13 @@ impl Client {
         self.socket.write_all(&frame).unwrap();
         let mut length = [0; 4];
         self.socket.read_exact(&mut length).unwrap();
-        let mut answer = vec![0; u32::from_be_bytes(length) as usize];
-        self.socket.read_exact(&mut answer).unwrap();
-        let mut answer = Bytes::from(answer);
-        let header = ResponseHeader::decode(&mut answer, 1).unwrap();
+        let mut response = vec![0; u32::from_be_bytes(length) as usize];
+        self.socket.read_exact(&mut response).unwrap();
+        let mut response = Bytes::from(response);
+        let header = ResponseHeader::decode(&mut response, 1).unwrap();
         assert_eq!(header.correlation_id, self.correlation);
-        let body = A::decode(&mut answer, version).unwrap();
-        assert!(!answer.has_remaining());
+        let body = A::decode(&mut response, version).unwrap();
+        assert!(!response.has_remaining());
         body
     }
 
@@ -208,16 +208,16 @@ impl Client {
             .with_replication_factor(1)
             .with_configs(configs.collect());
         let request = CreateTopicsRequest::default().with_topics(vec![topic]).with_timeout_ms(30_000);
-        let answer: CreateTopicsResponse = self.call(ApiKey::CreateTopics, 7, &request);
-        assert_eq!(answer.topics[0].error_code, 0, "{:?}", answer.topics[0].error_message);
+        let response: CreateTopicsResponse = self.call(ApiKey::CreateTopics, 7, &request);
+        assert_eq!(response.topics[0].error_code, 0, "{:?}", response.topics[0].error_message);
     }
 
     /// Retries while the partition has no leader, as happens right after startup or topic creation.
-    fn retry_until_leader<T>(&mut self, mut ask: impl FnMut(&mut Self) -> (i16, T)) -> T {
-        let begun = Instant::now();
+    fn retry_until_leader<T>(&mut self, mut send: impl FnMut(&mut Self) -> (i16, T)) -> T {
+        let started_at = Instant::now();
         loop {
-            let (code, outcome) = ask(self);
-            if ![3, 5, 6].contains(&code) || begun.elapsed() > PATIENCE {
+            let (code, outcome) = send(self);
+            if ![3, 5, 6].contains(&code) || started_at.elapsed() > TIMEOUT {
                 return outcome;
             }
             std::thread::sleep(Duration::from_millis(10));
@@ -234,8 +234,8 @@ impl Client {
         let request =
             ProduceRequest::default().with_acks(-1).with_timeout_ms(30_000).with_topic_data(vec![topic]);
         self.retry_until_leader(|client| {
-            let answer: ProduceResponse = client.call(ApiKey::Produce, 9, &request);
-            let outcome = &answer.responses[0].partition_responses[0];
+            let response: ProduceResponse = client.call(ApiKey::Produce, 9, &request);
+            let outcome = &response.responses[0].partition_responses[0];
             (outcome.error_code, (outcome.error_code, outcome.base_offset))
         })
     }
@@ -255,8 +255,8 @@ impl Client {
             .with_session_epoch(-1)
             .with_topics(vec![topic]);
         let outcome = self.retry_until_leader(|client| {
-            let answer: FetchResponse = client.call(ApiKey::Fetch, 12, &request);
-            let outcome = answer.responses[0].partitions[0].clone();
+            let response: FetchResponse = client.call(ApiKey::Fetch, 12, &request);
+            let outcome = response.responses[0].partitions[0].clone();
             (outcome.error_code, outcome)
         });
         let (mut values, mut next) = (Vec::new(), offset);
@@ -309,8 +309,8 @@ impl Client {
         let topic = ListOffsetsTopic::default().with_name(name(topic)).with_partitions(vec![one]);
         let request = ListOffsetsRequest::default().with_topics(vec![topic]);
         self.retry_until_leader(|client| {
-            let answer: ListOffsetsResponse = client.call(ApiKey::ListOffsets, 7, &request);
-            let outcome = &answer.topics[0].partitions[0];
+            let response: ListOffsetsResponse = client.call(ApiKey::ListOffsets, 7, &request);
+            let outcome = &response.topics[0].partitions[0];
             (outcome.error_code, (outcome.error_code, outcome.offset))
         })
     }
@@ -329,8 +329,8 @@ impl Client {
 
     /// The leader epoch that Metadata gives.
     pub fn epoch(&mut self, topic: &str, partition: i32) -> i32 {
-        let answer = self.metadata(topic);
-        let found = answer.topics[0].partitions.iter().find(|found| found.partition_index == partition);
+        let response = self.metadata(topic);
+        let found = response.topics[0].partitions.iter().find(|found| found.partition_index == partition);
         found.unwrap().leader_epoch
     }
 }

@@ -50,8 +50,8 @@ impl Access {
     }
 
     fn from_text(bootstrap: Option<&str>, file: Option<PathBuf>, text: &str) -> Result<Self, Error> {
-        let place = file.as_deref().unwrap_or(Path::new("")).display();
-        let wrong = |error: &dyn std::fmt::Display| Error::Refused(format!("{place}: {error}"));
+        let location = file.as_deref().unwrap_or(Path::new("")).display();
+        let wrong = |error: &dyn std::fmt::Display| Error::Refused(format!("{location}: {error}"));
         let (security, tokens) = ClientSecurity::with_token_source(text).map_err(|error| wrong(&error))?;
         let stated = property(text, "bootstrap.servers").map_err(|error| wrong(&error))?;
         let tls = match security.protocol.has_tls() {

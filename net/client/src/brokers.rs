@@ -61,13 +61,14 @@ impl Brokers {
     /// Returns the leader of each partition of a topic, indexed by partition. `None` if a partition currently
     /// has no leader.
     pub fn leaders(&mut self, topic: &str) -> Result<Vec<Option<i32>>, Error> {
-        let asked = MetadataRequestTopic::default().with_name(Some(topic_name(topic)));
-        let request =
-            MetadataRequest::default().with_topics(Some(vec![asked])).with_allow_auto_topic_creation(false);
+        let requested = MetadataRequestTopic::default().with_name(Some(topic_name(topic)));
+        let request = MetadataRequest::default()
+            .with_topics(Some(vec![requested]))
+            .with_allow_auto_topic_creation(false);
         for _ in 0..METADATA_ATTEMPTS_MAX {
-            let answer: MetadataResponse = self.client.ask(ApiKey::Metadata, &request)?;
-            self.learn(&answer);
-            let Some(row) = answer.topics.first() else { break };
+            let response: MetadataResponse = self.client.ask(ApiKey::Metadata, &request)?;
+            self.learn(&response);
+            let Some(row) = response.topics.first() else { break };
             match ResponseError::try_from_code(row.error_code) {
                 Some(ResponseError::UnknownTopicOrPartition) => sleep(PAUSE),
                 Some(error) if !error.is_retriable() => {
@@ -97,13 +98,13 @@ impl Brokers {
 
     /// Returns the error for an unknown topic, with a suggested fix.
     pub fn unknown(&mut self, topic: &str) -> Result<Error, Error> {
-        let answer: MetadataResponse = self.client.ask(ApiKey::Metadata, &all_topics())?;
+        let response: MetadataResponse = self.client.ask(ApiKey::Metadata, &all_topics())?;
         let names: Vec<String> =
-            answer.topics.iter().flat_map(|row| &row.name).map(|name| name.to_string()).collect();
-        let meant = nearest(topic, names.iter().map(String::as_str));
-        let meant = meant.map(|name| format!(" (did you mean '{name}'?)")).unwrap_or_default();
+            response.topics.iter().flat_map(|row| &row.name).map(|name| name.to_string()).collect();
+        let suggestion = nearest(topic, names.iter().map(String::as_str));
+        let suggestion = suggestion.map(|name| format!(" (did you mean '{name}'?)")).unwrap_or_default();
         Ok(Error::Refused(format!(
-            "there is no topic '{topic}'{meant}; {}",
+            "there is no topic '{topic}'{suggestion}; {}",
             (self.access.hints.create_topic)(topic)
         )))
     }
@@ -111,13 +112,13 @@ impl Brokers {
     /// Returns all reachable nodes.
     pub fn nodes(&mut self) -> Result<Vec<i32>, Error> {
         let request = MetadataRequest::default().with_topics(Some(Vec::new()));
-        let answer: MetadataResponse = self.client.ask(ApiKey::Metadata, &request)?;
-        self.learn(&answer);
-        Ok(answer.brokers.iter().map(|broker| broker.node_id.0).collect())
+        let response: MetadataResponse = self.client.ask(ApiKey::Metadata, &request)?;
+        self.learn(&response);
+        Ok(response.brokers.iter().map(|broker| broker.node_id.0).collect())
     }
 
-    fn learn(&mut self, answer: &MetadataResponse) {
-        for broker in &answer.brokers {
+    fn learn(&mut self, response: &MetadataResponse) {
+        for broker in &response.brokers {
             self.know(broker.node_id.0, &format!("{}:{}", broker.host.as_str(), broker.port));
         }
     }
@@ -148,17 +149,17 @@ impl Brokers {
         }
         let unknown = || io::Error::new(io::ErrorKind::NotFound, format!("node {node} has no known address"));
         let address = self.addresses.get(&node).ok_or_else(unknown)?;
-        let told = |error: io::Error| io::Error::new(error.kind(), format!("{address}: {error}"));
+        let result = |error: io::Error| io::Error::new(error.kind(), format!("{address}: {error}"));
         let mut connection = match self.connections.remove(&node) {
             Some(connection) => connection,
-            None => Connection::open(address, &self.access).map_err(told)?,
+            None => Connection::open(address, &self.access).map_err(result)?,
         };
-        let answer = connection.ask(api, request).map_err(told)?;
+        let response = connection.ask(api, request).map_err(result)?;
         let lacks = || {
             io::Error::new(io::ErrorKind::Unsupported, format!("{address} does not support {}", api.name()))
         };
-        let answer = answer.ok_or_else(lacks)?;
+        let response = response.ok_or_else(lacks)?;
         self.connections.insert(node, connection);
-        Ok(answer)
+        Ok(response)
     }
 }

@@ -84,9 +84,9 @@ impl Client {
             let mut denied = None;
             for address in self.in_order() {
                 match self.send_at_address(&address, api, request) {
-                    Ok(Some(answer)) => {
+                    Ok(Some(response)) => {
                         self.has_connected = true;
-                        return Ok(answer);
+                        return Ok(response);
                     }
                     Ok(None) => {
                         return Err(Error::Refused(format!("{address} does not support {}", api.name())));
@@ -100,8 +100,8 @@ impl Client {
                     }
                 }
             }
-            if let Some(why) = denied {
-                return Err(Error::Refused(why));
+            if let Some(reason) = denied {
+                return Err(Error::Refused(reason));
             }
             // A client that has never reached the cluster fails at once.
             if !self.has_connected {
@@ -144,11 +144,11 @@ impl Client {
             self.connection = Some((address.to_owned(), Connection::open(address, &self.access)?));
         }
         let Some((_, connection)) = &mut self.connection else { return Ok(None) };
-        let answer = connection.ask(api, request);
-        if answer.is_err() {
+        let response = connection.ask(api, request);
+        if response.is_err() {
             self.connection = None;
         }
-        answer
+        response
     }
 }
 

@@ -20,14 +20,14 @@ use crate::{login, probe};
 /// Timeout for establishing a TCP connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for a response. Longer than the timeouts that the requests themselves carry.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(35);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(35);
 
 /// Highest version to use for each API whose later versions identify topics by id, because the commands know
 /// topics by name. Fetch is the exception: its entry is the first version with topic ids.
 const BY_NAME: [(ApiKey, i16); 4] =
     [(ApiKey::Produce, 12), (ApiKey::Fetch, 13), (ApiKey::OffsetCommit, 9), (ApiKey::OffsetFetch, 9)];
 /// Maximum response size: the maximum request size plus a margin for the surrounding fields.
-const ANSWER_BYTES_MAX: usize = FRAME_BYTES_MAX_DEFAULT + (16 << 20);
+const RESPONSE_BYTES_MAX: usize = FRAME_BYTES_MAX_DEFAULT + (16 << 20);
 
 /// The client id of requests through a [`Tunnel`], to which quotas may refer.
 pub const CLIENT_ID_IN_TUNNEL: &str = "chronik-console";
@@ -58,16 +58,16 @@ impl Connection {
     /// Connects, fetches the supported API versions, and authenticates.
     pub fn open(address: &str, access: &Access) -> io::Result<Self> {
         if access.tunnel.is_some() {
-            return Ok(Self { has_served_request: true, ..Self::greet(address, access)? });
+            return Ok(Self { has_served_request: true, ..Self::connect_and_negotiate(address, access)? });
         }
-        let mut connection =
-            Self::greet(address, access).map_err(|error| probe::why_closed(address, access, error))?;
+        let mut connection = Self::connect_and_negotiate(address, access)
+            .map_err(|error| probe::explain_closed(address, access, error))?;
         connection.log_in()?;
         Ok(connection)
     }
 
     /// Connects and fetches the supported API versions.
-    pub(crate) fn greet(address: &str, access: &Access) -> io::Result<Self> {
+    pub(crate) fn connect_and_negotiate(address: &str, access: &Access) -> io::Result<Self> {
         let channel = match &access.tunnel {
             Some(tunnel) => Channel::Tunnel(
                 tunnel.clone(),
@@ -87,9 +87,9 @@ impl Connection {
             has_served_request: false,
         };
         let request = ApiVersionsRequest::default();
-        let answer: ApiVersionsResponse = connection.call(ApiKey::ApiVersions, 0, &request)?;
+        let response: ApiVersionsResponse = connection.call(ApiKey::ApiVersions, 0, &request)?;
         connection.versions =
-            answer.api_keys.iter().map(|range| (range.api_key, range.max_version)).collect();
+            response.api_keys.iter().map(|range| (range.api_key, range.max_version)).collect();
         Ok(connection)
     }
 
@@ -118,9 +118,9 @@ impl Connection {
             Err(error) if is_closed(&error) && !self.has_served_request => {
                 Err(probe::explain_rejection(&self.address, &self.access, error))
             }
-            answer => {
+            response => {
                 self.has_served_request = true;
-                answer.map(Some)
+                response.map(Some)
             }
         }
     }
@@ -169,23 +169,23 @@ impl Connection {
 
     /// Sends a frame, and returns the body of the response.
     fn exchange(&mut self, request: &RequestHeader, frame: &[u8]) -> io::Result<Bytes> {
-        let answer = match &mut self.channel {
+        let response = match &mut self.channel {
             Channel::Socket(transport) => Self::exchange_on(transport, frame, &self.access),
             Channel::Tunnel(tunnel, node) => tunnel.exchange(*node, frame),
         };
-        let mut answer = answer.map_err(|error| match error.kind() {
+        let mut response = response.map_err(|error| match error.kind() {
             io::ErrorKind::UnexpectedEof => {
                 io::Error::new(error.kind(), "the node closed the connection without a response")
             }
             _ => error,
         })?;
         let header =
-            ResponseHeader::decode(&mut answer, request.api.response_header_version(request.api_version))
+            ResponseHeader::decode(&mut response, request.api.response_header_version(request.api_version))
                 .map_err(malformed)?;
         if header.correlation_id != self.correlation_id {
             return Err(malformed("the response has the wrong correlation id"));
         }
-        Ok(answer)
+        Ok(response)
     }
 
     fn exchange_on(transport: &mut Transport, request: &[u8], access: &Access) -> io::Result<Bytes> {
@@ -199,7 +199,7 @@ impl Connection {
             return Err(probe::tls_required_error(access));
         }
         let length = (&length[..]).get_i32();
-        let length = usize::try_from(length).ok().filter(|length| *length <= ANSWER_BYTES_MAX);
+        let length = usize::try_from(length).ok().filter(|length| *length <= RESPONSE_BYTES_MAX);
         let mut frame =
             BytesMut::zeroed(length.ok_or_else(|| malformed("the response has an invalid length"))?);
         transport.read_exact(&mut frame)?;
@@ -217,8 +217,8 @@ pub fn connect(address: &str) -> io::Result<TcpStream> {
         match TcpStream::connect_timeout(&address, CONNECT_TIMEOUT) {
             Ok(stream) => {
                 stream.set_nodelay(true)?;
-                stream.set_read_timeout(Some(ANSWER_TIMEOUT))?;
-                stream.set_write_timeout(Some(ANSWER_TIMEOUT))?;
+                stream.set_read_timeout(Some(RESPONSE_TIMEOUT))?;
+                stream.set_write_timeout(Some(RESPONSE_TIMEOUT))?;
                 return Ok(stream);
             }
             Err(error) => last = error,

@@ -22,7 +22,7 @@ use crate::requests::topic_name;
 use crate::transport::is_denied;
 
 /// Maximum time to wait for a group to have a coordinator.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A partition of a topic.
 pub type TopicPartition = (String, i32);
@@ -49,27 +49,27 @@ impl Coordinator {
         request: &A,
         code: impl Fn(&B) -> i16,
     ) -> Result<B, Error> {
-        let begun = Instant::now();
+        let started_at = Instant::now();
         loop {
-            let why = match self.find(brokers)? {
+            let reason = match self.find(brokers)? {
                 Ok(node) => match brokers.ask::<A, B>(node, api, request) {
-                    Ok(answer) => match ResponseError::try_from_code(code(&answer)) {
+                    Ok(response) => match ResponseError::try_from_code(code(&response)) {
                         Some(
                             error @ (ResponseError::NotCoordinator
                             | ResponseError::CoordinatorNotAvailable
                             | ResponseError::CoordinatorLoadInProgress),
                         ) => said(error.code(), None),
-                        _ => return Ok(answer),
+                        _ => return Ok(response),
                     },
                     Err(error) if is_denied(&error) => return Err(Error::Refused(error.to_string())),
                     Err(error) => error.to_string(),
                 },
-                Err(why) => why,
+                Err(reason) => reason,
             };
             self.node = None;
-            if begun.elapsed() >= PATIENCE {
+            if started_at.elapsed() >= TIMEOUT {
                 return Err(Error::NotInTime(format!(
-                    "the coordinator of group '{}' does not respond: {why}",
+                    "the coordinator of group '{}' does not respond: {reason}",
                     self.group.as_str()
                 )));
             }
@@ -83,8 +83,8 @@ impl Coordinator {
             return Ok(Ok(node));
         }
         let request = FindCoordinatorRequest::default().with_coordinator_keys(vec![self.group.0.clone()]);
-        let answer: FindCoordinatorResponse = brokers.client.ask(ApiKey::FindCoordinator, &request)?;
-        let Some(row) = answer.coordinators.first() else {
+        let response: FindCoordinatorResponse = brokers.client.ask(ApiKey::FindCoordinator, &request)?;
+        let Some(row) = response.coordinators.first() else {
             return Ok(Err("the response names no coordinator".to_owned()));
         };
         match ResponseError::try_from_code(row.error_code) {
@@ -95,8 +95,8 @@ impl Coordinator {
             }
             Some(error) if error.is_retriable() => Ok(Err(said(row.error_code, row.error_message.as_ref()))),
             Some(_) => {
-                let why = said(row.error_code, row.error_message.as_ref());
-                Err(Error::Refused(format!("group '{}': {why}", self.group.as_str())))
+                let reason = said(row.error_code, row.error_message.as_ref());
+                Err(Error::Refused(format!("group '{}': {reason}", self.group.as_str())))
             }
         }
     }
@@ -108,14 +108,15 @@ impl Coordinator {
             .with_member_epoch(-1)
             .with_topics(None);
         let request = OffsetFetchRequest::default().with_groups(vec![all]);
-        let code = |answer: &OffsetFetchResponse| answer.groups.first().map_or(0, |group| group.error_code);
-        let answer: OffsetFetchResponse = self.ask(brokers, ApiKey::OffsetFetch, &request, code)?;
-        let why = code(&answer);
-        if why != 0 && why != ResponseError::GroupIdNotFound.code() {
-            return Err(Error::Refused(format!("group '{}': {}", self.group.as_str(), said(why, None))));
+        let code =
+            |response: &OffsetFetchResponse| response.groups.first().map_or(0, |group| group.error_code);
+        let response: OffsetFetchResponse = self.ask(brokers, ApiKey::OffsetFetch, &request, code)?;
+        let reason = code(&response);
+        if reason != 0 && reason != ResponseError::GroupIdNotFound.code() {
+            return Err(Error::Refused(format!("group '{}': {}", self.group.as_str(), said(reason, None))));
         }
         let mut offsets = Vec::new();
-        for topic in answer.groups.iter().flat_map(|group| &group.topics) {
+        for topic in response.groups.iter().flat_map(|group| &group.topics) {
             let rows = topic.partitions.iter().filter(|row| row.committed_offset >= 0);
             offsets.extend(
                 rows.map(|row| ((topic.name.to_string(), row.partition_index), row.committed_offset)),
@@ -165,12 +166,12 @@ impl Coordinator {
             .with_member_id(member.clone())
             .with_generation_id_or_member_epoch(generation)
             .with_topics(topics);
-        let code = |answer: &OffsetCommitResponse| {
-            let rows = answer.topics.iter().flat_map(|topic| &topic.partitions);
+        let code = |response: &OffsetCommitResponse| {
+            let rows = response.topics.iter().flat_map(|topic| &topic.partitions);
             rows.map(|row| row.error_code).find(|code| *code != 0).unwrap_or(0)
         };
-        let answer: OffsetCommitResponse = self.ask(brokers, ApiKey::OffsetCommit, &request, code)?;
-        Ok(ResponseError::try_from_code(code(&answer)))
+        let response: OffsetCommitResponse = self.ask(brokers, ApiKey::OffsetCommit, &request, code)?;
+        Ok(ResponseError::try_from_code(code(&response)))
     }
 }
 

@@ -56,9 +56,10 @@ impl Group {
         let mut readers = BTreeMap::new();
         for member in &self.description.members {
             for (topic, partitions) in assignment(member) {
-                let room = READERS_MAX - readers.len();
-                readers
-                    .extend(partitions.into_iter().take(room).map(|index| ((topic.clone(), index), member)));
+                let capacity = READERS_MAX - readers.len();
+                readers.extend(
+                    partitions.into_iter().take(capacity).map(|index| ((topic.clone(), index), member)),
+                );
             }
         }
         readers

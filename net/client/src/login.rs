@@ -33,7 +33,7 @@ pub(super) fn renew_after(lifetime: Duration) -> Duration {
 /// Authenticates. Returns the session lifetime, or `None` if the session does not expire.
 pub(super) fn log_in(connection: &mut Connection, login: &ClientLogin) -> io::Result<Option<Duration>> {
     let mut exchange = login.exchange().map_err(denied)?;
-    let (who, why) = match login {
+    let (who, reason) = match login {
         ClientLogin::Password { user, .. } => {
             (format!("user '{user}'"), "the password is wrong, or there is no such user")
         }
@@ -50,13 +50,13 @@ pub(super) fn log_in(connection: &mut Connection, login: &ClientLogin) -> io::Re
     let mut token = exchange.first();
     loop {
         let request = SaslAuthenticateRequest::default().with_auth_bytes(token.into());
-        let answer: SaslAuthenticateResponse =
+        let response: SaslAuthenticateResponse =
             connection.call(ApiKey::SaslAuthenticate, version, &request)?;
-        match ResponseError::try_from_code(answer.error_code) {
+        match ResponseError::try_from_code(response.error_code) {
             None => {}
             Some(ResponseError::SaslAuthenticationFailed) => {
                 return Err(AuthenticationFailure(format!(
-                    "{mechanism} authentication failed for {who}: {why}"
+                    "{mechanism} authentication failed for {who}: {reason}"
                 ))
                 .into());
             }
@@ -67,10 +67,10 @@ pub(super) fn log_in(connection: &mut Connection, login: &ClientLogin) -> io::Re
                 )));
             }
         }
-        match exchange.step(&answer.auth_bytes) {
+        match exchange.step(&response.auth_bytes) {
             Ok(Some(next)) => token = next,
             Ok(None) => {
-                let lifetime_ms = u64::try_from(answer.session_lifetime_ms).unwrap_or(0);
+                let lifetime_ms = u64::try_from(response.session_lifetime_ms).unwrap_or(0);
                 return Ok((lifetime_ms > 0).then(|| Duration::from_millis(lifetime_ms)));
             }
             Err(error) => return Err(denied(format!("{mechanism}: {error}"))),
@@ -80,13 +80,13 @@ pub(super) fn log_in(connection: &mut Connection, login: &ClientLogin) -> io::Re
 
 fn choose(connection: &mut Connection, mechanism: &str) -> io::Result<()> {
     let request = SaslHandshakeRequest::default().with_mechanism(StrBytes::from_string(mechanism.to_owned()));
-    let answer: SaslHandshakeResponse =
+    let response: SaslHandshakeResponse =
         connection.call(ApiKey::SaslHandshake, HANDSHAKE_VERSION, &request)?;
-    match ResponseError::try_from_code(answer.error_code) {
+    match ResponseError::try_from_code(response.error_code) {
         None => Ok(()),
         Some(ResponseError::UnsupportedSaslMechanism) => Err(denied(format!(
             "the listener does not support {mechanism}: set sasl.mechanism to a supported mechanism ({})",
-            names(&answer)
+            names(&response)
         ))),
         Some(ResponseError::IllegalSaslState) => {
             Err(denied("the listener does not use SASL: set security.protocol to SSL or PLAINTEXT"))
@@ -98,14 +98,14 @@ fn choose(connection: &mut Connection, mechanism: &str) -> io::Result<()> {
 /// Returns the listener's SASL mechanisms, or `None` if it does not use SASL.
 pub(super) fn mechanisms(connection: &mut Connection) -> io::Result<Option<String>> {
     let request = SaslHandshakeRequest::default();
-    let answer: SaslHandshakeResponse =
+    let response: SaslHandshakeResponse =
         connection.call(ApiKey::SaslHandshake, HANDSHAKE_VERSION, &request)?;
-    let wants_login = answer.error_code == ResponseError::UnsupportedSaslMechanism.code();
-    Ok(wants_login.then(|| names(&answer)))
+    let wants_login = response.error_code == ResponseError::UnsupportedSaslMechanism.code();
+    Ok(wants_login.then(|| names(&response)))
 }
 
-fn names(answer: &SaslHandshakeResponse) -> String {
-    let names: Vec<&str> = answer.mechanisms.iter().map(StrBytes::as_str).collect();
+fn names(response: &SaslHandshakeResponse) -> String {
+    let names: Vec<&str> = response.mechanisms.iter().map(StrBytes::as_str).collect();
     let unsupported = [("GSSAPI", "Kerberos"), ("AWS_MSK_IAM", "AWS IAM")].into_iter();
     let notes = unsupported
         .filter(|(name, _)| names.contains(name))

@@ -38,7 +38,7 @@ const SESSION_MS: i32 = 30_000;
 /// The rebalance timeout, in milliseconds.
 const REBALANCE_MS: i32 = 30_000;
 /// The heartbeat interval.
-const BEAT: Duration = Duration::from_secs(2);
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(2);
 
 /// This program as a member of a group.
 pub struct Member {
@@ -66,7 +66,7 @@ impl Member {
         loop {
             let subscription = ConsumerProtocolSubscription::default()
                 .with_topics(vec![StrBytes::from_string(self.topic.clone())]);
-            let way = JoinGroupRequestProtocol::default()
+            let protocol = JoinGroupRequestProtocol::default()
                 .with_name(StrBytes::from_static_str(RANGE))
                 .with_metadata(versioned(&subscription)?);
             let request = JoinGroupRequest::default()
@@ -75,14 +75,14 @@ impl Member {
                 .with_rebalance_timeout_ms(REBALANCE_MS)
                 .with_member_id(self.id.clone())
                 .with_protocol_type(StrBytes::from_static_str(PROTOCOL_TYPE))
-                .with_protocols(vec![way]);
-            let code = |answer: &JoinGroupResponse| answer.error_code;
-            let answer: JoinGroupResponse =
+                .with_protocols(vec![protocol]);
+            let code = |response: &JoinGroupResponse| response.error_code;
+            let response: JoinGroupResponse =
                 self.coordinator.ask(brokers, ApiKey::JoinGroup, &request, code)?;
-            match ResponseError::try_from_code(answer.error_code) {
+            match ResponseError::try_from_code(response.error_code) {
                 None => {}
                 Some(ResponseError::MemberIdRequired) => {
-                    self.id = answer.member_id;
+                    self.id = response.member_id;
                     continue;
                 }
                 Some(error) => {
@@ -90,13 +90,13 @@ impl Member {
                     continue;
                 }
             }
-            self.id = answer.member_id.clone();
-            self.generation = answer.generation_id;
-            let shares = match answer.leader == answer.member_id {
-                true => assign_partitions(brokers, &answer.members)?,
+            self.id = response.member_id.clone();
+            self.generation = response.generation_id;
+            let shares = match response.leader == response.member_id {
+                true => assign_partitions(brokers, &response.members)?,
                 false => Vec::new(),
             };
-            if let Some(partitions) = self.sync(brokers, &answer, shares)? {
+            if let Some(partitions) = self.sync(brokers, &response, shares)? {
                 self.last_heartbeat = Instant::now();
                 return Ok(partitions);
             }
@@ -117,13 +117,13 @@ impl Member {
             .with_protocol_type(joined.protocol_type.clone())
             .with_protocol_name(joined.protocol_name.clone())
             .with_assignments(shares);
-        let code = |answer: &SyncGroupResponse| answer.error_code;
-        let answer: SyncGroupResponse = self.coordinator.ask(brokers, ApiKey::SyncGroup, &request, code)?;
-        if let Some(error) = ResponseError::try_from_code(answer.error_code) {
+        let code = |response: &SyncGroupResponse| response.error_code;
+        let response: SyncGroupResponse = self.coordinator.ask(brokers, ApiKey::SyncGroup, &request, code)?;
+        if let Some(error) = ResponseError::try_from_code(response.error_code) {
             self.prepare_rejoin(error, "join")?;
             return Ok(None);
         }
-        let mut bytes = answer.assignment;
+        let mut bytes = response.assignment;
         if bytes.is_empty() {
             return Ok(Some(Vec::new()));
         }
@@ -141,8 +141,8 @@ impl Member {
             ResponseError::UnknownMemberId => self.id = StrBytes::default(),
             error => {
                 let group = self.coordinator.group.as_str();
-                let why = said(error.code(), None);
-                return Err(Error::Refused(format!("cannot {what} group '{group}': {why}")));
+                let reason = said(error.code(), None);
+                return Err(Error::Refused(format!("cannot {what} group '{group}': {reason}")));
             }
         }
         sleep(PAUSE);
@@ -151,17 +151,17 @@ impl Member {
 
     /// Sends a heartbeat if one is due. Returns `false` if the member must rejoin.
     pub fn beat(&mut self, brokers: &mut Brokers) -> Result<bool, Error> {
-        if self.last_heartbeat.elapsed() < BEAT {
+        if self.last_heartbeat.elapsed() < HEARTBEAT_INTERVAL {
             return Ok(true);
         }
         let request = HeartbeatRequest::default()
             .with_group_id(self.coordinator.group.clone())
             .with_generation_id(self.generation)
             .with_member_id(self.id.clone());
-        let code = |answer: &HeartbeatResponse| answer.error_code;
-        let answer: HeartbeatResponse = self.coordinator.ask(brokers, ApiKey::Heartbeat, &request, code)?;
+        let code = |response: &HeartbeatResponse| response.error_code;
+        let response: HeartbeatResponse = self.coordinator.ask(brokers, ApiKey::Heartbeat, &request, code)?;
         self.last_heartbeat = Instant::now();
-        match ResponseError::try_from_code(answer.error_code) {
+        match ResponseError::try_from_code(response.error_code) {
             None => Ok(true),
             Some(error) => self.prepare_rejoin(error, "stay in").map(|()| false),
         }
@@ -193,7 +193,7 @@ impl Member {
         let request = LeaveGroupRequest::default()
             .with_group_id(self.coordinator.group.clone())
             .with_members(vec![member]);
-        let code = |answer: &LeaveGroupResponse| answer.error_code;
+        let code = |response: &LeaveGroupResponse| response.error_code;
         let _ = self.coordinator.ask::<_, LeaveGroupResponse>(brokers, ApiKey::LeaveGroup, &request, code);
     }
 }

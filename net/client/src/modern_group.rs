@@ -142,10 +142,10 @@ impl Coordinator {
             group_id: self.group.as_str().into(),
             topics: topics.collect(),
         });
-        let code = |answer: &Versioned<ChangedOffsets<TopicRows<AlteredStart>>, 0>| answer.0.fault.code;
-        let Versioned(answer) = self.ask(brokers, ApiKey::AlterShareGroupOffsets, &request, code)?;
-        self.check(&answer.fault)?;
-        answer.topics.iter().flat_map(|topic| &topic.partitions).try_for_each(|row| self.check(&row.fault))
+        let code = |response: &Versioned<ChangedOffsets<TopicRows<AlteredStart>>, 0>| response.0.fault.code;
+        let Versioned(response) = self.ask(brokers, ApiKey::AlterShareGroupOffsets, &request, code)?;
+        self.check(&response.fault)?;
+        response.topics.iter().flat_map(|topic| &topic.partitions).try_for_each(|row| self.check(&row.fault))
     }
 
     /// Sends a request for one group and returns that group from the response.
@@ -163,11 +163,11 @@ impl Coordinator {
     }
 
     fn check(&self, fault: &Fault) -> Result<(), Error> {
-        let why = || said(fault.code, fault.message.clone().map(text).as_ref());
+        let reason = || said(fault.code, fault.message.clone().map(text).as_ref());
         if fault.is_none() {
             Ok(())
         } else {
-            Err(Error::Refused(format!("group '{}': {}", self.group.as_str(), why())))
+            Err(Error::Refused(format!("group '{}': {}", self.group.as_str(), reason())))
         }
     }
 }

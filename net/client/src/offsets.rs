@@ -23,7 +23,7 @@ const LATEST: i64 = -1;
 /// The timestamp that requests the start offset.
 const EARLIEST: i64 = -2;
 /// Maximum time to wait for a partition to have a leader.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The offset range of a partition: `start` inclusive, `end` exclusive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,23 +40,23 @@ pub fn extents(
     topic: &str,
     partitions: &[i32],
 ) -> Result<BTreeMap<i32, Extent>, Error> {
-    let extents = extents_within(brokers, topic, partitions, PATIENCE)?;
+    let extents = extents_within(brokers, topic, partitions, TIMEOUT)?;
     match partitions.iter().find(|index| !extents.contains_key(index)) {
         None => Ok(extents),
         Some(missing) => Err(Error::NotInTime(format!("{topic}-{missing} has no reachable leader"))),
     }
 }
 
-/// Returns the offset ranges of the partitions whose leaders respond within `patience`.
+/// Returns the offset ranges of the partitions whose leaders respond within `timeout`.
 pub fn extents_within(
     brokers: &mut Brokers,
     topic: &str,
     partitions: &[i32],
-    patience: Duration,
+    timeout: Duration,
 ) -> Result<BTreeMap<i32, Extent>, Error> {
-    let starts = ask(brokers, topic, partitions, EARLIEST, patience)?;
-    let answered: Vec<i32> = starts.keys().copied().collect();
-    let ends = ask(brokers, topic, &answered, LATEST, patience)?;
+    let starts = query_leaders(brokers, topic, partitions, EARLIEST, timeout)?;
+    let responded: Vec<i32> = starts.keys().copied().collect();
+    let ends = query_leaders(brokers, topic, &responded, LATEST, timeout)?;
     let extent = |(index, end): (&i32, &i64)| {
         let start = starts.get(index).copied().unwrap_or(0);
         (*index, Extent { start, end: (*end).max(start) })
@@ -64,21 +64,21 @@ pub fn extents_within(
     Ok(ends.iter().map(extent).collect())
 }
 
-/// Resolves `place` to an offset in each partition, clamped to the partition's range.
+/// Resolves `position` to an offset in each partition, clamped to the partition's range.
 pub fn resolve(
     brokers: &mut Brokers,
     topic: &str,
     extents: &BTreeMap<i32, Extent>,
-    place: Place,
+    position: Place,
 ) -> Result<BTreeMap<i32, i64>, Error> {
-    let of_time = match place {
+    let of_time = match position {
         Place::Time(time) => {
             let partitions: Vec<i32> = extents.keys().copied().collect();
-            ask(brokers, topic, &partitions, time, PATIENCE)?
+            query_leaders(brokers, topic, &partitions, time, TIMEOUT)?
         }
         _ => BTreeMap::new(),
     };
-    let offset = |index: &i32, extent: &Extent| match place {
+    let offset = |index: &i32, extent: &Extent| match position {
         Place::Beginning => extent.start,
         Place::End => extent.end,
         Place::Offset(offset) => offset.clamp(extent.start, extent.end),
@@ -89,67 +89,69 @@ pub fn resolve(
     Ok(extents.iter().map(|(index, extent)| (*index, offset(index, extent))).collect())
 }
 
-/// Resolves `place` to an offset in every partition of these topics.
+/// Resolves `position` to an offset in every partition of these topics.
 pub fn resolve_topics<'a>(
     brokers: &mut Brokers,
     topics: impl IntoIterator<Item = &'a str>,
-    place: Place,
+    position: Place,
 ) -> Result<Vec<(TopicPartition, i64)>, Error> {
     let mut offsets = Vec::new();
     for topic in topics {
         let partitions: Vec<i32> = (0..).take(brokers.leaders(topic)?.len()).collect();
         let extents = extents(brokers, topic, &partitions)?;
-        let places = resolve(brokers, topic, &extents, place)?;
-        offsets.extend(places.into_iter().map(|(index, offset)| ((topic.to_owned(), index), offset)));
+        let positions = resolve(brokers, topic, &extents, position)?;
+        offsets.extend(positions.into_iter().map(|(index, offset)| ((topic.to_owned(), index), offset)));
     }
     Ok(offsets)
 }
 
-/// Queries the leader of each partition, until all have responded or `patience` has elapsed.
-fn ask(
+/// Queries the leader of each partition, until all have responded or `timeout` has elapsed.
+fn query_leaders(
     brokers: &mut Brokers,
     topic: &str,
     partitions: &[i32],
     timestamp: i64,
-    patience: Duration,
+    timeout: Duration,
 ) -> Result<BTreeMap<i32, i64>, Error> {
-    let begun = Instant::now();
+    let started_at = Instant::now();
     let mut found = BTreeMap::new();
     loop {
         let leaders = brokers.leaders(topic)?;
         let leader = |index: i32| usize::try_from(index).ok().and_then(|index| *leaders.get(index)?);
         let mut by_leader: BTreeMap<i32, Vec<ListOffsetsPartition>> = BTreeMap::new();
         for index in partitions.iter().copied().filter(|index| !found.contains_key(index)) {
-            let asked = ListOffsetsPartition::default().with_partition_index(index).with_timestamp(timestamp);
+            let requested =
+                ListOffsetsPartition::default().with_partition_index(index).with_timestamp(timestamp);
             if let Some(leader) = leader(index) {
-                by_leader.entry(leader).or_default().push(asked);
+                by_leader.entry(leader).or_default().push(requested);
             }
         }
-        for (leader, asked) in by_leader {
-            let topics = ListOffsetsTopic::default().with_name(topic_name(topic)).with_partitions(asked);
+        for (leader, requested) in by_leader {
+            let topics = ListOffsetsTopic::default().with_name(topic_name(topic)).with_partitions(requested);
             let request =
                 ListOffsetsRequest::default().with_replica_id(BrokerId(-1)).with_topics(vec![topics]);
             // If a leader does not respond, retry with the same or the new leader.
-            let answer: io::Result<ListOffsetsResponse> = brokers.ask(leader, ApiKey::ListOffsets, &request);
-            let answer = match answer {
-                Ok(answer) => answer,
+            let response: io::Result<ListOffsetsResponse> =
+                brokers.ask(leader, ApiKey::ListOffsets, &request);
+            let response = match response {
+                Ok(response) => response,
                 Err(error) if is_denied(&error) => return Err(Error::Refused(error.to_string())),
                 Err(_) => continue,
             };
-            for row in answer.topics.iter().flat_map(|topic| &topic.partitions) {
+            for row in response.topics.iter().flat_map(|topic| &topic.partitions) {
                 match ResponseError::try_from_code(row.error_code) {
                     None => {
                         found.insert(row.partition_index, row.offset);
                     }
                     Some(error) if error.is_retriable() => {}
                     Some(_) => {
-                        let why = said(row.error_code, None);
-                        return Err(Error::Refused(format!("{topic}-{}: {why}", row.partition_index)));
+                        let reason = said(row.error_code, None);
+                        return Err(Error::Refused(format!("{topic}-{}: {reason}", row.partition_index)));
                     }
                 }
             }
         }
-        if found.len() == partitions.len() || begun.elapsed() >= patience {
+        if found.len() == partitions.len() || started_at.elapsed() >= timeout {
             return Ok(found);
         }
         sleep(PAUSE);

@@ -81,11 +81,11 @@ mod tests {
 
     #[test]
     fn parses_positions() {
-        let place = |text: &str| text.parse::<Place>().unwrap_or_else(|error| panic!("{text}: {error}"));
-        assert_eq!(place("beginning"), Place::Beginning);
-        assert_eq!(place("Latest"), Place::End);
-        assert_eq!((place("0"), place("-5")), (Place::Offset(0), Place::Last(5)));
-        assert_eq!(place("1970-01-01T00:00:01Z"), Place::Time(1000));
+        let position = |text: &str| text.parse::<Place>().unwrap_or_else(|error| panic!("{text}: {error}"));
+        assert_eq!(position("beginning"), Place::Beginning);
+        assert_eq!(position("Latest"), Place::End);
+        assert_eq!((position("0"), position("-5")), (Place::Offset(0), Place::Last(5)));
+        assert_eq!(position("1970-01-01T00:00:01Z"), Place::Time(1000));
         for wrong in [
             "",
             "yesterday",

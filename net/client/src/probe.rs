@@ -13,16 +13,18 @@ use crate::login;
 use crate::transport::{Transport, denied, host_of, is_closed, is_denied};
 
 /// Explains an error that occurred at the very start of a connection.
-pub(super) fn why_closed(address: &str, access: &Access, error: io::Error) -> io::Error {
+pub(super) fn explain_closed(address: &str, access: &Access, error: io::Error) -> io::Error {
     if !is_closed(&error) {
         return error;
     }
     match access.tls {
         None if speaks_tls(address) => tls_required_error(access),
-        Some(_) if Connection::greet(address, &access.without_tls()).is_ok() => denied(format!(
-            "the listener uses plaintext, but this client uses TLS: set security.protocol=PLAINTEXT {}",
-            access.hints.settings
-        )),
+        Some(_) if Connection::connect_and_negotiate(address, &access.without_tls()).is_ok() => {
+            denied(format!(
+                "the listener uses plaintext, but this client uses TLS: set security.protocol=PLAINTEXT {}",
+                access.hints.settings
+            ))
+        }
         _ => error,
     }
 }
@@ -32,9 +34,9 @@ pub(super) fn explain_rejection(address: &str, access: &Access, error: io::Error
     if access.login().is_some() {
         return error;
     }
-    let asked = Connection::greet(address, &access.without_login())
+    let requested = Connection::connect_and_negotiate(address, &access.without_login())
         .and_then(|mut connection| login::mechanisms(&mut connection));
-    match asked {
+    match requested {
         Ok(Some(mechanisms)) => {
             let protocol = if access.tls.is_some() { "SASL_SSL" } else { "SASL_PLAINTEXT" };
             denied(format!(

@@ -30,7 +30,7 @@ const PARTITION_BYTES: i32 = 1 << 20;
 /// Generous decompression limits: only a decompression bomb exceeds them.
 const CAPS: DecompressCaps = DecompressCaps { bytes_max: 2 << 30, ratio_max: usize::MAX };
 /// Time after which reading fails if a partition has no reachable leader.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// How far a partition has been read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -103,11 +103,11 @@ impl Reader {
                 trouble = Some(format!("{}-{} has no leader", self.topic, position.partition));
                 continue;
             };
-            let asked = FetchPartition::default()
+            let requested = FetchPartition::default()
                 .with_partition(position.partition)
                 .with_fetch_offset(position.next)
                 .with_partition_max_bytes(PARTITION_BYTES);
-            by_leader.entry(leader).or_default().push(asked);
+            by_leader.entry(leader).or_default().push(requested);
         }
         if by_leader.is_empty() && trouble.is_none() {
             // A member of a group may have no partition.
@@ -119,13 +119,13 @@ impl Reader {
         let wait = if self.is_idle { wait / count } else { Duration::ZERO };
         let mut has_records = false;
         for (leader, partitions) in by_leader {
-            match self.ask(brokers, leader, partitions, wait) {
-                Ok(answer) => {
-                    for row in answer.responses.iter().flat_map(|topic| &topic.partitions) {
+            match self.fetch_from(brokers, leader, partitions, wait) {
+                Ok(response) => {
+                    for row in response.responses.iter().flat_map(|topic| &topic.partitions) {
                         match self.take_in(brokers, row, take)? {
                             Taken::Records => has_records = true,
                             Taken::Nothing => {}
-                            Taken::Trouble(why) => trouble = Some(why),
+                            Taken::Trouble(reason) => trouble = Some(reason),
                             Taken::Enough => return Ok(true),
                         }
                     }
@@ -143,7 +143,7 @@ impl Reader {
         Ok(has_records)
     }
 
-    fn ask(
+    fn fetch_from(
         &self,
         brokers: &mut Brokers,
         leader: i32,
@@ -166,14 +166,14 @@ impl Reader {
 
     /// Refreshes the leaders if some partition could not be read.
     fn recover(&mut self, brokers: &mut Brokers, trouble: Option<String>) -> Result<(), Error> {
-        let Some(why) = trouble else {
+        let Some(reason) = trouble else {
             self.stuck = None;
             return Ok(());
         };
         if !self.leaders.is_empty() {
             let since = *self.stuck.get_or_insert_with(Instant::now);
-            if since.elapsed() >= PATIENCE {
-                return Err(Error::NotInTime(format!("{} cannot be read: {why}", self.topic)));
+            if since.elapsed() >= TIMEOUT {
+                return Err(Error::NotInTime(format!("{} cannot be read: {reason}", self.topic)));
             }
             sleep(PAUSE);
         }
@@ -209,18 +209,20 @@ impl Reader {
                 return Ok(Taken::Nothing);
             }
             Some(error) if error.is_retriable() => {
-                let why = said(row.error_code, None);
-                return Ok(Taken::Trouble(format!("{}-{partition}: {why}", self.topic)));
+                let reason = said(row.error_code, None);
+                return Ok(Taken::Trouble(format!("{}-{partition}: {reason}", self.topic)));
             }
             Some(_) => {
-                let why = said(row.error_code, None);
-                return Err(Error::Refused(format!("{}-{partition} cannot be read: {why}", self.topic)));
+                let reason = said(row.error_code, None);
+                return Err(Error::Refused(format!("{}-{partition} cannot be read: {reason}", self.topic)));
             }
         }
         take_records(position, row.records.as_deref().unwrap_or_default(), take).map_err(
             |error| match error {
                 Broken::Output(error) => Error::Callback(error),
-                Broken::Batch(why) => Error::UnreadableBatch { topic: self.topic.clone(), partition, why },
+                Broken::Batch(reason) => {
+                    Error::UnreadableBatch { topic: self.topic.clone(), partition, why: reason }
+                }
             },
         )
     }
@@ -249,7 +251,7 @@ fn take_records(position: &mut Position, bytes: &[u8], take: &mut Take<'_>) -> R
         if position.is_done() {
             break;
         }
-        let at = |why: String| Broken::Batch(format!("at offset {}: {why}", info.base_offset));
+        let at = |reason: String| Broken::Batch(format!("at offset {}: {reason}", info.base_offset));
         if !info.is_control() {
             chronik_wal_format::batch::check_crc(batch).map_err(|error| at(error.to_string()))?;
             let records = Records::open(batch, &CAPS).map_err(|error| at(error.to_string()))?;

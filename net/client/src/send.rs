@@ -65,10 +65,10 @@ type Queue = VecDeque<Vec<Outgoing>>;
 
 /// The classification of a batch's error code.
 #[derive(Debug, PartialEq, Eq)]
-enum Verdict {
+enum ErrorClass {
     Stored,
     /// Rejected because of its contents; retrying the same records cannot succeed.
-    Refused,
+    Rejected,
     /// A retry, possibly on another node, may succeed.
     Again,
     /// The cluster no longer knows this producer.
@@ -86,7 +86,7 @@ pub struct Sender<'a> {
     /// The next partition for records without a key.
     next: usize,
     codec: Compression,
-    patience: Duration,
+    timeout: Duration,
     producer: (i64, i16),
     sequences: Vec<i32>,
     batch_bytes: usize,
@@ -94,13 +94,13 @@ pub struct Sender<'a> {
 
 impl<'a> Sender<'a> {
     /// Creates a producer for `topic` and obtains its producer id. If `only` is given, all records go to that
-    /// partition. `patience` limits the time spent on retries.
+    /// partition. `timeout` limits the time spent on retries.
     pub fn new(
         brokers: &'a mut Brokers,
         topic: &str,
         only: Option<i32>,
         codec: Compression,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<Self, Error> {
         let leaders = brokers.leaders(topic)?;
         let producer = new_producer(brokers)?;
@@ -110,7 +110,7 @@ impl<'a> Sender<'a> {
             // Vary the first partition between runs.
             next: usize::try_from(producer.0).unwrap_or(0),
             codec,
-            patience,
+            timeout,
             producer,
             sequences: vec![0; leaders.len()],
             batch_bytes: BATCH_BYTES,
@@ -133,11 +133,11 @@ impl<'a> Sender<'a> {
                 since = Instant::now();
                 continue;
             }
-            if hopeless || since.elapsed() >= self.patience {
-                let why = if hopeless { last } else { format!("not acknowledged in time: {last}") };
+            if hopeless || since.elapsed() >= self.timeout {
+                let reason = if hopeless { last } else { format!("not acknowledged in time: {last}") };
                 let records = queues.into_values().flatten().flatten();
-                unsent.extend(records.map(|one| Unsent { line: one.line, why: why.clone() }));
-                return (unsent, Some(why));
+                unsent.extend(records.map(|one| Unsent { line: one.line, why: reason.clone() }));
+                return (unsent, Some(reason));
             }
             sleep(PAUSE);
             match self.brokers.leaders(&self.topic) {
@@ -165,7 +165,7 @@ impl<'a> Sender<'a> {
             let Some(batch) = queue.front() else { continue };
             match self.encode(*partition, batch) {
                 Ok(data) => by_leader.entry(leader).or_default().push(data),
-                Err(why) => *last = why,
+                Err(reason) => *last = reason,
             }
         }
         let (mut is_forgotten, mut is_hopeless) = (false, false);
@@ -176,37 +176,37 @@ impl<'a> Sender<'a> {
                 .with_acks(-1)
                 .with_timeout_ms(REQUEST_TIMEOUT_MS)
                 .with_topic_data(vec![topic]);
-            let answer: ProduceResponse = match self.brokers.ask(leader, ApiKey::Produce, &request) {
-                Ok(answer) => answer,
+            let response: ProduceResponse = match self.brokers.ask(leader, ApiKey::Produce, &request) {
+                Ok(response) => response,
                 Err(error) => {
                     is_hopeless |= is_denied(&error);
                     *last = error.to_string();
                     continue;
                 }
             };
-            for row in answer.responses.iter().flat_map(|topic| &topic.partition_responses) {
+            for row in response.responses.iter().flat_map(|topic| &topic.partition_responses) {
                 let Some(partition) = usize::try_from(row.index).ok() else { continue };
                 let Some(queue) = queues.get_mut(&partition) else { continue };
                 if row.error_code != 0 {
                     *last = said(row.error_code, row.error_message.as_ref());
                 }
-                match judge(row.error_code) {
-                    Verdict::Stored => {
+                match classify(row.error_code) {
+                    ErrorClass::Stored => {
                         let stored = queue.pop_front().map_or(0, |batch| batch.len());
                         let stored = i32::try_from(stored).unwrap_or(i32::MAX);
                         self.sequences[partition] =
                             chronik_wal_format::batch::sequence_plus(self.sequences[partition], stored);
                     }
-                    Verdict::Refused => {
+                    ErrorClass::Rejected => {
                         let is_one = queue.front().is_some_and(|batch| batch.len() == 1);
                         if row.error_code == ResponseError::MessageTooLarge.code() && !is_one {
                             self.batch_bytes = (self.batch_bytes / 2).max(1);
                         }
                         unsent.extend(narrow(queue, row));
                     }
-                    Verdict::Again => {}
-                    Verdict::UnknownProducer => is_forgotten = true,
-                    Verdict::Fatal => is_hopeless = true,
+                    ErrorClass::Again => {}
+                    ErrorClass::UnknownProducer => is_forgotten = true,
+                    ErrorClass::Fatal => is_hopeless = true,
                 }
             }
         }
@@ -274,15 +274,15 @@ fn new_producer(brokers: &mut Brokers) -> Result<(i64, i16), Error> {
         .with_transaction_timeout_ms(REQUEST_TIMEOUT_MS)
         .with_producer_id(ProducerId(-1))
         .with_producer_epoch(-1);
-    let begun = Instant::now();
+    let started_at = Instant::now();
     loop {
-        let answer: InitProducerIdResponse = brokers.client.ask(ApiKey::InitProducerId, &request)?;
-        match ResponseError::try_from_code(answer.error_code) {
-            None => return Ok((answer.producer_id.0, answer.producer_epoch)),
-            Some(error) if error.is_retriable() && begun.elapsed().as_millis() < 30_000 => sleep(PAUSE),
+        let response: InitProducerIdResponse = brokers.client.ask(ApiKey::InitProducerId, &request)?;
+        match ResponseError::try_from_code(response.error_code) {
+            None => return Ok((response.producer_id.0, response.producer_epoch)),
+            Some(error) if error.is_retriable() && started_at.elapsed().as_millis() < 30_000 => sleep(PAUSE),
             Some(_) => {
-                let why = said(answer.error_code, None);
-                return Err(Error::Refused(format!("cannot get a producer id: {why}")));
+                let reason = said(response.error_code, None);
+                return Err(Error::Refused(format!("cannot get a producer id: {reason}")));
             }
         }
     }
@@ -296,22 +296,22 @@ fn left(queues: &BTreeMap<usize, Queue>) -> (usize, std::cmp::Reverse<usize>) {
     (records, std::cmp::Reverse(batches.count()))
 }
 
-fn judge(code: i16) -> Verdict {
+fn classify(code: i16) -> ErrorClass {
     match ResponseError::try_from_code(code) {
-        None | Some(ResponseError::DuplicateSequenceNumber) => Verdict::Stored,
+        None | Some(ResponseError::DuplicateSequenceNumber) => ErrorClass::Stored,
         Some(
             ResponseError::MessageTooLarge
             | ResponseError::RecordListTooLarge
             | ResponseError::InvalidRecord
             | ResponseError::InvalidTimestamp,
-        ) => Verdict::Refused,
+        ) => ErrorClass::Rejected,
         Some(
             ResponseError::UnknownProducerId
             | ResponseError::OutOfOrderSequenceNumber
             | ResponseError::InvalidProducerEpoch,
-        ) => Verdict::UnknownProducer,
-        Some(error) if error.is_retriable() => Verdict::Again,
-        Some(_) => Verdict::Fatal,
+        ) => ErrorClass::UnknownProducer,
+        Some(error) if error.is_retriable() => ErrorClass::Again,
+        Some(_) => ErrorClass::Fatal,
     }
 }
 
@@ -320,13 +320,13 @@ fn judge(code: i16) -> Verdict {
 /// record. Returns the removed records.
 fn narrow(queue: &mut Queue, row: &PartitionProduceResponse) -> Vec<Unsent> {
     let Some(mut batch) = queue.pop_front() else { return Vec::new() };
-    let why = said(row.error_code, row.error_message.as_ref());
+    let reason = said(row.error_code, row.error_message.as_ref());
     let named: BTreeMap<i32, String> = row
         .record_errors
         .iter()
         .map(|error| {
-            let told = error.batch_index_error_message.as_ref().map(|text| text.to_string());
-            (error.batch_index, told.unwrap_or_else(|| why.clone()))
+            let reported = error.batch_index_error_message.as_ref().map(|text| text.to_string());
+            (error.batch_index, reported.unwrap_or_else(|| reason.clone()))
         })
         .collect();
     if named.is_empty() && batch.len() > 1 {
@@ -338,9 +338,9 @@ fn narrow(queue: &mut Queue, row: &PartitionProduceResponse) -> Vec<Unsent> {
     let mut unsent = Vec::new();
     let mut stays = Vec::new();
     for (at, one) in batch.into_iter().enumerate() {
-        let told = i32::try_from(at).ok().and_then(|at| named.get(&at));
-        match told.or(named.is_empty().then_some(&why)) {
-            Some(why) => unsent.push(Unsent { line: one.line, why: why.clone() }),
+        let reported = i32::try_from(at).ok().and_then(|at| named.get(&at));
+        match reported.or(named.is_empty().then_some(&reason)) {
+            Some(reason) => unsent.push(Unsent { line: one.line, why: reason.clone() }),
             None => stays.push(one),
         }
     }
@@ -397,16 +397,16 @@ mod tests {
 
     #[test]
     fn error_codes_are_classified() {
-        for (error, verdict) in [
-            (ResponseError::DuplicateSequenceNumber, Verdict::Stored),
-            (ResponseError::InvalidTimestamp, Verdict::Refused),
-            (ResponseError::NotLeaderOrFollower, Verdict::Again),
-            (ResponseError::NotEnoughReplicasAfterAppend, Verdict::Again),
-            (ResponseError::UnknownProducerId, Verdict::UnknownProducer),
-            (ResponseError::TopicAuthorizationFailed, Verdict::Fatal),
+        for (error, decision) in [
+            (ResponseError::DuplicateSequenceNumber, ErrorClass::Stored),
+            (ResponseError::InvalidTimestamp, ErrorClass::Rejected),
+            (ResponseError::NotLeaderOrFollower, ErrorClass::Again),
+            (ResponseError::NotEnoughReplicasAfterAppend, ErrorClass::Again),
+            (ResponseError::UnknownProducerId, ErrorClass::UnknownProducer),
+            (ResponseError::TopicAuthorizationFailed, ErrorClass::Fatal),
         ] {
-            assert_eq!(judge(error.code()), verdict, "{error:?}");
+            assert_eq!(classify(error.code()), decision, "{error:?}");
         }
-        assert_eq!(judge(0), Verdict::Stored);
+        assert_eq!(classify(0), ErrorClass::Stored);
     }
 }

@@ -83,8 +83,8 @@ pub fn host_of(address: &str) -> &str {
 }
 
 /// Creates an error that retrying on this node cannot fix. [`is_denied`] recognizes it.
-pub(crate) fn denied(why: impl Into<String>) -> io::Error {
-    io::Error::new(io::ErrorKind::PermissionDenied, why.into())
+pub(crate) fn denied(reason: impl Into<String>) -> io::Error {
+    io::Error::new(io::ErrorKind::PermissionDenied, reason.into())
 }
 
 /// An authentication failure that would occur on every node. Other nodes are not tried, because further

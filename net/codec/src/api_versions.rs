@@ -72,8 +72,8 @@ impl ApiVersionsRequest {
     /// Whether the client expects another cluster or node. The broker then returns REBOOTSTRAP_REQUIRED.
     #[must_use]
     pub fn is_misrouted(&self, cluster_id: Option<&str>, node_id: i32) -> bool {
-        self.cluster_id.as_deref().zip(cluster_id).is_some_and(|(meant, own)| meant != own)
-            || self.node_id.is_some_and(|meant| meant != node_id)
+        self.cluster_id.as_deref().zip(cluster_id).is_some_and(|(suggestion, own)| suggestion != own)
+            || self.node_id.is_some_and(|suggestion| suggestion != node_id)
     }
 
     /// Writes the whole frame of a request, as a client does.

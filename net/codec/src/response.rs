@@ -179,10 +179,10 @@ pub fn encode_response(header: &RequestHeader, response: Response) -> Result<Res
 
 fn encode_cold<M: Encodable>(header: &RequestHeader, message: &M) -> Result<ResponseFrame, EncodeError> {
     let (api, version) = (header.api.name(), header.api_version);
-    let refused = |error: String| EncodeError::Refused { api, version, reason: error };
+    let rejected = |error: String| EncodeError::Refused { api, version, reason: error };
     let layout = newer::general_version(header.api, version);
-    let capacity = message.compute_size(layout).map_err(|error| refused(error.to_string()))?;
+    let capacity = message.compute_size(layout).map_err(|error| rejected(error.to_string()))?;
     let mut writer = header.response_writer(capacity);
-    message.encode(writer.own_buffer(), layout).map_err(|error| refused(error.to_string()))?;
+    message.encode(writer.own_buffer(), layout).map_err(|error| rejected(error.to_string()))?;
     writer.finish()
 }

@@ -178,8 +178,8 @@ pub struct Acceptor {
 
 #[derive(Debug)]
 struct Stop {
-    asked: AtomicBool,
-    bell: OwnedFd,
+    is_requested: AtomicBool,
+    eventfd: OwnedFd,
 }
 
 impl Acceptor {
@@ -198,7 +198,7 @@ impl Acceptor {
         Self::start_limited(listeners, shards, limits, Box::new(Unlimited), Arc::default())
     }
 
-    /// Like [`Self::start`], but applies the rate limits of `arrivals` and updates the caller's shared
+    /// Like [`Self::start`], but applies the rate limits of `connection_rate` and updates the caller's shared
     /// counters.
     ///
     /// # Errors
@@ -214,19 +214,19 @@ impl Acceptor {
         stats: Arc<AcceptorStats>,
     ) -> io::Result<Self> {
         assert!(!shards.is_empty(), "an acceptor needs a shard");
-        let bell = eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?;
-        let stop = Arc::new(Stop { asked: AtomicBool::new(false), bell });
+        let wakeup = eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?;
+        let stop = Arc::new(Stop { is_requested: AtomicBool::new(false), eventfd: wakeup });
         let gate = Arc::new(Gate { limits, open: AtomicUsize::new(0), per_ip: Mutex::default() });
         let accept_loop = AcceptLoop {
-            places: listeners.iter().map(|one| Arc::new(arrivals.connections_max(&one.name))).collect(),
+            limits: listeners.iter().map(|one| Arc::new(arrivals.connections_max(&one.name))).collect(),
             listeners,
             shards,
-            arrivals,
+            connection_rate: arrivals,
             held: Held::default(),
             next_listener: 0,
             next_shard: 0,
             next_id: 1,
-            refusal: LogRateLimit::default(),
+            rejection_warning: LogRateLimit::default(),
             shortage: LogRateLimit::default(),
             stop: stop.clone(),
             gate: gate.clone(),
@@ -250,9 +250,9 @@ impl Acceptor {
 
     /// Stops accepting and closes the ports. Blocks until they are closed.
     pub fn stop(&mut self) {
-        self.stop.asked.store(true, Ordering::Release);
+        self.stop.is_requested.store(true, Ordering::Release);
         // The write cannot fail, because the eventfd counter is never near its maximum here.
-        let _ = rustix::io::write(&self.stop.bell, &1u64.to_ne_bytes());
+        let _ = rustix::io::write(&self.stop.eventfd, &1u64.to_ne_bytes());
         if let Some(thread) = self.thread.take() {
             let _ = thread.join();
         }
@@ -268,17 +268,17 @@ impl Drop for Acceptor {
 struct AcceptLoop {
     /// Connection limit of each listener. Every permit holds a clone of the `Arc`, so the reference count
     /// tracks the listener's open connections.
-    places: Vec<Arc<usize>>,
+    limits: Vec<Arc<usize>>,
     listeners: Vec<BoundListener>,
     shards: Vec<Sender<Accepted>>,
-    arrivals: Box<dyn ConnectionRateLimiter>,
+    connection_rate: Box<dyn ConnectionRateLimiter>,
     held: Held,
     /// The listener to serve first, so that listeners share a limited connection rate fairly.
     next_listener: usize,
     next_shard: usize,
     next_id: u64,
     /// Rate limits for the warnings about refused connections and about running out of file descriptors.
-    refusal: LogRateLimit,
+    rejection_warning: LogRateLimit,
     shortage: LogRateLimit,
     stop: Arc<Stop>,
     gate: Arc<Gate>,
@@ -287,10 +287,10 @@ struct AcceptLoop {
 
 impl AcceptLoop {
     fn run(mut self) {
-        while !self.stop.asked.load(Ordering::Acquire) {
+        while !self.stop.is_requested.load(Ordering::Acquire) {
             let mut ready = self.wait();
             for _ in 0..ACCEPTS_PER_ROUND {
-                ready.retain(|index| self.rest_ms(*index) == 0 && self.accept_from(*index));
+                ready.retain(|index| self.pause_ms(*index) == 0 && self.accept_from(*index));
             }
         }
         // Closing a port resets the connections that wait in its backlog, so accept them before closing it.
@@ -300,8 +300,8 @@ impl AcceptLoop {
         }
     }
 
-    fn rest_ms(&mut self, index: usize) -> u64 {
-        self.arrivals.rest_ms(&self.listeners[index].name, clock::monotonic_ms())
+    fn pause_ms(&mut self, index: usize) -> u64 {
+        self.connection_rate.rest_ms(&self.listeners[index].name, clock::monotonic_ms())
     }
 
     /// Waits until a listener has a pending connection or a stop is requested. Returns the ready listeners,
@@ -310,15 +310,15 @@ impl AcceptLoop {
         let now_ms = clock::monotonic_ms();
         let mut wake_ms = self.held.close_due(now_ms);
         let mut open = Vec::with_capacity(self.listeners.len());
-        for place in 0..self.listeners.len() {
-            let index = (self.next_listener + place) % self.listeners.len();
-            match self.rest_ms(index) {
+        for position in 0..self.listeners.len() {
+            let index = (self.next_listener + position) % self.listeners.len();
+            match self.pause_ms(index) {
                 0 => open.push(index),
                 rest_ms => wake_ms = Some(wake_ms.unwrap_or(u64::MAX).min(now_ms.saturating_add(rest_ms))),
             }
         }
         let mut polled: Vec<PollFd<'_>> = Vec::with_capacity(open.len() + 1);
-        polled.push(PollFd::new(&self.stop.bell, PollFlags::IN));
+        polled.push(PollFd::new(&self.stop.eventfd, PollFlags::IN));
         polled.extend(open.iter().map(|index| PollFd::new(&self.listeners[*index].socket, PollFlags::IN)));
         // The limits may change during the wait, so the timeout is capped to check them again periodically.
         let pause =
@@ -331,7 +331,7 @@ impl AcceptLoop {
             thread::sleep(BACK_OFF);
         }
         let ready = polled[1..].iter().enumerate().filter(|(_, poll)| !poll.revents().is_empty());
-        ready.map(|(place, _)| open[place]).collect()
+        ready.map(|(position, _)| open[position]).collect()
     }
 
     /// Accepts one connection. Returns whether more may be pending.
@@ -360,20 +360,20 @@ impl AcceptLoop {
 
     fn admit(&mut self, index: usize, socket: Socket, peer: SocketAddr) {
         let now_ms = clock::monotonic_ms();
-        let hold_ms = self.arrivals.hold_ms(&self.listeners[index].name, peer.ip(), now_ms);
+        let hold_ms = self.connection_rate.hold_ms(&self.listeners[index].name, peer.ip(), now_ms);
         if hold_ms > 0 {
             self.stats.refused.fetch_add(1, Ordering::Relaxed);
-            if self.refusal.is_due() {
+            if self.rejection_warning.is_due() {
                 tracing::warn!(%peer, "connection refused: the client's address exceeds its connection_creation_rate");
             }
             return self.held.hold(OwnedFd::from(socket), now_ms.saturating_add(hold_ms));
         }
-        let limits = self.arrivals.limits(self.gate.limits);
-        let permit = match self.gate.enter(peer.ip(), &self.places[index], limits) {
+        let limits = self.connection_rate.limits(self.gate.limits);
+        let permit = match self.gate.enter(peer.ip(), &self.limits[index], limits) {
             Ok(permit) => permit,
             Err(limit) => {
                 self.stats.refused.fetch_add(1, Ordering::Relaxed);
-                if self.refusal.is_due() {
+                if self.rejection_warning.is_due() {
                     tracing::warn!(%peer, "connection refused: {limit}");
                 }
                 return;
@@ -412,7 +412,7 @@ impl AcceptLoop {
                     Err(Full(back)) => accepted = back,
                 }
             }
-            if self.stop.asked.load(Ordering::Acquire) {
+            if self.stop.is_requested.load(Ordering::Acquire) {
                 return;
             }
             thread::sleep(BACK_OFF);

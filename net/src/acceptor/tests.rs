@@ -119,12 +119,12 @@ impl ConnectionRateLimiter for Slowly {
 
 #[test]
 fn paused_listener_and_throttled_client_do_not_block_others() {
-    let resting = bind(&local(0)).unwrap();
+    let quiescent = bind(&local(0)).unwrap();
     let open = bind(&ListenerConfig { name: "INTERNAL".to_owned(), ..local(0) }).unwrap();
-    let (addresses, (senders, shards)) = ([resting.address(), open.address()], mailboxes(1));
+    let (addresses, (senders, shards)) = ([quiescent.address(), open.address()], mailboxes(1));
     let arrivals = Box::new(Slowly { has_come: false });
     let limits = ConnectionLimits::default();
-    let listeners = vec![resting, open];
+    let listeners = vec![quiescent, open];
     let acceptor = Acceptor::start_limited(listeners, senders, limits, arrivals, Arc::default()).unwrap();
     let _waits: Vec<_> = (0..10).map(|_| TcpStream::connect(addresses[0]).unwrap()).collect();
     let began = Instant::now();
@@ -155,8 +155,8 @@ fn a_reserved_port_refuses_clients_and_is_held_until_it_opens() {
     for _ in 0..2 {
         let reserved = again(|| reserve(&local(port)));
         let address = reserved.address();
-        let refused = TcpStream::connect(address).unwrap_err();
-        assert_eq!(refused.kind(), io::ErrorKind::ConnectionRefused);
+        let rejected = TcpStream::connect(address).unwrap_err();
+        assert_eq!(rejected.kind(), io::ErrorKind::ConnectionRefused);
         assert!(matches!(reserve(&local(port)), Err(BindError::InUse { .. })));
         assert!(matches!(bind(&local(port)), Err(BindError::InUse { .. })));
         assert!(

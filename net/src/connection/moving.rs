@@ -111,13 +111,13 @@ impl<S: Service> Connections<S> {
         shared: &Shared,
         mut moved: Moved<S::Connection>,
     ) -> Result<(), Box<Moved<S::Connection>>> {
-        let way = shared.leaving().and_then(|shard| self.ways().get(shard));
-        let Some(way) = way.filter(|way| !way.is_closed() && !self.is_ending()) else {
+        let channel = shared.leaving().and_then(|shard| self.channels().get(shard));
+        let Some(channel) = channel.filter(|channel| !channel.is_closed() && !self.is_ending()) else {
             return Err(Box::new(moved));
         };
         tracing::debug!(connection = shared.info.id, peer = %shared.info.peer, to = ?shared.leaving(), "moving connection to another shard");
         self.service().leaves(&mut moved.connection);
-        way.try_send(moved).map_err(|Full(mut moved)| {
+        channel.try_send(moved).map_err(|Full(mut moved)| {
             self.service().stays(&mut moved.connection);
             Box::new(moved)
         })

@@ -1,7 +1,7 @@
 //! Tracks the requests of one connection from arrival to response. Decides which requests may start, and
 //! which response is sent next.
 //!
-//! Pure; owned by one connection. Each request gets a slot (`Place`) in arrival order. Responses fill the
+//! Pure; owned by one connection. Each request gets a slot (`ResponseSlot`) in arrival order. Responses fill the
 //! slots in any order, but are taken only from the front, so they are sent in request order. Invariant: while
 //! a request that is not pipelined is in flight, no other request is.
 
@@ -11,7 +11,7 @@ use super::{CloseReason, ResponseFrame};
 
 /// The response that fills a slot.
 #[derive(Debug)]
-pub(super) enum Answer {
+pub(super) enum Response {
     /// Bytes to send; none for a request that gets no response.
     Frame(ResponseFrame),
     /// The last bytes to send, if any, before the connection closes. Nothing after this slot is sent.
@@ -19,14 +19,14 @@ pub(super) enum Answer {
 }
 
 #[derive(Debug)]
-enum Place {
+enum ResponseSlot {
     Waiting { request_bytes: usize },
-    Filled(Answer),
+    Filled(Response),
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Pipeline {
-    places: VecDeque<Place>,
+    slots: VecDeque<ResponseSlot>,
     /// Sequence number of the first slot.
     first: u64,
     waiting: usize,
@@ -34,10 +34,10 @@ pub(super) struct Pipeline {
     exclusive: Option<u64>,
     request_bytes: usize,
     /// Bytes of responses that have not been taken.
-    answer_bytes: usize,
+    response_bytes: usize,
 }
 
-impl Answer {
+impl Response {
     fn bytes(&self) -> usize {
         match self {
             Self::Frame(frame) | Self::Last(frame, _) => frame.len_bytes(),
@@ -64,25 +64,25 @@ impl Pipeline {
 
     /// Returns the total bytes of queued responses, including those that wait for an earlier request to
     /// complete.
-    pub(super) fn answer_bytes(&self) -> usize {
-        self.answer_bytes
+    pub(super) fn response_bytes(&self) -> usize {
+        self.response_bytes
     }
 
     /// Whether every request has completed and every response has been taken.
     pub(super) fn is_empty(&self) -> bool {
-        self.places.is_empty()
+        self.slots.is_empty()
     }
 
     /// Returns the number of slots, filled or not.
     pub(super) fn len(&self) -> usize {
-        self.places.len()
+        self.slots.len()
     }
 
     /// Allocates a slot for a request and returns its sequence number.
     pub(super) fn open(&mut self, request_bytes: usize, pipelined: bool) -> u64 {
         assert!(self.may_start(pipelined), "a request started alongside one that must run alone");
-        let number = self.first + self.places.len() as u64;
-        self.places.push_back(Place::Waiting { request_bytes });
+        let number = self.first + self.slots.len() as u64;
+        self.slots.push_back(ResponseSlot::Waiting { request_bytes });
         self.waiting += 1;
         self.request_bytes += request_bytes;
         if !pipelined {
@@ -92,14 +92,14 @@ impl Pipeline {
     }
 
     /// Fills a slot. Returns the size of its request in bytes, or `None` if the slot was already filled.
-    pub(super) fn fill(&mut self, number: u64, answer: Answer) -> Option<usize> {
+    pub(super) fn fill(&mut self, number: u64, response: Response) -> Option<usize> {
         let index = usize::try_from(number.checked_sub(self.first)?).ok()?;
-        let place = self.places.get_mut(index)?;
-        let Place::Waiting { request_bytes } = *place else {
+        let slot = self.slots.get_mut(index)?;
+        let ResponseSlot::Waiting { request_bytes } = *slot else {
             return None;
         };
-        self.answer_bytes += answer.bytes();
-        *place = Place::Filled(answer);
+        self.response_bytes += response.bytes();
+        *slot = ResponseSlot::Filled(response);
         self.waiting -= 1;
         self.request_bytes -= request_bytes;
         if self.exclusive == Some(number) {
@@ -111,24 +111,24 @@ impl Pipeline {
     /// Discards all requests, because nothing after an [`Answer::Last`] gets a response. Returns the bytes of
     /// the in-flight requests. Sequence numbers keep increasing, so a late response finds no slot.
     pub(super) fn forget_all(&mut self) -> usize {
-        self.first += self.places.len() as u64;
-        self.places.clear();
+        self.first += self.slots.len() as u64;
+        self.slots.clear();
         self.waiting = 0;
-        self.answer_bytes = 0;
+        self.response_bytes = 0;
         self.exclusive = None;
         std::mem::take(&mut self.request_bytes)
     }
 
     /// Takes the next response that is ready to be sent.
-    pub(super) fn take_next(&mut self) -> Option<Answer> {
-        if !matches!(self.places.front(), Some(Place::Filled(_))) {
+    pub(super) fn take_next(&mut self) -> Option<Response> {
+        if !matches!(self.slots.front(), Some(ResponseSlot::Filled(_))) {
             return None;
         }
         self.first += 1;
-        match self.places.pop_front() {
-            Some(Place::Filled(answer)) => {
-                self.answer_bytes -= answer.bytes();
-                Some(answer)
+        match self.slots.pop_front() {
+            Some(ResponseSlot::Filled(response)) => {
+                self.response_bytes -= response.bytes();
+                Some(response)
             }
             _ => None,
         }
@@ -141,13 +141,13 @@ mod tests {
     use bytes::Bytes;
     use proptest::prelude::*;
 
-    fn frame(number: u64) -> Answer {
-        Answer::Frame(Bytes::copy_from_slice(&number.to_be_bytes()).into())
+    fn frame(number: u64) -> Response {
+        Response::Frame(Bytes::copy_from_slice(&number.to_be_bytes()).into())
     }
 
     fn drain(pipeline: &mut Pipeline) -> Vec<u64> {
         let mut numbers = Vec::new();
-        while let Some(Answer::Frame(frame)) = pipeline.take_next() {
+        while let Some(Response::Frame(frame)) = pipeline.take_next() {
             frame.for_each(|slice| numbers.push(u64::from_be_bytes(slice[..].try_into().unwrap())));
         }
         numbers

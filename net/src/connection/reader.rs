@@ -82,7 +82,7 @@ impl<'a, S: Service> Reader<'a, S> {
             read_bytes: 0,
         };
         reader.apply_frame_limit();
-        reader.settle();
+        reader.update_budgets();
         reader
     }
 
@@ -117,7 +117,7 @@ impl<'a, S: Service> Reader<'a, S> {
                 let consumed = self.absorb(&rest)?;
                 rest.advance(consumed);
                 self.unread.rest = rest;
-                self.settle();
+                self.update_budgets();
                 continue;
             }
             self.wait_for_memory().await;
@@ -160,7 +160,7 @@ impl<'a, S: Service> Reader<'a, S> {
                 self.update_authentication()?;
                 let consumed = self.absorb(&buffer[..count])?;
                 self.unread.rest.extend_from_slice(&buffer[consumed..count]);
-                self.settle();
+                self.update_budgets();
                 Poll::Ready(Ok(()))
             }
             Poll::Ready(Err(error)) => Poll::Ready(self.failed(&error)),
@@ -187,7 +187,7 @@ impl<'a, S: Service> Reader<'a, S> {
         if let Some(frame) = frame {
             self.take_frame(frame);
         }
-        self.settle();
+        self.update_budgets();
         Ok(true)
     }
 
@@ -197,19 +197,19 @@ impl<'a, S: Service> Reader<'a, S> {
         if let Some(certificates) = self.socket.take_peer() {
             self.service.secured(self.connection, certificates)?;
         }
-        if self.shared.is_stranger.get() {
+        if self.shared.is_unauthenticated.get() {
             self.apply_frame_limit();
-            self.settle();
+            self.update_budgets();
         }
         Ok(())
     }
 
     fn apply_frame_limit(&mut self) {
-        let is_stranger = self.service.is_stranger(self.connection);
-        self.shared.is_stranger.set(is_stranger);
+        let is_unauthenticated = self.service.is_stranger(self.connection);
+        self.shared.is_unauthenticated.set(is_unauthenticated);
         let config = &self.shared.config;
         let frame_bytes_max =
-            if is_stranger { config.stranger_frame_bytes_max } else { config.frame_bytes_max };
+            if is_unauthenticated { config.stranger_frame_bytes_max } else { config.frame_bytes_max };
         self.unread.frames.set_limit(frame_bytes_max);
     }
 
@@ -291,11 +291,15 @@ impl<'a, S: Service> Reader<'a, S> {
     }
 
     /// Updates the budgets with the memory that the read side holds.
-    fn settle(&mut self) {
+    fn update_budgets(&mut self) {
         let bytes = self.unread.held_bytes() + self.socket.held_bytes();
-        let is_stranger = self.shared.is_stranger.get();
-        self.charge(if is_stranger { 0 } else { bytes });
-        self.charge_unauthenticated(if is_stranger { bytes.max(UNAUTHENTICATED_CHARGE_MIN) } else { 0 });
+        let is_unauthenticated = self.shared.is_unauthenticated.get();
+        self.charge(if is_unauthenticated { 0 } else { bytes });
+        self.charge_unauthenticated(if is_unauthenticated {
+            bytes.max(UNAUTHENTICATED_CHARGE_MIN)
+        } else {
+            0
+        });
     }
 
     fn charge_unauthenticated(&mut self, bytes: usize) {

@@ -81,7 +81,7 @@ impl ResponseBudget {
 
     /// Returns how long a client may leave a response unread while `used_bytes` are in use, or `None` for no
     /// limit.
-    pub(super) fn patience_ms(&self, used_bytes: usize) -> Option<u64> {
+    pub(super) fn timeout_ms(&self, used_bytes: usize) -> Option<u64> {
         let (low, exhausted) = UNREAD_MS;
         (used_bytes >= self.limit_bytes / 4 * 3).then_some(if used_bytes < self.limit_bytes {
             low
@@ -98,12 +98,12 @@ mod tests {
     #[test]
     fn responses_that_are_never_read_stay_within_one_and_a_half_limits() {
         let budget = ResponseBudget::new(8 << 20);
-        assert_eq!((budget.allowance(), budget.patience_ms(0)), (4 << 20, None));
+        assert_eq!((budget.allowance(), budget.timeout_ms(0)), (4 << 20, None));
         (0..10_000).for_each(|_| budget.resize(0, budget.allowance()));
         let used = budget.used_bytes();
         assert!((12 << 20..(12 << 20) + ALLOWANCE_MIN).contains(&used), "{used}");
-        assert_eq!((budget.allowance(), budget.patience_ms(used)), (0, Some(UNREAD_MS.1)));
+        assert_eq!((budget.allowance(), budget.timeout_ms(used)), (0, Some(UNREAD_MS.1)));
         budget.resize(used, 7 << 20);
-        assert_eq!((budget.allowance(), budget.patience_ms(7 << 20)), (512 << 10, Some(UNREAD_MS.0)));
+        assert_eq!((budget.allowance(), budget.timeout_ms(7 << 20)), (512 << 10, Some(UNREAD_MS.0)));
     }
 }

@@ -30,7 +30,7 @@ const SWEEP_MS_MAX: u64 = 1_000;
 const SHUTDOWN_IDLE_MS: u64 = 100;
 const BUSY_CLOSE_AFTER: Duration = Duration::from_millis(500);
 /// Interval between checks for idle connections at shutdown.
-const LOOK: Duration = Duration::from_millis(10);
+const CHECK_INTERVAL: Duration = Duration::from_millis(10);
 /// If other connections are waiting for memory, a connection that stalls partway through a frame is closed
 /// after this time.
 const STALL_MS: u64 = 30_000;
@@ -57,7 +57,7 @@ pub(super) struct Counters {
     received_bytes: Cell<u64>,
     sent_bytes: Cell<u64>,
     requests: Cell<u64>,
-    arrivals: Cell<u64>,
+    accepted: Cell<u64>,
     /// Bytes held by unauthenticated clients.
     pub(super) unauthenticated_bytes: Cell<usize>,
 }
@@ -76,7 +76,7 @@ impl Counters {
     }
 
     pub(super) fn count_arrival(&self) {
-        self.arrivals.set(self.arrivals.get() + 1);
+        self.accepted.set(self.accepted.get() + 1);
     }
 }
 
@@ -96,7 +96,7 @@ enum Stage {
 pub struct Connections<S: Service> {
     service: Rc<S>,
     config: ConnectionConfig,
-    ways: Ways<S::Connection>,
+    channels: Ways<S::Connection>,
     budget: Rc<Budget>,
     responses: Rc<ResponseBudget>,
     scratch: Scratch,
@@ -120,10 +120,10 @@ impl<S: Service> Connections<S> {
         Self::linked(service, config, Vec::new())
     }
 
-    /// Like [`Self::new`], but connections may move to the shards in `ways`.
+    /// Like [`Self::new`], but connections may move to the shards in `channels`.
     #[must_use]
-    pub fn linked(service: Rc<S>, config: ConnectionConfig, ways: Ways<S::Connection>) -> Rc<Self> {
-        Self::budgeted(service, config, ways, Rc::new(ResponseBudget::new(usize::MAX)))
+    pub fn linked(service: Rc<S>, config: ConnectionConfig, channels: Ways<S::Connection>) -> Rc<Self> {
+        Self::budgeted(service, config, channels, Rc::new(ResponseBudget::new(usize::MAX)))
     }
 
     /// Like [`Self::linked`], with a budget for unsent responses that is shared with the service.
@@ -131,13 +131,13 @@ impl<S: Service> Connections<S> {
     pub fn budgeted(
         service: Rc<S>,
         config: ConnectionConfig,
-        ways: Ways<S::Connection>,
+        channels: Ways<S::Connection>,
         responses: Rc<ResponseBudget>,
     ) -> Rc<Self> {
         let set = Rc::new(Self {
             service,
             config,
-            ways,
+            channels,
             budget: Rc::new(Budget::new(config.shard_request_bytes_max)),
             responses,
             scratch: Scratch::default(),
@@ -200,8 +200,8 @@ impl<S: Service> Connections<S> {
         &self.service
     }
 
-    pub(super) fn ways(&self) -> &[Sender<Moved<S::Connection>>] {
-        &self.ways
+    pub(super) fn channels(&self) -> &[Sender<Moved<S::Connection>>] {
+        &self.channels
     }
 
     pub(super) fn counters(&self) -> &Counters {
@@ -222,11 +222,11 @@ impl<S: Service> Connections<S> {
     /// a response. Connections still open after `grace` are aborted. Returns true if none had to be aborted.
     pub async fn drain(&self, grace: Duration) -> bool {
         self.stage.set(Stage::Closing);
-        let begun_ms = clock::monotonic_ms();
+        let started_ms = clock::monotonic_ms();
         let mut clean = true;
         while !self.open.borrow().is_empty() {
             let now_ms = clock::monotonic_ms();
-            let elapsed = Duration::from_millis(now_ms - begun_ms);
+            let elapsed = Duration::from_millis(now_ms - started_ms);
             if elapsed >= grace {
                 clean = false;
                 self.end_all(Ending::Now);
@@ -239,7 +239,7 @@ impl<S: Service> Connections<S> {
             };
             open.iter().filter(|shared| is_due(shared)).for_each(|shared| shared.close_when_drained());
             let pause = async {
-                sleep(LOOK).await;
+                sleep(CHECK_INTERVAL).await;
             };
             or(self.one_closed.wait(), pause).await;
         }
@@ -255,7 +255,7 @@ impl<S: Service> Connections<S> {
             received_bytes: self.counters.received_bytes.get(),
             sent_bytes: self.counters.sent_bytes.get(),
             requests: self.counters.requests.get(),
-            arrivals: self.counters.arrivals.get(),
+            arrivals: self.counters.accepted.get(),
             request_bytes: self.budget.used_bytes(),
         }
     }
@@ -286,7 +286,7 @@ impl<S: Service> Connections<S> {
     /// starting with the connection that has the most unsent bytes.
     fn close_not_reading(&self, now_ms: u64) {
         let mut used_bytes = self.responses.used_bytes();
-        if self.responses.patience_ms(used_bytes).is_none() {
+        if self.responses.timeout_ms(used_bytes).is_none() {
             return;
         }
         let is_blocked = |shared: &&Rc<Shared>| !shared.out.borrow().is_empty();
@@ -294,7 +294,7 @@ impl<S: Service> Connections<S> {
         blocked.sort_by_key(|shared| std::cmp::Reverse(shared.unsent_bytes()));
         for shared in blocked {
             let idle_ms = now_ms.saturating_sub(shared.last_activity_ms.get());
-            if self.responses.patience_ms(used_bytes).is_some_and(|patience_ms| idle_ms >= patience_ms) {
+            if self.responses.timeout_ms(used_bytes).is_some_and(|timeout_ms| idle_ms >= timeout_ms) {
                 used_bytes -= shared.unsent_bytes();
                 shared.end(Ending::Now, CloseReason::NotReading);
             }
@@ -308,7 +308,7 @@ impl<S: Service> Connections<S> {
             let idle_ms = now_ms.saturating_sub(shared.last_activity_ms.get());
             let busy = shared.pipeline.borrow().waiting() > 0;
             let here_ms = now_ms.saturating_sub(shared.since_ms);
-            if shared.is_stranger.get() && here_ms >= self.config.stranger_ms {
+            if shared.is_unauthenticated.get() && here_ms >= self.config.stranger_ms {
                 shared.end(Ending::Now, CloseReason::Stranger);
             } else if idle_ms >= self.config.idle_ms && !busy {
                 shared.end(Ending::Now, CloseReason::Idle);
@@ -345,8 +345,8 @@ async fn serve_one<S: Service>(
             shared.stay();
             continue;
         };
-        let way = (duplicate, socket.take_security());
-        match set.move_to_shard(&shared, moving::pack(&shared, way, permit, connection, unread)) {
+        let parts = (duplicate, socket.take_security());
+        match set.move_to_shard(&shared, moving::pack(&shared, parts, permit, connection, unread)) {
             Ok(()) => return set.forget(&shared),
             Err(back) => {
                 shared.stay();

@@ -8,7 +8,7 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
 use super::budget::Budget;
-use super::pipeline::{Answer, Pipeline};
+use super::pipeline::{Pipeline, Response};
 use super::{CloseReason, ConnectionConfig, ConnectionInfo, Outcome, ResponseBudget};
 use crate::rt::clock;
 use crate::rt::event::Event;
@@ -36,7 +36,7 @@ pub(super) struct Shared {
     /// Wakes the read side when a condition that a request is waiting for has changed.
     pub(super) progress: Rc<Event>,
     /// Wakes the write side when a response may be ready to send.
-    pub(super) answered: Event,
+    pub(super) response_ready: Event,
     /// Two events that signal a requested close. The first wakes the read side while it waits for data. The
     /// second wakes the write side while it waits on a full socket.
     pub(super) close_requested: Event,
@@ -51,7 +51,7 @@ pub(super) struct Shared {
     pub(super) last_activity_ms: Cell<u64>,
     pub(super) within_frame: Cell<bool>,
     /// Whether the client has yet to authenticate, and when the connection arrived on this shard.
-    pub(super) is_stranger: Cell<bool>,
+    pub(super) is_unauthenticated: Cell<bool>,
     pub(super) since_ms: u64,
     outstanding: RefCell<Option<Outstanding>>,
 }
@@ -73,7 +73,7 @@ impl Shared {
             pipeline: RefCell::default(),
             out,
             progress: Rc::default(),
-            answered: Event::new(),
+            response_ready: Event::new(),
             close_requested: Event::new(),
             writer_close_requested: Event::new(),
             ending: Cell::new(None),
@@ -83,7 +83,7 @@ impl Shared {
             muted_until_ms: Cell::new(0),
             last_activity_ms: Cell::new(clock::monotonic_ms()),
             within_frame: Cell::new(false),
-            is_stranger: Cell::new(false),
+            is_unauthenticated: Cell::new(false),
             since_ms: clock::monotonic_ms(),
             outstanding: RefCell::new(None),
         }
@@ -97,7 +97,7 @@ impl Shared {
             self.close_requested.notify();
             self.writer_close_requested.notify();
             self.progress.notify();
-            self.answered.notify();
+            self.response_ready.notify();
         }
     }
 
@@ -134,7 +134,7 @@ impl Shared {
     fn leave(&self, shard: usize) {
         self.leaving.set(Some(shard));
         // The write side detects when all responses have been sent, which may already be the case.
-        self.answered.notify();
+        self.response_ready.notify();
     }
 
     /// Cancels a pending move.
@@ -154,18 +154,18 @@ impl Shared {
 
     /// Completes a request. Completing it again has no effect.
     fn complete(&self, number: u64, outcome: Outcome) {
-        let answer = match outcome {
-            Outcome::Reply(frame) => Answer::Frame(frame),
+        let response = match outcome {
+            Outcome::Reply(frame) => Response::Frame(frame),
             Outcome::ReplyThenMute { frame, mute_ms } => {
                 self.mute(mute_ms);
-                Answer::Frame(frame)
+                Response::Frame(frame)
             }
-            Outcome::ReplyThenClose { frame, reason } => Answer::Last(frame, reason),
-            Outcome::NoReply => Answer::Frame(super::ResponseFrame::Many(Vec::new())),
-            Outcome::Close(reason) => Answer::Last(super::ResponseFrame::Many(Vec::new()), reason),
+            Outcome::ReplyThenClose { frame, reason } => Response::Last(frame, reason),
+            Outcome::NoReply => Response::Frame(super::ResponseFrame::Many(Vec::new())),
+            Outcome::Close(reason) => Response::Last(super::ResponseFrame::Many(Vec::new()), reason),
         };
         let mut pipeline = self.pipeline.borrow_mut();
-        let Some(request_bytes) = pipeline.fill(number, answer) else {
+        let Some(request_bytes) = pipeline.fill(number, response) else {
             return;
         };
         let idle = pipeline.waiting() == 0;
@@ -175,13 +175,13 @@ impl Shared {
         }
         self.count_unsent();
         self.budget.finish(request_bytes);
-        self.answered.notify();
+        self.response_ready.notify();
         self.progress.notify();
     }
 
     /// Brings the shard's count of unsent responses up to date.
     pub(super) fn count_unsent(&self) {
-        let bytes = self.pipeline.borrow().answer_bytes() + self.out.borrow().len_bytes();
+        let bytes = self.pipeline.borrow().response_bytes() + self.out.borrow().len_bytes();
         self.responses.resize(self.unsent_bytes.replace(bytes), bytes);
     }
 
@@ -205,7 +205,7 @@ impl Shared {
         pipeline.may_start(pipelined)
             && fits
             && pipeline.len() < self.config.requests_max
-            && pipeline.answer_bytes() + self.out.borrow().len_bytes() < self.config.unsent_bytes_max
+            && pipeline.response_bytes() + self.out.borrow().len_bytes() < self.config.unsent_bytes_max
             && self.ending.get().is_none()
             && self.leaving.get().is_none()
             && !self.is_muted()

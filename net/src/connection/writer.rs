@@ -9,7 +9,7 @@ use std::time::Duration;
 use futures_lite::future::{or, poll_fn};
 
 use super::CloseReason;
-use super::pipeline::Answer;
+use super::pipeline::Response;
 use super::reader::reason_of;
 use super::set::Counters;
 use super::shared::{Ending, Shared};
@@ -54,10 +54,10 @@ pub(super) async fn run(shared: &Shared, socket: &Transport, counters: &Counters
 fn gather(shared: &Shared) {
     let mut pipeline = shared.pipeline.borrow_mut();
     let mut out = shared.out.borrow_mut();
-    while let Some(answer) = pipeline.take_next() {
-        match answer {
-            Answer::Frame(frame) => frame.for_each(|slice| out.push(slice)),
-            Answer::Last(frame, reason) => {
+    while let Some(response) = pipeline.take_next() {
+        match response {
+            Response::Frame(frame) => frame.for_each(|slice| out.push(slice)),
+            Response::Last(frame, reason) => {
                 frame.for_each(|slice| out.push(slice));
                 drop((pipeline, out));
                 shared.forget_requests();
@@ -74,9 +74,9 @@ async fn wait(shared: &Shared) {
             sleep(CLIENT_GONE_GRACE).await;
             shared.end(Ending::Now, CloseReason::Client);
         };
-        or(shared.answered.wait(), grace).await;
+        or(shared.response_ready.wait(), grace).await;
     } else {
-        shared.answered.wait().await;
+        shared.response_ready.wait().await;
     }
 }
 
@@ -90,7 +90,7 @@ async fn send(shared: &Shared, socket: &Transport, counters: &Counters) -> std::
     }
     match outcome {
         Sent::All => return Ok(()),
-        Sent::Turn => {
+        Sent::Yield => {
             yield_now().await;
             return Ok(());
         }

@@ -87,7 +87,7 @@ struct Core {
     /// The current session, while the connection is up. [`Link::try_send`] wakes its sending task.
     up: RefCell<Option<(PeerInfo, Rc<Session>)>>,
     stats: Cell<LinkStats>,
-    hurry: Event,
+    wake: Event,
     stop: Event,
     stopped: Cell<bool>,
     last_down: RefCell<Option<DownReason>>,
@@ -130,7 +130,7 @@ impl Link {
             queue: RefCell::new(SendQueue::new(config.queue_frames_max, config.queue_bytes_max)),
             up: RefCell::new(None),
             stats: Cell::default(),
-            hurry: Event::new(),
+            wake: Event::new(),
             stop: Event::new(),
             stopped: Cell::new(false),
             last_down: RefCell::new(None),
@@ -190,8 +190,8 @@ impl Link {
     #[must_use]
     pub fn stats(&self) -> LinkStats {
         let stats = self.core.stats.get();
-        let under_way = self.core.up.borrow().as_ref().map_or(0, |(_, session)| session.sent_bytes.get());
-        LinkStats { sent_bytes: stats.sent_bytes + under_way, ..stats }
+        let in_progress = self.core.up.borrow().as_ref().map_or(0, |(_, session)| session.sent_bytes.get());
+        LinkStats { sent_bytes: stats.sent_bytes + in_progress, ..stats }
     }
 
     /// Sets the address to dial, starting with the next attempt.
@@ -209,7 +209,7 @@ impl Link {
     /// Ends the current backoff delay, so that the next connection attempt starts immediately. Call this when
     /// something else indicates that the node is up.
     pub fn hurry(&self) {
-        self.core.hurry.notify();
+        self.core.wake.notify();
     }
 
     /// Stops the peer connection permanently. If it was up, the last event is `Down`.
@@ -232,18 +232,18 @@ impl Core {
         self.stats.set(stats);
     }
 
-    fn greeting(&self) -> HandshakeMessage {
+    fn handshake(&self) -> HandshakeMessage {
         let ours = self.registry.greeting();
         HandshakeMessage { source_shard: self.source_shard, dialled_node: self.node, ..ours }
     }
 
-    fn log_refusal(&self, address: &str, refusal: &Refusal, by: &'static str) {
-        if by == REMOTE_NODE && refusal.code == RefusalCode::Removed {
+    fn log_refusal(&self, address: &str, rejection: &Refusal, by: &'static str) {
+        if by == REMOTE_NODE && rejection.code == RefusalCode::Removed {
             // The receiver of the `Down` event logs this refusal once, rather than once for each node.
             return;
         }
-        if self.registry.is_news(self.node, Direction::Out, refusal.code, clock::monotonic_ms()) {
-            tracing::error!(node = self.node, address, by, reason = %refusal, "peer connection refused");
+        if self.registry.should_log(self.node, Direction::Out, rejection.code, clock::monotonic_ms()) {
+            tracing::error!(node = self.node, address, by, reason = %rejection, "peer connection refused");
         }
     }
 
@@ -258,8 +258,8 @@ impl Core {
 
     fn log_down(&self, address: &str, was_up: bool, reason: &DownReason) {
         match reason {
-            DownReason::RefusedByPeer(refusal) => self.log_refusal(address, refusal, REMOTE_NODE),
-            DownReason::RefusedByUs(refusal) => self.log_refusal(address, refusal, "this node"),
+            DownReason::RefusedByPeer(rejection) => self.log_refusal(address, rejection, REMOTE_NODE),
+            DownReason::RefusedByUs(rejection) => self.log_refusal(address, rejection, "this node"),
             DownReason::Security(_) => self.log_insecure(address, reason),
             reason => {
                 tracing::debug!(node = self.node, address, %reason, was_up, "peer connection is down")
@@ -337,13 +337,13 @@ async fn run(core: Rc<Core>, mut random: impl FnMut() -> u64) {
         core.ended(was_up, reason);
         let pause_ms = backoff.fail(random());
         if was_up {
-            // Discard `hurry` calls that were made before this connection closed, because the connection
+            // Discard `wake` calls that were made before this connection closed, because the connection
             // already satisfied them.
-            core.hurry.take();
+            core.wake.take();
         }
         if !redial {
             let pause = sleep(Duration::from_millis(pause_ms));
-            or(pause, or(core.hurry.wait(), core.stop.wait())).await;
+            or(pause, or(core.wake.wait(), core.stop.wait())).await;
         }
     }
 }
@@ -404,8 +404,8 @@ async fn connect_anywhere(core: &Rc<Core>, scratch: &Scratch) -> Result<Connecte
                     }
                     return Ok(connected);
                 }
-                Err(DownReason::RefusedByPeer(refusal)) if refusal.code == RefusalCode::Removed => {
-                    return Err(DownReason::RefusedByPeer(refusal));
+                Err(DownReason::RefusedByPeer(rejection)) if rejection.code == RefusalCode::Removed => {
+                    return Err(DownReason::RefusedByPeer(rejection));
                 }
                 Err(reason) => failed(&name, Some(address), reason),
             }
@@ -423,18 +423,18 @@ async fn connect(
 ) -> Result<Connected, DownReason> {
     let socket = Socket::connect(address, core.config.connect_ms).await.map_err(|error| down(&error))?;
     let mut receiver = FrameReceiver::default();
-    let greeting = async {
+    let handshake = async {
         let session = Session::new(core.registry.security().dial(socket, host).await?, core.config);
-        let theirs = greet(core, &session, &mut receiver, scratch).await?;
+        let theirs = exchange_handshakes(core, &session, &mut receiver, scratch).await?;
         Ok((session, theirs))
     };
-    let (session, theirs) = within(core.config.handshake_ms, greeting).await?;
+    let (session, theirs) = within(core.config.handshake_ms, handshake).await?;
     let recognised = core.registry.verify_identity(&session.socket, &theirs, Some(host));
-    let version = match recognised.and_then(|()| core.registry.judge(Some(core.node), &theirs)) {
+    let version = match recognised.and_then(|()| core.registry.verify(Some(core.node), &theirs)) {
         Ok(version) => version,
-        Err(refusal) => {
-            session.refuse(&refusal);
-            return Err(DownReason::RefusedByUs(refusal));
+        Err(rejection) => {
+            session.reject(&rejection);
+            return Err(DownReason::RefusedByUs(rejection));
         }
     };
     let timeout_ms = core.config.liveness.timeout_ms;
@@ -444,9 +444,9 @@ async fn connect(
         Admission::Wait => {
             return Err(DownReason::Protocol("two peer connections from one shard to the same node"));
         }
-        Admission::Refused(refusal) => {
-            session.refuse(&refusal);
-            return Err(DownReason::RefusedByUs(refusal));
+        Admission::Refused(rejection) => {
+            session.reject(&rejection);
+            return Err(DownReason::RefusedByUs(rejection));
         }
     };
     let peer = PeerInfo {
@@ -468,13 +468,13 @@ async fn connect(
 }
 
 /// Sends this node's handshake and waits for the peer's.
-async fn greet(
+async fn exchange_handshakes(
     core: &Core,
     session: &Session,
     receiver: &mut FrameReceiver,
     scratch: &Scratch,
 ) -> Result<HandshakeMessage, DownReason> {
-    session.enqueue_control(core.greeting().to_frame(KIND_HELLO));
+    session.enqueue_control(core.handshake().to_frame(KIND_HELLO));
     // Ignore a send error. If the peer closed the connection, the data that it sent first explains the
     // failure better.
     let _ = session.flush().await;
@@ -549,7 +549,7 @@ async fn receive_controls(
             Ok(frame) if frame.kind == KIND_KEEPALIVE => claim.heard(clock::monotonic_ms()),
             Ok(frame) if frame.kind == KIND_PROBE => {
                 claim.heard(clock::monotonic_ms());
-                session.probe_answered(frame.group);
+                session.on_probe_reply(frame.group);
             }
             Ok(frame) if frame.kind == KIND_REFUSAL => {
                 return DownReason::RefusedByPeer(Refusal::from_frame(&frame));

@@ -157,7 +157,7 @@ pub struct IncomingStats {
 
 struct Open {
     stop: Rc<Event>,
-    room: Rc<Event>,
+    capacity: Rc<Event>,
 }
 
 /// The incoming peer connections of a shard.
@@ -206,10 +206,10 @@ impl<S: FrameSink> IncomingLinks<S> {
     /// Serves a socket in its own task, or drops it if the set is stopped.
     pub fn adopt(self: &Rc<Self>, accepted: Accepted) {
         let links = self.clone();
-        self.serve_in_task(accepted.id, move |stop, room| async move {
+        self.serve_in_task(accepted.id, move |stop, capacity| async move {
             let link = read_handshake(&links, accepted, &stop).await;
             if let Some(Err(link)) = link.map(|link| links.sink.pass_on(link)) {
-                serve_link(&links, *link, &stop, &room).await;
+                serve_link(&links, *link, &stop, &capacity).await;
             }
         });
     }
@@ -218,7 +218,9 @@ impl<S: FrameSink> IncomingLinks<S> {
     pub fn take_in(self: &Rc<Self>, link: MovedLink) {
         let links = self.clone();
         let id = link.accepted.id;
-        self.serve_in_task(id, move |stop, room| async move { serve_link(&links, link, &stop, &room).await });
+        self.serve_in_task(id, move |stop, capacity| async move {
+            serve_link(&links, link, &stop, &capacity).await
+        });
     }
 
     fn serve_in_task<F: Future<Output = ()> + 'static>(
@@ -229,8 +231,8 @@ impl<S: FrameSink> IncomingLinks<S> {
         if self.stopped.get() {
             return;
         }
-        let open = Open { stop: Rc::new(Event::new()), room: Rc::new(Event::new()) };
-        let (links, serving) = (self.clone(), serve(open.stop.clone(), open.room.clone()));
+        let open = Open { stop: Rc::new(Event::new()), capacity: Rc::new(Event::new()) };
+        let (links, serving) = (self.clone(), serve(open.stop.clone(), open.capacity.clone()));
         self.open.borrow_mut().insert(id, open);
         spawn(async move {
             serving.await;
@@ -246,9 +248,9 @@ impl<S: FrameSink> IncomingLinks<S> {
 
     /// Resumes paused connections immediately. Call this when the sink has capacity again.
     pub fn resume(&self) {
-        let rooms: Vec<_> = self.open.borrow().values().map(|open| open.room.clone()).collect();
-        for room in rooms {
-            room.notify();
+        let rooms: Vec<_> = self.open.borrow().values().map(|open| open.capacity.clone()).collect();
+        for capacity in rooms {
+            capacity.notify();
         }
     }
 
@@ -304,18 +306,19 @@ async fn read_handshake<S: FrameSink>(
         }
         Err(reason) => {
             links.count(|stats| stats.refused += 1);
-            turn_away(links, session, peer, reason);
+            reject(links, session, peer, reason);
             None
         }
     }
 }
 
 /// Runs one connection, from the handshake response until it closes.
-async fn serve_link<S: FrameSink>(links: &IncomingLinks<S>, link: MovedLink, stop: &Event, room: &Event) {
+async fn serve_link<S: FrameSink>(links: &IncomingLinks<S>, link: MovedLink, stop: &Event, capacity: &Event) {
     let MovedLink { accepted: Accepted { socket, peer, permit, .. }, security, mut receiver, theirs } = link;
     let session = Session::new(Transport::resume(Socket::adopt(socket), security), links.config);
-    let greeting = within(links.config.handshake_ms, greet(links, &session, &mut receiver, theirs));
-    match or(greeting, until_stopped(stop)).await {
+    let handshake =
+        within(links.config.handshake_ms, exchange_handshakes(links, &session, &mut receiver, theirs));
+    match or(handshake, until_stopped(stop)).await {
         Ok((from, held)) => {
             tracing::debug!(node = from.node, shard = from.source_shard, %peer, "incoming peer connection is up");
             let is_plain = usize::from(!session.socket.is_secured());
@@ -325,14 +328,14 @@ async fn serve_link<S: FrameSink>(links: &IncomingLinks<S>, link: MovedLink, sto
                 stop.wait().await;
                 DownReason::Stopped
             };
-            let receiving = receive(links, &from, receiver, &session, &held, room);
+            let receiving = receive(links, &from, receiver, &session, &held, capacity);
             let watching = or(keep_alive(&session), session.watch(&held.claim));
             let reason = or(stopping, or(receiving, watching)).await;
-            if let DownReason::RefusedByPeer(refusal) = &reason
-                && refusal.code != super::RefusalCode::Removed
-                && links.registry.is_news(from.node, Direction::In, refusal.code, clock::monotonic_ms())
+            if let DownReason::RefusedByPeer(rejection) = &reason
+                && rejection.code != super::RefusalCode::Removed
+                && links.registry.should_log(from.node, Direction::In, rejection.code, clock::monotonic_ms())
             {
-                tracing::error!(node = from.node, by = "the other node", reason = %refusal, "peer connection refused");
+                tracing::error!(node = from.node, by = "the other node", reason = %rejection, "peer connection refused");
             }
             tracing::debug!(node = from.node, shard = from.source_shard, %peer, %reason, "incoming peer connection closed");
             links.sink.link_down(&from, &reason);
@@ -347,7 +350,7 @@ async fn serve_link<S: FrameSink>(links: &IncomingLinks<S>, link: MovedLink, sto
         }
         Err(reason) => {
             links.count(|stats| stats.refused += 1);
-            turn_away(links, session, peer, reason);
+            reject(links, session, peer, reason);
         }
     }
     drop(permit);
@@ -355,13 +358,13 @@ async fn serve_link<S: FrameSink>(links: &IncomingLinks<S>, link: MovedLink, sto
 
 /// Closes a connection whose handshake failed. If the peer speaks this protocol, sends it the reason.
 /// Otherwise logs the reason.
-fn turn_away<S: FrameSink>(links: &IncomingLinks<S>, session: Session, peer: SocketAddr, reason: DownReason) {
+fn reject<S: FrameSink>(links: &IncomingLinks<S>, session: Session, peer: SocketAddr, reason: DownReason) {
     match reason {
-        DownReason::RefusedByUs(refusal) => session.refuse(&refusal),
+        DownReason::RefusedByUs(rejection) => session.reject(&rejection),
         DownReason::Frame(FrameError::Magic) => {
             // All unidentified clients share one log rate limit, under -1, which is not a valid node id.
-            let refusal = super::RefusalCode::Malformed;
-            if links.registry.is_news(-1, Direction::In, refusal, clock::monotonic_ms()) {
+            let rejection = super::RefusalCode::Malformed;
+            if links.registry.should_log(-1, Direction::In, rejection, clock::monotonic_ms()) {
                 tracing::warn!(%peer, %reason, "connection on the raft port closed");
             }
             session.socket.finish();
@@ -380,27 +383,27 @@ fn turn_away<S: FrameSink>(links: &IncomingLinks<S>, session: Session, peer: Soc
 }
 
 /// Accepts or rejects a handshake, and responds.
-async fn greet<S: FrameSink>(
+async fn exchange_handshakes<S: FrameSink>(
     links: &IncomingLinks<S>,
     session: &Session,
     receiver: &mut FrameReceiver,
     theirs: HandshakeMessage,
 ) -> Result<(PeerInfo, Held), DownReason> {
-    let refused = |refusal: Refusal| {
-        if links.registry.is_news(theirs.node, Direction::In, refusal.code, clock::monotonic_ms()) {
-            tracing::error!(node = theirs.node, by = "this node", reason = %refusal, "peer connection refused");
+    let rejected = |rejection: Refusal| {
+        if links.registry.should_log(theirs.node, Direction::In, rejection.code, clock::monotonic_ms()) {
+            tracing::error!(node = theirs.node, by = "this node", reason = %rejection, "peer connection refused");
         }
-        DownReason::RefusedByUs(refusal)
+        DownReason::RefusedByUs(rejection)
     };
     // Authenticate first, so that an unauthenticated peer learns nothing about the cluster.
-    links.registry.verify_identity(&session.socket, &theirs, None).map_err(refused)?;
-    let version = links.registry.judge(None, &theirs).map_err(refused)?;
+    links.registry.verify_identity(&session.socket, &theirs, None).map_err(rejected)?;
+    let version = links.registry.verify(None, &theirs).map_err(rejected)?;
     let held = loop {
         let timeout_ms = links.config.liveness.timeout_ms;
         let now_ms = clock::monotonic_ms();
         match links.registry.admit(Direction::In, theirs.source_shard, &theirs, now_ms, timeout_ms) {
             Admission::Admitted(claim) => break Held { registry: links.registry.clone(), claim },
-            Admission::Refused(refusal) => return Err(refused(refusal)),
+            Admission::Refused(rejection) => return Err(rejected(rejection)),
             Admission::Wait => sleep(ADMISSION_RETRY).await,
         }
     };
@@ -426,7 +429,7 @@ async fn receive<S: FrameSink>(
     mut receiver: FrameReceiver,
     session: &Session,
     held: &Held,
-    room: &Event,
+    capacity: &Event,
 ) -> DownReason {
     let shard_count = links.registry.greeting().shard_count;
     let (mut frames, mut bytes) = (0, 0);
@@ -448,7 +451,7 @@ async fn receive<S: FrameSink>(
         match frame.kind {
             KIND_KEEPALIVE => continue,
             KIND_PROBE => {
-                session.answer_probe(frame.group);
+                session.echo_probe(frame.group);
                 continue;
             }
             KIND_REFUSAL => return DownReason::RefusedByPeer(Refusal::from_frame(&frame)),
@@ -472,7 +475,7 @@ async fn receive<S: FrameSink>(
             links.count(|stats| stats.dropped_no_shard += 1);
             continue;
         }
-        if let Err(reason) = deliver(links, from, frame, session, held, room).await {
+        if let Err(reason) = deliver(links, from, frame, session, held, capacity).await {
             return reason;
         }
     }
@@ -485,7 +488,7 @@ async fn deliver<S: FrameSink>(
     mut frame: Frame,
     session: &Session,
     held: &Held,
-    room: &Event,
+    capacity: &Event,
 ) -> Result<(), DownReason> {
     loop {
         // ORDER: a superseded connection must deliver no more frames. The connection that replaces it starts
@@ -501,7 +504,7 @@ async fn deliver<S: FrameSink>(
             links.count(|stats| stats.paused += 1);
         }
         let _paused = Paused::enter(&links.paused);
-        or(room.wait(), sleep(SINK_RETRY)).await;
+        or(capacity.wait(), sleep(SINK_RETRY)).await;
     }
     links.count(|stats| stats.received_frames += 1);
     if session.paused.get() {

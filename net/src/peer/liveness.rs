@@ -40,7 +40,7 @@ pub enum Due {
 #[derive(Clone, Debug)]
 pub struct Liveness {
     config: LivenessConfig,
-    heard_ms: u64,
+    received_ms: u64,
     sent_ms: u64,
     ticked_ms: u64,
     due_ms: u64,
@@ -50,12 +50,12 @@ impl Liveness {
     /// Creates the state for a connection that received data at `now_ms`.
     #[must_use]
     pub fn new(config: LivenessConfig, now_ms: u64) -> Self {
-        Self { config, heard_ms: now_ms, sent_ms: now_ms, ticked_ms: now_ms, due_ms: now_ms }
+        Self { config, received_ms: now_ms, sent_ms: now_ms, ticked_ms: now_ms, due_ms: now_ms }
     }
 
     /// Restarts the timeout, because data was received or this side was not reading until now.
     pub fn heard(&mut self, now_ms: u64) {
-        self.heard_ms = now_ms;
+        self.received_ms = now_ms;
     }
 
     /// Records that data was sent.
@@ -67,7 +67,7 @@ impl Liveness {
     /// the timeout expires if that is sooner.
     pub fn pause_ms(&mut self, now_ms: u64) -> u64 {
         let interval_ms = self.config.keepalive_ms.max(1);
-        let silent_ms = (self.heard_ms + self.config.timeout_ms).saturating_sub(now_ms);
+        let silent_ms = (self.received_ms + self.config.timeout_ms).saturating_sub(now_ms);
         let pause_ms = (interval_ms - now_ms % interval_ms).min(silent_ms.max(1));
         self.due_ms = now_ms + pause_ms;
         pause_ms
@@ -79,9 +79,9 @@ impl Liveness {
         let late_ms = now_ms.saturating_sub(self.due_ms);
         let before_ms = std::mem::replace(&mut self.ticked_ms, now_ms);
         if late_ms >= self.config.timeout_ms / 2 {
-            self.heard_ms = now_ms;
+            self.received_ms = now_ms;
         }
-        if now_ms.saturating_sub(self.heard_ms) >= self.config.timeout_ms {
+        if now_ms.saturating_sub(self.received_ms) >= self.config.timeout_ms {
             return Due::Silent;
         }
         // If nothing was sent since the last tick, waiting for the next tick would leave a gap of two

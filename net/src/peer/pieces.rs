@@ -60,12 +60,12 @@ impl Pieces {
     /// Returns the next piece, or `None` after the last one.
     pub(super) fn next(&mut self) -> Option<Frame> {
         let mut parts = Vec::new();
-        let mut room = PIECE_BYTES;
-        while room > 0
+        let mut free_bytes = PIECE_BYTES;
+        while free_bytes > 0
             && let Some(mut part) = self.rest.pop_front()
         {
-            let piece = part.split_to(room.min(part.len()));
-            room -= piece.len();
+            let piece = part.split_to(free_bytes.min(part.len()));
+            free_bytes -= piece.len();
             parts.push(piece);
             if !part.is_empty() {
                 self.rest.push_front(part);

@@ -76,11 +76,11 @@ impl SendQueue {
     /// another Raft group, is not large itself, and does not follow a large frame of its own group.
     pub fn pop_beside(&mut self, group: u64) -> Option<Frame> {
         let mut blocked = vec![group];
-        let place = self.frames.iter().position(|frame| {
+        let index = self.frames.iter().position(|frame| {
             blocked.extend(is_long(frame).then_some(frame.group));
             !blocked.contains(&frame.group)
         })?;
-        let frame = self.frames.remove(place)?;
+        let frame = self.frames.remove(index)?;
         self.bytes -= frame.wire_bytes();
         Some(frame)
     }
@@ -140,8 +140,8 @@ mod tests {
         for group in 0..3 {
             queue.push(frame(group, 10), 1).unwrap();
         }
-        let refused = queue.push(frame(3, 10), 1).unwrap_err();
-        assert_eq!((refused.frame.group, refused.reason), (3, NotSentReason::Full));
+        let rejected = queue.push(frame(3, 10), 1).unwrap_err();
+        assert_eq!((rejected.frame.group, rejected.reason), (3, NotSentReason::Full));
         assert_eq!(queue.len_bytes(), 3 * (HEADER_BYTES + 4 + 10));
         assert_eq!(queue.pop().unwrap().group, 0);
         assert_eq!(queue.push(frame(4, 900), 1).unwrap_err().reason, NotSentReason::Full);

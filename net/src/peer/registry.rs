@@ -53,14 +53,14 @@ pub struct Claim {
     /// yet.
     was_fresh: bool,
     admitted_ms: u64,
-    heard_ms: Arc<AtomicU64>,
+    received_ms: Arc<AtomicU64>,
     superseded: Arc<AtomicBool>,
 }
 
 impl Claim {
     /// Records that data was received from the peer.
     pub fn heard(&self, now_ms: u64) {
-        self.heard_ms.store(now_ms, Ordering::Relaxed);
+        self.received_ms.store(now_ms, Ordering::Relaxed);
     }
 
     /// Whether the connection must close, because the remote node has a newer connection or is no longer a
@@ -100,7 +100,7 @@ impl Claims {
         timeout_ms: u64,
     ) -> Admission {
         let rival = self.live.values().find(|claim| {
-            let alive = now_ms.saturating_sub(claim.heard_ms.load(Ordering::Relaxed)) < timeout_ms;
+            let alive = now_ms.saturating_sub(claim.received_ms.load(Ordering::Relaxed)) < timeout_ms;
             let same_node = claim.key.0 == theirs.node;
             let same_directory = claim.directory == theirs.directory;
             alive && (same_node || same_directory) && claim.incarnation != theirs.incarnation
@@ -127,7 +127,7 @@ impl Claims {
             incarnation: theirs.incarnation,
             was_fresh: theirs.cluster.is_none(),
             admitted_ms: now_ms,
-            heard_ms: Arc::new(AtomicU64::new(now_ms)),
+            received_ms: Arc::new(AtomicU64::new(now_ms)),
             superseded: Arc::default(),
         };
         self.live.insert(key, claim.clone());
@@ -180,12 +180,12 @@ struct State {
     ours: HandshakeMessage,
     members: Members,
     claims: Claims,
-    said: BTreeMap<(i32, Direction, RefusalCode), Said>,
+    logged: BTreeMap<(i32, Direction, RefusalCode), LoggedRefusal>,
 }
 
 /// When a refusal first occurred, and whether it has been logged.
 #[derive(Clone, Copy, Debug)]
-struct Said {
+struct LoggedRefusal {
     first_ms: u64,
     logged: bool,
 }
@@ -218,7 +218,7 @@ impl Registry {
             dialled_node: identity.node,
             address: identity.address.clone(),
         };
-        let state = State { ours, members, claims: Claims::default(), said: BTreeMap::new() };
+        let state = State { ours, members, claims: Claims::default(), logged: BTreeMap::new() };
         Arc::new(Self { state: Mutex::new(state), security })
     }
 
@@ -266,14 +266,14 @@ impl Registry {
         }
         let shown = transport.take_peer().flatten().unwrap_or_default();
         let known = self.lock().members.expected_host(theirs);
-        self.security.judge(shown.first(), theirs, known.as_deref(), dialled)?;
+        self.security.verify(shown.first(), theirs, known.as_deref(), dialled)?;
         if known.is_some() || dialled.is_some() {
             return Ok(());
         }
         self.security.check_new_node_host(theirs, self.lock().members.hosts.values().map(|host| &**host))
     }
 
-    pub(super) fn judge(&self, dialled: Option<i32>, theirs: &HandshakeMessage) -> Result<u16, Refusal> {
+    pub(super) fn verify(&self, dialled: Option<i32>, theirs: &HandshakeMessage) -> Result<u16, Refusal> {
         let state = self.lock();
         judge(&state.ours, &state.members, dialled, theirs)
     }
@@ -294,22 +294,22 @@ impl Registry {
         state.claims.release(claim);
         // A connection that was refused right after its handshake does not count as established, so its
         // refusal is not logged again.
-        let held_ms = claim.heard_ms.load(Ordering::Relaxed).saturating_sub(claim.admitted_ms);
+        let held_ms = claim.received_ms.load(Ordering::Relaxed).saturating_sub(claim.admitted_ms);
         if held_ms >= ESTABLISHED_AFTER_MS {
             let (node, direction, _) = claim.key;
-            state.said.retain(|key, _| (key.0, key.1) != (node, direction));
+            state.logged.retain(|key, _| (key.0, key.1) != (node, direction));
         }
     }
 
     /// Whether to log this refusal. Returns true if it has not been logged since the last established
     /// connection with the node. Each refusal is therefore logged once, rather than by every shard at every
     /// attempt.
-    pub(super) fn is_news(&self, node: i32, direction: Direction, code: RefusalCode, now_ms: u64) -> bool {
+    pub(super) fn should_log(&self, node: i32, direction: Direction, code: RefusalCode, now_ms: u64) -> bool {
         let wait_ms = if code == RefusalCode::DuplicateNode { DUPLICATE_AFTER_MS } else { 0 };
         self.should_log_refusal_after(wait_ms, node, direction, code, now_ms)
     }
 
-    /// Like `is_news`, for a refusal that is logged only after it has persisted for `wait_ms`.
+    /// Like `should_log`, for a refusal that is logged only after it has persisted for `wait_ms`.
     pub(super) fn should_log_refusal_after(
         &self,
         wait_ms: u64,
@@ -319,14 +319,16 @@ impl Registry {
         now_ms: u64,
     ) -> bool {
         let mut state = self.lock();
-        if state.said.len() >= LOGGED_REFUSALS_MAX {
-            state.said.clear();
+        if state.logged.len() >= LOGGED_REFUSALS_MAX {
+            state.logged.clear();
         }
-        let said =
-            state.said.entry((node, direction, code)).or_insert(Said { first_ms: now_ms, logged: false });
-        let is_news = !said.logged && now_ms.saturating_sub(said.first_ms) >= wait_ms;
-        said.logged |= is_news;
-        is_news
+        let logged = state
+            .logged
+            .entry((node, direction, code))
+            .or_insert(LoggedRefusal { first_ms: now_ms, logged: false });
+        let should_log = !logged.logged && now_ms.saturating_sub(logged.first_ms) >= wait_ms;
+        logged.logged |= should_log;
+        should_log
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
@@ -338,7 +340,7 @@ impl Registry {
 mod tests {
     use super::*;
 
-    fn greeting(node: i32, directory: u128, incarnation: u64) -> HandshakeMessage {
+    fn handshake(node: i32, directory: u128, incarnation: u64) -> HandshakeMessage {
         HandshakeMessage {
             versions: (1, 1),
             node,
@@ -372,19 +374,19 @@ mod tests {
     #[test]
     fn older_node_is_refused_after_the_minimum_version_is_raised() {
         let registry = open_registry();
-        let older = HandshakeMessage { versions: (VERSION_MIN, VERSION_MAX - 1), ..greeting(2, 20, 7) };
-        assert_eq!(registry.judge(None, &older), Ok(VERSION_MAX - 1));
+        let older = HandshakeMessage { versions: (VERSION_MIN, VERSION_MAX - 1), ..handshake(2, 20, 7) };
+        assert_eq!(registry.verify(None, &older), Ok(VERSION_MAX - 1));
         registry.refuse_below(VERSION_MAX);
-        let refusal = registry.judge(None, &older).unwrap_err();
-        assert!(refusal.code == RefusalCode::Version && refusal.text.contains("upgrade the older one"));
+        let rejection = registry.verify(None, &older).unwrap_err();
+        assert!(rejection.code == RefusalCode::Version && rejection.text.contains("upgrade the older one"));
         let newer = HandshakeMessage { versions: (VERSION_MIN, VERSION_MAX + 1), ..older };
-        assert_eq!(registry.judge(None, &newer), Ok(VERSION_MAX));
+        assert_eq!(registry.verify(None, &newer), Ok(VERSION_MAX));
     }
 
     #[test]
     fn a_newer_connection_waits_until_the_older_has_ended() {
         let mut claims = Claims::default();
-        let node = greeting(2, 20, 7);
+        let node = handshake(2, 20, 7);
         let Admission::Admitted(first) = admit(&mut claims, 0, &node, 0) else { panic!() };
         assert!(
             matches!(admit(&mut claims, 1, &node, 0), Admission::Admitted(_)),
@@ -406,16 +408,18 @@ mod tests {
     #[test]
     fn a_second_node_with_the_same_id_or_directory_is_refused_while_the_first_lives() {
         let mut claims = Claims::default();
-        let Admission::Admitted(first) = admit(&mut claims, 0, &greeting(2, 20, 7), 0) else { panic!() };
-        for rival in [greeting(2, 21, 8), greeting(2, 20, 8), greeting(3, 20, 8)] {
-            let Admission::Refused(refusal) = admit(&mut claims, 1, &rival, 499) else { panic!("{rival:?}") };
-            assert_eq!(refusal.code, RefusalCode::DuplicateNode);
+        let Admission::Admitted(first) = admit(&mut claims, 0, &handshake(2, 20, 7), 0) else { panic!() };
+        for rival in [handshake(2, 21, 8), handshake(2, 20, 8), handshake(3, 20, 8)] {
+            let Admission::Refused(rejection) = admit(&mut claims, 1, &rival, 499) else {
+                panic!("{rival:?}")
+            };
+            assert_eq!(rejection.code, RefusalCode::DuplicateNode);
         }
-        assert!(matches!(admit(&mut claims, 0, &greeting(3, 30, 9), 499), Admission::Admitted(_)));
+        assert!(matches!(admit(&mut claims, 0, &handshake(3, 30, 9), 499), Admission::Admitted(_)));
         first.heard(499);
-        assert!(matches!(admit(&mut claims, 0, &greeting(2, 20, 8), 998), Admission::Refused(_)));
+        assert!(matches!(admit(&mut claims, 0, &handshake(2, 20, 8), 998), Admission::Refused(_)));
         assert!(
-            matches!(admit(&mut claims, 0, &greeting(2, 20, 8), 999), Admission::Wait),
+            matches!(admit(&mut claims, 0, &handshake(2, 20, 8), 999), Admission::Wait),
             "the silent connection is replaced"
         );
     }
@@ -423,7 +427,7 @@ mod tests {
     #[test]
     fn a_former_member_is_cut_off() {
         let registry = open_registry();
-        let claims: Vec<Claim> = [greeting(2, 20, 1), greeting(3, 30, 1), greeting(4, 40, 1)]
+        let claims: Vec<Claim> = [handshake(2, 20, 1), handshake(3, 30, 1), handshake(4, 40, 1)]
             .iter()
             .map(|theirs| match registry.admit(Direction::In, 0, theirs, 0, 500) {
                 Admission::Admitted(claim) => claim,
@@ -442,32 +446,34 @@ mod tests {
     #[test]
     fn refusal_is_logged_once_until_a_connection_is_established() {
         let registry = open_registry();
-        let is_news = |code| registry.is_news(2, Direction::Out, code, 0);
-        assert!(is_news(RefusalCode::Cluster));
-        assert!(!is_news(RefusalCode::Cluster));
-        assert!(is_news(RefusalCode::Version));
-        for (now_ms, is_news) in [(0, false), (4_999, false), (5_000, true), (5_001, false)] {
-            let duplicate = registry.is_news(2, Direction::In, RefusalCode::DuplicateNode, now_ms);
-            assert_eq!(duplicate, is_news, "at {now_ms} ms");
+        let should_log = |code| registry.should_log(2, Direction::Out, code, 0);
+        assert!(should_log(RefusalCode::Cluster));
+        assert!(!should_log(RefusalCode::Cluster));
+        assert!(should_log(RefusalCode::Version));
+        for (now_ms, should_log) in [(0, false), (4_999, false), (5_000, true), (5_001, false)] {
+            let duplicate = registry.should_log(2, Direction::In, RefusalCode::DuplicateNode, now_ms);
+            assert_eq!(duplicate, should_log, "at {now_ms} ms");
         }
-        for (now_ms, is_news) in [(0, false), (99, false), (100, true), (101, false)] {
+        for (now_ms, should_log) in [(0, false), (99, false), (100, true), (101, false)] {
             let code = RefusalCode::Untrusted;
             assert_eq!(
                 registry.should_log_refusal_after(100, 2, Direction::Out, code, now_ms),
-                is_news,
+                should_log,
                 "at {now_ms} ms"
             );
         }
-        for (heard_ms, is_news_again) in [(ESTABLISHED_AFTER_MS - 1, false), (ESTABLISHED_AFTER_MS, true)] {
-            let admission = registry.admit(Direction::Out, 0, &greeting(2, 20, 1), 0, 500);
-            let Admission::Admitted(claim) = admission else { panic!() };
-            claim.heard(heard_ms);
+        for (received_ms, should_log_again) in
+            [(ESTABLISHED_AFTER_MS - 1, false), (ESTABLISHED_AFTER_MS, true)]
+        {
+            let verification = registry.admit(Direction::Out, 0, &handshake(2, 20, 1), 0, 500);
+            let Admission::Admitted(claim) = verification else { panic!() };
+            claim.heard(received_ms);
             registry.release(&claim);
-            assert_eq!(is_news(RefusalCode::Cluster), is_news_again);
+            assert_eq!(should_log(RefusalCode::Cluster), should_log_again);
         }
         for node in 0..10_000 {
-            registry.is_news(node, Direction::In, RefusalCode::Stranger, 0);
+            registry.should_log(node, Direction::In, RefusalCode::Stranger, 0);
         }
-        assert!(registry.lock().said.len() <= LOGGED_REFUSALS_MAX);
+        assert!(registry.lock().logged.len() <= LOGGED_REFUSALS_MAX);
     }
 }

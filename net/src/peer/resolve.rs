@@ -24,7 +24,7 @@ pub(super) async fn resolve(address: &str) -> Option<Vec<SocketAddr>> {
     }
     let _outstanding = safety::outstanding();
     let (sender, unbound) = mailbox(1).ok()?;
-    let mut answer = unbound.bind().ok()?;
+    let mut response = unbound.bind().ok()?;
     let name = address.to_owned();
     let lookup = move || {
         let found = name.to_socket_addrs().ok().map(|found| found.take(ADDRESSES_MAX).collect());
@@ -32,5 +32,5 @@ pub(super) async fn resolve(address: &str) -> Option<Vec<SocketAddr>> {
         let _ = sender.try_send(found);
     };
     thread::Builder::new().name("resolve".to_owned()).spawn(lookup).ok()?;
-    answer.recv().await
+    response.recv().await
 }

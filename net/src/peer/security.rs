@@ -8,7 +8,7 @@
 //! - The dialling side never falls back to plaintext.
 //! - A certificate from the trusted CA is not enough, because clients and other nodes also have such
 //!   certificates. The certificate must also be valid for the host of the node that the peer claims to be
-//!   ([`LinkSecurity::judge`]).
+//!   ([`LinkSecurity::verify`]).
 //! - A new node must be on the host of a known node, or on a host that is allowed to join
 //!   ([`LinkSecurity::check_new_node_host`]).
 
@@ -125,8 +125,8 @@ impl LinkSecurity {
             return tls.map(|tls| Some(tls.server));
         }
         if self.mode() == LinkMode::Require {
-            let refusal = Refusal::new(RefusalCode::Untrusted, PLAIN_TO_TLS.to_owned());
-            return Err(DownReason::RefusedByUs(refusal));
+            let rejection = Refusal::new(RefusalCode::Untrusted, PLAIN_TO_TLS.to_owned());
+            return Err(DownReason::RefusedByUs(rejection));
         }
         Ok(None)
     }
@@ -134,7 +134,7 @@ impl LinkSecurity {
     /// Verifies that the peer's certificate belongs to the node named in its handshake. The certificate is
     /// checked against the first of these hosts that is available: `known` (the host that the cluster has
     /// recorded for the node), the host in the handshake, and the dialled host.
-    pub(super) fn judge(
+    pub(super) fn verify(
         &self,
         shown: Option<&CertificateDer<'_>>,
         theirs: &HandshakeMessage,
@@ -143,19 +143,19 @@ impl LinkSecurity {
     ) -> Result<(), Refusal> {
         let Some(secured) = &self.secured else { return Ok(()) };
         let node = theirs.node;
-        let refuse = |text| Err(Refusal::new(RefusalCode::Untrusted, text));
+        let reject = |text| Err(Refusal::new(RefusalCode::Untrusted, text));
         let Some(certificate) = shown else {
-            return refuse(format!("node {node} presented no certificate: configure one on that node"));
+            return reject(format!("node {node} presented no certificate: configure one on that node"));
         };
         let Some(host) = known.or_else(|| theirs.address.as_deref().map(host_of)).or(dialled) else {
-            return refuse(format!(
+            return reject(format!(
                 "node {node} is unknown and sent no address to verify its certificate against"
             ));
         };
         if (secured.is_for_host)(certificate, host) {
             return Ok(());
         }
-        refuse(format!(
+        reject(format!(
             "a peer claiming to be node {node} presented a certificate that is not for {host}, the host of \
              that node: issue its certificate with -addext subjectAltName=DNS:{host}, or IP:{host}"
         ))

@@ -84,24 +84,24 @@ impl Session {
     }
 
     /// Handles the reply to a probe, which also completes all earlier probes.
-    pub(super) fn probe_answered(&self, number: u64) {
+    pub(super) fn on_probe_reply(&self, number: u64) {
         loop {
             let mut probes = self.probes.borrow_mut();
-            if probes.front().is_none_or(|(asked, _)| *asked > number) {
+            if probes.front().is_none_or(|(requested, _)| *requested > number) {
                 return;
             }
-            let answered = probes.pop_front();
+            let responded = probes.pop_front();
             // Release the borrow before waking the waiter, because waking may run code that sends another
             // probe.
             drop(probes);
-            if let Some((_, sender)) = answered {
+            if let Some((_, sender)) = responded {
                 sender.send(());
             }
         }
     }
 
     /// Echoes a probe.
-    pub(super) fn answer_probe(&self, number: u64) {
+    pub(super) fn echo_probe(&self, number: u64) {
         self.enqueue_control(Frame::new(KIND_PROBE, 0, number));
         self.wake_sender.notify();
     }
@@ -134,7 +134,7 @@ impl Session {
         self.note_sent(sent);
         match outcome {
             Sent::All => return Ok(()),
-            Sent::Turn => {
+            Sent::Yield => {
                 yield_now().await;
                 return Ok(());
             }
@@ -154,8 +154,8 @@ impl Session {
     }
 
     /// Sends the refusal if the socket accepts it without waiting, and closes the connection.
-    pub(super) fn refuse(self, refusal: &Refusal) {
-        self.enqueue_control(refusal.to_frame());
+    pub(super) fn reject(self, rejection: &Refusal) {
+        self.enqueue_control(rejection.to_frame());
         // Best effort: the connection closes even if the peer does not accept this small frame.
         let _ = self.socket.send(&mut self.out.borrow_mut());
         self.socket.finish();

@@ -28,7 +28,7 @@ use crate::rt::executor::yield_now;
 use crate::rt::executor::{Shards, ShardsConfig, run_shards, sleep, spawn};
 use crate::rt::mailbox::{Sender, mailbox};
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 fn config() -> PeerConfig {
     PeerConfig {
@@ -42,7 +42,7 @@ fn config() -> PeerConfig {
 
 /// Uses a long liveness timeout, so that the timeout is not triggered by a stalled machine or by a fake node
 /// that sends no keepalives.
-fn patient_config() -> PeerConfig {
+fn long_timeout_config() -> PeerConfig {
     PeerConfig { liveness: LivenessConfig { keepalive_ms: 60, timeout_ms: 5_000 }, ..config() }
 }
 
@@ -103,7 +103,7 @@ fn identity(node: i32) -> Identity {
     }
 }
 
-fn open_door() -> Members {
+fn any_member() -> Members {
     Members { admits_strangers: true, ..Members::default() }
 }
 
@@ -113,7 +113,7 @@ impl Node {
     }
 
     fn start_at(identity: &Identity, config: PeerConfig, address: SocketAddr) -> Self {
-        Self::serve(Registry::new(identity, open_door()), config, address)
+        Self::serve(Registry::new(identity, any_member()), config, address)
     }
 
     fn serve(registry: Arc<Registry>, config: PeerConfig, address: SocketAddr) -> Self {
@@ -150,7 +150,7 @@ impl Node {
         let (sender, receiver) = mpsc::channel();
         let order: Command = Some(Box::new(move |shard| sender.send(act(shard)).unwrap()));
         self.commands.try_send(order).ok().unwrap();
-        receiver.recv_timeout(PATIENCE).unwrap()
+        receiver.recv_timeout(TIMEOUT).unwrap()
     }
 
     fn dial(&self, node: i32, address: &str) -> mpsc::Receiver<LinkEvent> {
@@ -176,7 +176,7 @@ impl Node {
     }
 
     fn wait_for(&self, what: &str, condition: impl Fn(&mut OnShard) -> bool + Clone + Send + 'static) {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         while !self.run(condition.clone()) {
             assert!(Instant::now() < deadline, "timed out waiting for this condition: {what}");
             std::thread::sleep(Duration::from_millis(2));
@@ -196,7 +196,7 @@ impl Drop for Node {
 }
 
 fn next(events: &mpsc::Receiver<LinkEvent>) -> LinkEvent {
-    events.recv_timeout(PATIENCE).expect("an event of the peer connection")
+    events.recv_timeout(TIMEOUT).expect("an event of the peer connection")
 }
 
 fn up(events: &mpsc::Receiver<LinkEvent>) -> PeerInfo {
@@ -223,7 +223,7 @@ struct Fake {
 
 impl Fake {
     fn new(stream: TcpStream) -> Self {
-        stream.set_read_timeout(Some(PATIENCE)).unwrap();
+        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
         Self { stream, decoder: Decoder::default() }
     }
 
@@ -236,8 +236,8 @@ impl Fake {
         self.stream.write_all(&bytes).unwrap();
     }
 
-    fn greet(&mut self, greeting: HandshakeMessage) -> Frame {
-        self.send(greeting.to_frame(KIND_HELLO), 0);
+    fn exchange_handshakes(&mut self, handshake: HandshakeMessage) -> Frame {
+        self.send(handshake.to_frame(KIND_HELLO), 0);
         self.receive().expect("a response to the handshake")
     }
 
@@ -263,7 +263,7 @@ fn wire(frame: Frame, version: u16) -> Vec<u8> {
     bytes
 }
 
-fn greeting(node: i32) -> HandshakeMessage {
+fn handshake(node: i32) -> HandshakeMessage {
     HandshakeMessage {
         versions: (1, 1),
         node,
@@ -320,7 +320,7 @@ fn mixed_length(number: u64) -> usize {
 fn a_hundred_thousand_frames_in_order() {
     const COUNT: u64 = 100_000;
     // A debug build on a shared machine is slow to checksum 32 MiB.
-    let patient = patient_config();
+    let patient = long_timeout_config();
     let (one, two) = (Node::start(&identity(1), patient), Node::start(&identity(2), patient));
     let pattern = pattern(32 << 20);
     let (done, all_there) = mpsc::channel();
@@ -348,7 +348,7 @@ fn a_hundred_thousand_frames_in_order() {
     let peer = up(&events);
     assert_eq!((peer.node, peer.directory, peer.shard_count), (2, Uuid::from_u128(2), 1));
     one.run(move |shard| spawn(send_many(shard.link.clone().unwrap(), pattern, COUNT, mixed_length)));
-    let result = all_there.recv_timeout(PATIENCE * 2);
+    let result = all_there.recv_timeout(TIMEOUT * 2);
     let event = events.try_recv();
     let stats = one.run(|shard| shard.link.as_ref().unwrap().stats());
     assert!(
@@ -375,8 +375,8 @@ fn stopped_node_is_detected_immediately_and_reconnected() {
     // Detected by the closed socket. The liveness timeout would report `Silent`.
     assert_eq!(down(&events), DownReason::Closed);
     assert_eq!(down(&events), DownReason::ConnectionRefused);
-    let refused = one.run(|shard| shard.link.as_ref().unwrap().try_send(Frame::new(1, 0, 1)).unwrap_err());
-    assert_eq!(refused.reason, NotSentReason::Down);
+    let rejected = one.run(|shard| shard.link.as_ref().unwrap().try_send(Frame::new(1, 0, 1)).unwrap_err());
+    assert_eq!(rejected.reason, NotSentReason::Down);
     std::thread::sleep(Duration::from_millis(300));
     assert!(events.try_recv().is_err(), "repeated failed attempts were each reported");
     let two = Node::start_at(&identity(2), config(), address);
@@ -392,7 +392,7 @@ fn stopped_node_is_detected_immediately_and_reconnected() {
 
 #[test]
 fn every_address_of_a_name_and_the_alternative_address_are_tried() {
-    let [one, two, three] = [1, 2, 3].map(|node| Node::start(&identity(node), patient_config()));
+    let [one, two, three] = [1, 2, 3].map(|node| Node::start(&identity(node), long_timeout_config()));
     let events = one.dial(2, &format!("two-addresses.test:{}", two.address.port()));
     assert_eq!((down(&events), up(&events).node), (DownReason::ConnectionRefused, 2));
 
@@ -420,7 +420,7 @@ fn full_sink_causes_backpressure_but_no_liveness_timeout() {
         let result = one.run(move |shard| {
             let link = shard.link.as_ref().unwrap();
             assert!(link.waiting().1 <= 4 << 20);
-            link.try_send(frame).map_err(|refused| refused.reason)
+            link.try_send(frame).map_err(|rejected| rejected.reason)
         });
         match result {
             Ok(()) => (sent, full_since) = (sent + 1, None),
@@ -458,8 +458,8 @@ fn refusals_are_reported_on_both_sides() {
         let dialling = Node::start(&one, config());
         let listening = Node::start(&other, config());
         let events = dialling.dial(dialled, &listening.address.to_string());
-        let DownReason::RefusedByPeer(refusal) = down(&events) else { panic!("{code:?}") };
-        assert_eq!(refusal.code, code, "{refusal}");
+        let DownReason::RefusedByPeer(rejection) = down(&events) else { panic!("{code:?}") };
+        assert_eq!(rejection.code, code, "{rejection}");
         listening.wait_for("the refusal is counted", |shard| shard.incoming.stats().refused >= 1);
     }
 }
@@ -471,15 +471,15 @@ fn dialling_side_can_refuse_and_sends_the_reason() {
         Members { nodes: BTreeMap::from([(2, Some(Uuid::from_u128(99)))]), ..Members::default() };
     one.registry.set_members(registered);
     let events = one.dial(2, &two.address.to_string());
-    let DownReason::RefusedByUs(refusal) = down(&events) else { panic!() };
-    assert_eq!(refusal.code, RefusalCode::Directory);
+    let DownReason::RefusedByUs(rejection) = down(&events) else { panic!() };
+    assert_eq!(rejection.code, RefusalCode::Directory);
     two.wait_for("the other side receives the refusal", |shard| {
         let ends = shard.sink.ends.borrow();
         matches!(ends.first(), Some((1, DownReason::RefusedByPeer(r))) if r.code == RefusalCode::Directory)
     });
     // Once the members are corrected, the connection comes up by itself. A node that is no longer a member is
     // disconnected.
-    one.registry.set_members(open_door());
+    one.registry.set_members(any_member());
     up(&events);
     one.registry.set_members(Members::default());
     assert_eq!(down(&events), DownReason::Superseded);
@@ -489,23 +489,26 @@ fn dialling_side_can_refuse_and_sends_the_reason() {
 fn another_version_is_refused_in_a_frame_that_any_version_reads() {
     let one = Node::start(&identity(1), config());
     let mut fake = Fake::dial(one.address);
-    let answer = fake.greet(HandshakeMessage { versions: (90, 91), ..greeting(2) });
-    assert_eq!(answer.kind, KIND_REFUSAL);
-    assert_eq!(Refusal::from_frame(&answer).code, RefusalCode::Version);
+    let response = fake.exchange_handshakes(HandshakeMessage { versions: (90, 91), ..handshake(2) });
+    assert_eq!(response.kind, KIND_REFUSAL);
+    assert_eq!(Refusal::from_frame(&response).code, RefusalCode::Version);
     assert!(fake.receive().is_none());
 }
 
 #[test]
 fn a_second_node_with_an_id_in_use_is_refused_and_a_second_connection_replaces_the_first() {
-    let one = Node::start(&identity(1), patient_config());
+    let one = Node::start(&identity(1), long_timeout_config());
     let mut first = Fake::dial(one.address);
-    assert_eq!(first.greet(greeting(2)).kind, KIND_WELCOME);
+    assert_eq!(first.exchange_handshakes(handshake(2)).kind, KIND_WELCOME);
     let mut rival = Fake::dial(one.address);
-    let answer =
-        rival.greet(HandshakeMessage { incarnation: 6, directory: Uuid::from_u128(77), ..greeting(2) });
-    assert_eq!(Refusal::from_frame(&answer).code, RefusalCode::DuplicateNode);
+    let response = rival.exchange_handshakes(HandshakeMessage {
+        incarnation: 6,
+        directory: Uuid::from_u128(77),
+        ..handshake(2)
+    });
+    assert_eq!(Refusal::from_frame(&response).code, RefusalCode::DuplicateNode);
     let mut second = Fake::dial(one.address);
-    assert_eq!(second.greet(greeting(2)).kind, KIND_WELCOME);
+    assert_eq!(second.exchange_handshakes(handshake(2)).kind, KIND_WELCOME);
     assert!(first.receive().is_none(), "the first connection is still open");
     second.send(Frame { source_shard: 1, ..Frame::new(1, 0, 42) }, 1);
     one.wait_for("the second connection's frame arrives", |shard| shard.sink.frames.borrow().len() == 1);
@@ -514,26 +517,26 @@ fn a_second_node_with_an_id_in_use_is_refused_and_a_second_connection_replaces_t
 
 #[test]
 fn a_connection_that_breaks_the_protocol_is_closed_and_others_are_not_harmed() {
-    let one = Node::start(&identity(1), patient_config());
+    let one = Node::start(&identity(1), long_timeout_config());
     let good = Frame { source_shard: 1, parts: vec![Bytes::from_static(b"payload")], ..Frame::new(1, 0, 1) };
-    let mut damaged = wire(good.clone(), 1);
-    *damaged.last_mut().unwrap() ^= 1;
+    let mut corrupt = wire(good.clone(), 1);
+    *corrupt.last_mut().unwrap() ^= 1;
     let breaches: [(Vec<u8>, &str); 4] = [
-        (damaged, "fails its checksum"),
+        (corrupt, "fails its checksum"),
         (wire(Frame { source_shard: 0, ..good.clone() }, 1), "source shard differs"),
         (wire(good.clone(), 2), "version 2"),
-        (wire(greeting(2).to_frame(KIND_HELLO), 0), "second handshake"),
+        (wire(handshake(2).to_frame(KIND_HELLO), 0), "second handshake"),
     ];
     for (bytes, expected) in breaches {
         let mut fake = Fake::dial(one.address);
-        assert_eq!(fake.greet(greeting(2)).kind, KIND_WELCOME);
+        assert_eq!(fake.exchange_handshakes(handshake(2)).kind, KIND_WELCOME);
         fake.stream.write_all(&bytes).unwrap();
         assert!(fake.receive().is_none());
         let (node, reason) = one.run(|shard| shard.sink.ends.borrow_mut().pop().unwrap());
         assert!(node == 2 && reason.to_string().contains(expected), "{reason}");
     }
     let mut fake = Fake::dial(one.address);
-    fake.greet(greeting(2));
+    fake.exchange_handshakes(handshake(2));
     fake.send(Frame { target_shard: 1, ..good.clone() }, 1);
     fake.send(good, 1);
     one.wait_for("the good frame arrives", |shard| shard.sink.frames.borrow().len() == 1);
@@ -543,7 +546,7 @@ fn a_connection_that_breaks_the_protocol_is_closed_and_others_are_not_harmed() {
 #[test]
 fn garbage_and_incomplete_handshakes_are_closed_in_time() {
     let one = Node::start(&identity(1), config());
-    let hello = wire(greeting(2).to_frame(KIND_HELLO), 0);
+    let hello = wire(handshake(2).to_frame(KIND_HELLO), 0);
     let mut inputs: Vec<Vec<u8>> =
         (0..hello.len()).step_by(9).map(|length| hello[..length].to_vec()).collect();
     inputs.push(b"GET / HTTP/1.1\r\n\r\n".to_vec());
@@ -574,19 +577,19 @@ fn connection_stalled_within_a_frame_hits_the_liveness_or_frame_timeout() {
     let frame = Frame { source_shard: 1, parts: vec![vec![0; 5_000].into()], ..Frame::new(1, 0, 1) };
     let bytes = wire(frame, 1);
     let mut silent = Fake::dial(one.address);
-    silent.greet(greeting(2));
+    silent.exchange_handshakes(handshake(2));
     silent.stream.write_all(&bytes[..1_000]).unwrap();
     assert!(silent.receive().is_none());
     assert_eq!(one.run(|shard| shard.sink.ends.borrow_mut().pop().unwrap().1), DownReason::Silent);
     let mut slow = Fake::dial(one.address);
-    slow.greet(greeting(2));
+    slow.exchange_handshakes(handshake(2));
     let began = Instant::now();
     for byte in &bytes {
         if slow.stream.write_all(&[*byte]).is_err() {
             break;
         }
         std::thread::sleep(Duration::from_millis(20));
-        assert!(began.elapsed() < PATIENCE, "a slow sender is never timed out");
+        assert!(began.elapsed() < TIMEOUT, "a slow sender is never timed out");
     }
     assert_eq!(one.run(|shard| shard.sink.ends.borrow_mut().pop().unwrap().1), DownReason::Stalled);
 }
@@ -604,7 +607,10 @@ fn dialled_node_that_stalls_or_falls_silent_times_out() {
     assert_eq!(HandshakeMessage::from_frame(&hello).unwrap().dialled_node, 2);
     // Measure from before the handshake, because this thread may learn late that the connection is up.
     let since = Instant::now();
-    fake.send(HandshakeMessage { source_shard: 0, dialled_node: 2, ..greeting(2) }.to_frame(KIND_WELCOME), 0);
+    fake.send(
+        HandshakeMessage { source_shard: 0, dialled_node: 2, ..handshake(2) }.to_frame(KIND_WELCOME),
+        0,
+    );
     let peer = up(&events);
     assert_eq!((peer.node, peer.shard_count), (2, 2));
     assert_eq!(down(&events), DownReason::Silent);
@@ -615,21 +621,21 @@ fn dialled_node_that_stalls_or_falls_silent_times_out() {
 fn probe(node: &Node) -> mpsc::Receiver<Option<()>> {
     let (sender, receiver) = mpsc::channel();
     node.run(move |shard| {
-        let answer = shard.link.as_ref().unwrap().probe().expect("the peer connection is up");
-        spawn(async move { sender.send(answer.await).unwrap() });
+        let response = shard.link.as_ref().unwrap().probe().expect("the peer connection is up");
+        spawn(async move { sender.send(response.await).unwrap() });
     });
     receiver
 }
 
 #[test]
 fn live_node_answers_a_probe_and_disconnect_fails_it() {
-    let one = Node::start(&identity(1), patient_config());
-    let two = Node::start(&identity(2), patient_config());
+    let one = Node::start(&identity(1), long_timeout_config());
+    let two = Node::start(&identity(2), long_timeout_config());
     let events = one.dial(2, &two.address.to_string());
     up(&events);
     let probes: Vec<_> = (0..3).map(|_| probe(&one)).collect();
-    for answer in probes {
-        assert_eq!(answer.recv_timeout(PATIENCE), Ok(Some(())));
+    for response in probes {
+        assert_eq!(response.recv_timeout(TIMEOUT), Ok(Some(())));
     }
 
     // This node completes the handshake and then sends nothing.
@@ -644,15 +650,18 @@ fn live_node_answers_a_probe_and_disconnect_fails_it() {
         one.run(|shard| shard.link.as_ref().unwrap().probe().is_none()),
         "the peer connection is not up yet"
     );
-    fake.send(HandshakeMessage { source_shard: 0, dialled_node: 3, ..greeting(3) }.to_frame(KIND_WELCOME), 0);
+    fake.send(
+        HandshakeMessage { source_shard: 0, dialled_node: 3, ..handshake(3) }.to_frame(KIND_WELCOME),
+        0,
+    );
     up(&events);
-    let answer = probe(&one);
-    let asked = fake.receive().expect("the probe");
-    assert_eq!((asked.kind, asked.group), (KIND_PROBE, 1));
+    let response = probe(&one);
+    let requested = fake.receive().expect("the probe");
+    assert_eq!((requested.kind, requested.group), (KIND_PROBE, 1));
     // A reply with the wrong probe number is ignored.
     fake.send(Frame::new(KIND_PROBE, 0, 0), 0);
     drop(fake);
-    assert_eq!(answer.recv_timeout(PATIENCE), Ok(None));
+    assert_eq!(response.recv_timeout(TIMEOUT), Ok(None));
 }
 
 /// `cargo test --release -p chronik-net peer::tests::throughput -- --ignored --nocapture`
@@ -676,7 +685,7 @@ fn throughput() {
         let (began, cpu_before) = (Instant::now(), (cpu(&one), cpu(&two)));
         let pattern = pattern(bytes);
         one.run(move |shard| spawn(send_many(shard.link.clone().unwrap(), pattern, count, move |_| bytes)));
-        all_there.recv_timeout(PATIENCE * 4).unwrap();
+        all_there.recv_timeout(TIMEOUT * 4).unwrap();
         let seconds = began.elapsed().as_secs_f64();
         let cpu_us = |now: u64, before: u64| (now - before) as f64 / 1e3 / count as f64;
         let line = format!(

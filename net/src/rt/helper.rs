@@ -143,16 +143,16 @@ mod tests {
         let (sender, _unbound) = mailbox::<()>(4).unwrap();
         let (release, gate) = channel::bounded::<()>(0);
         let pool = HelperPool::start("slow", 1, 1, &sender).unwrap();
-        let mut refused = false;
+        let mut rejected = false;
         for _ in 0..3 {
             let gate = gate.clone();
-            refused |= pool
+            rejected |= pool
                 .try_submit(Box::new(move || {
                     let _ = gate.recv();
                 }))
                 .is_err();
         }
-        assert!(refused, "one thread with a queue of one job must not accept three jobs");
+        assert!(rejected, "one thread with a queue of one job must not accept three jobs");
         drop(release);
         pool.join();
     }

@@ -26,7 +26,7 @@ pub const QUIET_INTERVAL_MS: u64 = 1_000;
 /// Number of consecutive short intervals without outstanding work after which the timer switches to the long
 /// interval. Switching back requires running a task, and a busy shard should not pay that cost for each
 /// request.
-const CALM_INTERVALS: u32 = 10;
+const IDLE_INTERVALS: u32 = 10;
 /// Threshold for `rescues`. A mailbox wake-up is counted if it was signalled more than this long before a
 /// tick, but was delivered only after that tick.
 const PROMPT_NS: u64 = 1_000_000;
@@ -73,10 +73,10 @@ pub fn stats() -> SafetyStats {
     if let Some(worst_tick_late_ns) = event_loop::worst_late_ns() {
         return SafetyStats { worst_tick_late_ns, ..SafetyStats::default() };
     }
-    with(|keeper| SafetyStats {
-        ticks: keeper.ticks.get(),
-        rescues: keeper.rescues.get(),
-        worst_tick_late_ns: keeper.worst_tick_late_ns.get(),
+    with(|timekeeper| SafetyStats {
+        ticks: timekeeper.ticks.get(),
+        rescues: timekeeper.rescues.get(),
+        worst_tick_late_ns: timekeeper.worst_tick_late_ns.get(),
     })
     .unwrap_or_default()
 }
@@ -91,16 +91,16 @@ pub struct Outstanding {
 /// flight, an I/O operation, or an awaited reply from another shard.
 #[must_use]
 pub fn outstanding() -> Outstanding {
-    with(|keeper| {
-        keeper.outstanding.set(keeper.outstanding.get() + 1);
-        keeper.touch();
+    with(|timekeeper| {
+        timekeeper.outstanding.set(timekeeper.outstanding.get() + 1);
+        timekeeper.touch();
     });
     Outstanding { _private: () }
 }
 
 impl Drop for Outstanding {
     fn drop(&mut self) {
-        with(|keeper| keeper.outstanding.set(keeper.outstanding.get().saturating_sub(1)));
+        with(|timekeeper| timekeeper.outstanding.set(timekeeper.outstanding.get().saturating_sub(1)));
     }
 }
 
@@ -115,41 +115,41 @@ impl Timekeeper {
 
 /// Records that a mailbox woke at `now_ns` after being signalled at `signalled_ns`.
 pub(super) fn note_wake(signalled_ns: u64, now_ns: u64) {
-    with(|keeper| {
-        keeper.touch();
-        let due_ns = keeper.due_ns.get();
+    with(|timekeeper| {
+        timekeeper.touch();
+        let due_ns = timekeeper.due_ns.get();
         if signalled_ns + PROMPT_NS < due_ns && due_ns <= now_ns {
-            keeper.rescues.set(keeper.rescues.get() + 1);
+            timekeeper.rescues.set(timekeeper.rescues.get() + 1);
         }
     });
 }
 
 /// Starts the timer of the calling shard; it ends with the executor.
 pub(super) fn start() {
-    let keeper = Rc::new(Timekeeper::default());
-    TIMEKEEPER.with(|cell| *cell.borrow_mut() = Some(keeper.clone()));
-    spawn(run(keeper));
+    let timekeeper = Rc::new(Timekeeper::default());
+    TIMEKEEPER.with(|cell| *cell.borrow_mut() = Some(timekeeper.clone()));
+    spawn(run(timekeeper));
 }
 
-async fn run(keeper: Rc<Timekeeper>) {
+async fn run(timekeeper: Rc<Timekeeper>) {
     let mut calm_intervals = 0;
     loop {
-        let quiet = calm_intervals >= CALM_INTERVALS;
-        keeper.quiet.set(quiet);
+        let quiet = calm_intervals >= IDLE_INTERVALS;
+        timekeeper.quiet.set(quiet);
         let interval_ms = if quiet { QUIET_INTERVAL_MS } else { ACTIVE_INTERVAL_MS };
-        keeper.due_ns.set(clock::monotonic_ns() + interval_ms * 1_000_000);
+        timekeeper.due_ns.set(clock::monotonic_ns() + interval_ms * 1_000_000);
         let tick = async {
             sleep(Duration::from_millis(interval_ms)).await;
         };
         if quiet {
-            future::or(tick, keeper.restart.wait()).await;
+            future::or(tick, timekeeper.restart.wait()).await;
         } else {
             tick.await;
         }
-        keeper.ticks.set(keeper.ticks.get() + 1);
-        let late_ns = clock::monotonic_ns().saturating_sub(keeper.due_ns.get());
-        keeper.worst_tick_late_ns.set(keeper.worst_tick_late_ns.get().max(late_ns));
-        let active = keeper.touched.take() || keeper.outstanding.get() > 0;
+        timekeeper.ticks.set(timekeeper.ticks.get() + 1);
+        let late_ns = clock::monotonic_ns().saturating_sub(timekeeper.due_ns.get());
+        timekeeper.worst_tick_late_ns.set(timekeeper.worst_tick_late_ns.get().max(late_ns));
+        let active = timekeeper.touched.take() || timekeeper.outstanding.get() > 0;
         calm_intervals = if active { 0 } else { calm_intervals.saturating_add(1) };
     }
 }

@@ -135,9 +135,9 @@ impl OutQueue {
         }
         let mut joined = Vec::with_capacity(joined_bytes.min(self.bytes));
         for slice in &self.slices {
-            let room = joined_bytes - joined.len();
-            joined.extend_from_slice(&slice[..slice.len().min(room)]);
-            if slice.len() >= room {
+            let free_bytes = joined_bytes - joined.len();
+            joined.extend_from_slice(&slice[..slice.len().min(free_bytes)]);
+            if slice.len() >= free_bytes {
                 break;
             }
         }

@@ -54,7 +54,7 @@ impl Driver {
     pub fn held_by_all(&self, group: RaftGroupId, own: RaftIndex) -> Option<RaftIndex> {
         let group = self.group(group)?;
         let (raft, configuration) = (&group.node.raft, &group.storage().configuration);
-        let mut settled_at = group.members_settled_at?;
+        let mut settled_at = group.members_stable_at?;
         if is_planted(Bug::EarlyAfterChange) {
             settled_at = RaftIndex(0);
         } else if raft.has_pending_conf() || !configuration.voters_outgoing.is_empty() {
@@ -78,12 +78,12 @@ impl Driver {
 }
 
 impl Group {
-    /// Sets `members_settled_at` to the index of the first entry after an election or a membership change.
+    /// Sets `members_stable_at` to the index of the first entry after an election or a membership change.
     /// That entry reaches each voter together with a commit index that covers all membership changes so far.
     /// A voter that has synced the entry therefore recovers the current membership.
-    pub(super) fn note_members_settled(&mut self) {
-        if self.members_settled_at.is_none() && matches!(self.leadership(), Leadership::Leader { .. }) {
-            self.members_settled_at = Some(self.last_index().next());
+    pub(super) fn note_members_changed(&mut self) {
+        if self.members_stable_at.is_none() && matches!(self.leadership(), Leadership::Leader { .. }) {
+            self.members_stable_at = Some(self.last_index().next());
         }
     }
 }

@@ -5,25 +5,25 @@ use chronik_wal::types::{PeerId, RaftGroupId, WalWriteNumber};
 use super::{Driver, Outgoing};
 
 impl Driver {
-    /// Records that every WAL write up to `turn` is durable. The next [`Driver::run_ready`] returns the
+    /// Records that every WAL write up to `write_number` is durable. The next [`Driver::run_ready`] returns the
     /// messages that waited for these writes and the entries that are committed as a result.
-    pub fn on_durable(&mut self, turn: WalWriteNumber) {
+    pub fn on_durable(&mut self, write_number: WalWriteNumber) {
         while let Some((awaited, group)) = self.awaited.front().copied() {
-            if awaited > turn {
+            if awaited > write_number {
                 return;
             }
             self.awaited.pop_front();
             if let Some(slot) = self.slot_of(group) {
-                self.group_durable(slot, group, turn);
+                self.group_durable(slot, group, write_number);
             }
         }
     }
 
-    fn group_durable(&mut self, slot: usize, id: RaftGroupId, turn: WalWriteNumber) {
+    fn group_durable(&mut self, slot: usize, id: RaftGroupId, write_number: WalWriteNumber) {
         let group = self.slots[slot].as_mut().expect("a referenced slot holds a group");
         group.flush_proposals();
         while let Some(front) = group.unpersisted.front() {
-            if front.turn > turn {
+            if front.write_number > write_number {
                 break;
             }
             let done = group.unpersisted.pop_front().expect("the queue is not empty");
@@ -34,10 +34,10 @@ impl Driver {
                 Outgoing { to: PeerId(message.to), group: id, message }
             }));
         }
-        if group.installing.is_some_and(|installing| installing <= turn) {
+        if group.installing.is_some_and(|installing| installing <= write_number) {
             group.installing = None;
         }
-        if group.configuration_hold.is_some_and(|(hold, _)| hold <= turn) {
+        if group.configuration_hold.is_some_and(|(hold, _)| hold <= write_number) {
             group.configuration_hold = None;
         }
         group.advance_applied();

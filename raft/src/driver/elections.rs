@@ -74,10 +74,10 @@ impl Driver {
     /// Records that the connection to a peer's node is down.
     ///
     /// If the peer was the leader, this replica starts an election. The lower this replica's `rank` among the
-    /// remaining replicas, the sooner the election starts. `refused` means that the peer's process is known
+    /// remaining replicas, the sooner the election starts. `rejected` means that the peer's process is known
     /// to be gone. The call may be repeated when the caller learns more about the failure. If this replica
     /// leads, the peer does not count towards its quorum until the peer responds again.
-    pub fn peer_lost(&mut self, group: RaftGroupId, peer: PeerId, rank: usize, refused: bool) {
+    pub fn peer_lost(&mut self, group: RaftGroupId, peer: PeerId, rank: usize, rejected: bool) {
         let Some(slot) = self.slot_of(group) else { return };
         let group = self.at(slot);
         if peer == group.peer {
@@ -86,7 +86,7 @@ impl Driver {
         group.flush_proposals();
         let led = group.node.raft.leader_id == peer.0;
         let was_let_go = group.lost.iter().any(|lost| lost.peer == peer && lost.has_led);
-        let lost = Lost { peer, rank, is_gone: refused, has_led: led || was_let_go };
+        let lost = Lost { peer, rank, is_gone: rejected, has_led: led || was_let_go };
         group.note_lost(lost);
         let leads = group.node.raft.state == StateRole::Leader;
         self.mark_dirty(slot);
@@ -103,7 +103,7 @@ impl Driver {
     /// Records that the connection to a peer's node is up again.
     pub fn peer_found(&mut self, group: RaftGroupId, peer: PeerId) {
         let Some(slot) = self.slot_of(group) else { return };
-        self.gate.link_up();
+        self.election_limit.link_up();
         // Keep any scheduled election, because the peer may have restarted and lost its leadership.
         let group = self.at(slot);
         group.lost.retain(|lost| lost.peer != peer);
@@ -149,7 +149,7 @@ impl Driver {
     /// ([`super::gate`]). If not, the group is queued until it gets a permit. A group that cannot reach a
     /// quorum needs no permit, because it sends nothing.
     pub(super) fn is_admitted(&mut self, slot: usize, cause: Cause) -> bool {
-        if !self.at(slot).has_reachable_quorum() || self.gate.admit(slot, cause, self.now_ms) {
+        if !self.at(slot).has_reachable_quorum() || self.election_limit.admit(slot, cause, self.now_ms) {
             return true;
         }
         self.at(slot).hold_timer();
@@ -158,13 +158,13 @@ impl Driver {
 
     /// Starts the elections of queued groups, as long as permits are available.
     fn admit_elections(&mut self) {
-        self.gate.expire(self.now_ms);
-        while let Some(slot) = self.gate.next(self.now_ms) {
-            let is_resting = !self.awake.contains(&slot);
+        self.election_limit.expire(self.now_ms);
+        while let Some(slot) = self.election_limit.next(self.now_ms) {
+            let is_quiescent = !self.awake.contains(&slot);
             let group = self.at(slot);
             // The group may have received a message from a leader since it was queued.
-            if is_resting || !group.is_electable() || !group.is_timer_held() {
-                self.gate.ended(slot);
+            if is_quiescent || !group.is_electable() || !group.is_timer_held() {
+                self.election_limit.ended(slot);
                 continue;
             }
             group.tick();
@@ -201,8 +201,8 @@ impl Driver {
         if !self.is_admitted(slot, Cause::Known) {
             return;
         }
-        let has_begun = self.at(slot).stand();
-        self.counters.elections_begun += u64::from(has_begun);
+        let has_started = self.at(slot).stand();
+        self.counters.elections_begun += u64::from(has_started);
         self.mark_dirty(slot);
         self.schedule_retry(slot, election.tries);
     }
@@ -217,8 +217,11 @@ impl Driver {
     fn schedule_retry(&mut self, slot: usize, tries: u32) {
         // If responses are slow, wait at least for the lifetime of an election permit, because an earlier
         // retry would gain nothing.
-        let retry_ms =
-            if self.gate.is_narrow() { PERMIT_MS.max(RETRY_MS << tries) } else { RETRY_MS << tries };
+        let retry_ms = if self.election_limit.is_narrow() {
+            PERMIT_MS.max(RETRY_MS << tries)
+        } else {
+            RETRY_MS << tries
+        };
         let due_ms = self.now_ms + self.config.scaled(retry_ms) + self.at(slot).noise(JITTER_MS);
         if tries + 1 < TRIES_MAX {
             self.schedule(slot, Election { due_ms, tries: tries + 1 });

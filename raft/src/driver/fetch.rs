@@ -24,7 +24,7 @@ impl Driver {
             group.node.on_entries_fetched(waiter);
         }
         group.storage_mut().drop_supply();
-        group.settle();
+        group.seed_election_timeout();
         self.mark_dirty(slot);
     }
 

@@ -40,49 +40,49 @@ pub(super) enum Cause {
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Place {
+struct Candidacy {
     until_ms: u64,
     /// Number of elections started before this one.
     number: u64,
-    is_answered: bool,
+    has_response: bool,
 }
 
 /// The groups that hold an election permit and the groups that wait for one, identified by slot.
 #[derive(Debug)]
-pub(super) struct Gate {
+pub(super) struct ElectionLimit {
     window: usize,
     /// [`PERMIT_MS`], scaled to the shard's election timeout.
     permit_ms: u64,
-    standing: BTreeMap<usize, Place>,
-    /// The entries of `standing`, ordered by the expiry of their permits.
+    candidates: BTreeMap<usize, Candidacy>,
+    /// The entries of `candidates`, ordered by the expiry of their permits.
     ends: BTreeSet<(u64, usize)>,
     line: BTreeMap<(Cause, u64), usize>,
     /// The entries of `line`, indexed by slot.
     in_line: BTreeMap<usize, (Cause, u64)>,
     queued: u64,
-    begun: u64,
-    /// Value of `begun` when the window was last halved. Elections that started before then do not halve it
+    started: u64,
+    /// Value of `started` when the window was last halved. Elections that started before then do not halve it
     /// again.
     halved_at: u64,
 }
 
-impl Default for Gate {
+impl Default for ElectionLimit {
     fn default() -> Self {
         Self {
             window: WINDOW_FIRST,
             permit_ms: PERMIT_MS,
-            standing: BTreeMap::new(),
+            candidates: BTreeMap::new(),
             ends: BTreeSet::new(),
             line: BTreeMap::new(),
             in_line: BTreeMap::new(),
             queued: 0,
-            begun: 0,
+            started: 0,
             halved_at: 0,
         }
     }
 }
 
-impl Gate {
+impl ElectionLimit {
     /// Creates a gate whose permits last `permit_ms`.
     pub(super) fn new(permit_ms: u64) -> Self {
         Self { permit_ms, ..Self::default() }
@@ -101,11 +101,11 @@ impl Gate {
 
     /// Requests a permit. If this returns false, the group is queued and is later returned by [`Self::next`].
     pub(crate) fn admit(&mut self, slot: usize, cause: Cause, now_ms: u64) -> bool {
-        if self.standing.contains_key(&slot) {
+        if self.candidates.contains_key(&slot) {
             return true;
         }
         let is_first = self.line.first_key_value().is_none_or(|((first, _), _)| *first > cause);
-        if self.standing.len() < self.window && is_first {
+        if self.candidates.len() < self.window && is_first {
             self.leave_queue(slot);
             self.stand(slot, now_ms);
             return true;
@@ -120,21 +120,22 @@ impl Gate {
     }
 
     fn leave_queue(&mut self, slot: usize) {
-        if let Some(place) = self.in_line.remove(&slot) {
-            self.line.remove(&place);
+        if let Some(candidacy) = self.in_line.remove(&slot) {
+            self.line.remove(&candidacy);
         }
     }
 
     fn stand(&mut self, slot: usize, now_ms: u64) {
-        let place = Place { until_ms: now_ms + self.permit_ms, number: self.begun, is_answered: false };
-        self.begun += 1;
-        self.standing.insert(slot, place);
-        self.ends.insert((place.until_ms, slot));
+        let candidacy =
+            Candidacy { until_ms: now_ms + self.permit_ms, number: self.started, has_response: false };
+        self.started += 1;
+        self.candidates.insert(slot, candidacy);
+        self.ends.insert((candidacy.until_ms, slot));
     }
 
     /// Grants a free permit to the next queued group and returns that group's slot.
     pub(crate) fn next(&mut self, now_ms: u64) -> Option<usize> {
-        if self.standing.len() >= self.window {
+        if self.candidates.len() >= self.window {
             return None;
         }
         let (_, slot) = self.line.pop_first()?;
@@ -150,18 +151,18 @@ impl Gate {
                 return;
             }
             self.ends.pop_first();
-            let Some(place) = self.standing.remove(&slot) else { continue };
-            if !place.is_answered && place.number >= self.halved_at {
+            let Some(candidacy) = self.candidates.remove(&slot) else { continue };
+            if !candidacy.has_response && candidacy.number >= self.halved_at {
                 self.window = (self.window / 2).max(WINDOW_MIN);
-                self.halved_at = self.begun;
+                self.halved_at = self.started;
             }
         }
     }
 
     /// Records that a peer has responded to this group's election.
-    pub(crate) fn answered(&mut self, slot: usize) {
-        if let Some(place) = self.standing.get_mut(&slot) {
-            place.is_answered = true;
+    pub(crate) fn on_response(&mut self, slot: usize) {
+        if let Some(candidacy) = self.candidates.get_mut(&slot) {
+            candidacy.has_response = true;
         }
     }
 
@@ -173,8 +174,8 @@ impl Gate {
 
     /// Releases the group's permit.
     pub(crate) fn ended(&mut self, slot: usize) {
-        if let Some(place) = self.standing.remove(&slot) {
-            self.ends.remove(&(place.until_ms, slot));
+        if let Some(candidacy) = self.candidates.remove(&slot) {
+            self.ends.remove(&(candidacy.until_ms, slot));
         }
     }
 
@@ -201,17 +202,17 @@ mod tests {
     use super::*;
 
     /// Requests permits for these slots and returns how many were granted.
-    fn admit(gate: &mut Gate, slots: std::ops::Range<usize>, now_ms: u64) -> usize {
+    fn admit(gate: &mut ElectionLimit, slots: std::ops::Range<usize>, now_ms: u64) -> usize {
         slots.filter(|slot| gate.admit(*slot, Cause::Timer, now_ms)).count()
     }
 
-    fn next(gate: &mut Gate, now_ms: u64) -> Vec<usize> {
+    fn next(gate: &mut ElectionLimit, now_ms: u64) -> Vec<usize> {
         std::iter::from_fn(|| gate.next(now_ms)).collect()
     }
 
     #[test]
     fn the_window_doubles_with_each_round_that_succeeds() {
-        let mut gate = Gate::default();
+        let mut gate = ElectionLimit::default();
         assert_eq!(admit(&mut gate, 0..1_000, 0), WINDOW_FIRST);
         assert_eq!(next(&mut gate, 1), [], "no free permits");
         let mut standing: Vec<usize> = (0..WINDOW_FIRST).collect();
@@ -225,7 +226,7 @@ mod tests {
 
     #[test]
     fn unanswered_elections_shrink_the_window_but_all_groups_are_admitted() {
-        let mut gate = Gate::default();
+        let mut gate = ElectionLimit::default();
         let mut admitted = admit(&mut gate, 0..1_000, 0);
         let mut now_ms = 0;
         let mut widths = Vec::new();
@@ -245,9 +246,9 @@ mod tests {
 
     #[test]
     fn answered_elections_do_not_shrink_the_window_on_expiry() {
-        let mut gate = Gate::default();
+        let mut gate = ElectionLimit::default();
         assert_eq!(admit(&mut gate, 0..100, 0), WINDOW_FIRST);
-        (0..WINDOW_FIRST).for_each(|slot| gate.answered(slot));
+        (0..WINDOW_FIRST).for_each(|slot| gate.on_response(slot));
         gate.expire(PERMIT_MS);
         assert!(!gate.is_narrow());
         assert_eq!(next(&mut gate, PERMIT_MS).len(), 100 - WINDOW_FIRST);
@@ -255,7 +256,7 @@ mod tests {
 
     #[test]
     fn concurrent_unanswered_elections_halve_the_window_once() {
-        let mut gate = Gate::default();
+        let mut gate = ElectionLimit::default();
         (0..10).for_each(|slot| assert!(gate.admit(slot, Cause::Timer, slot as u64)));
         (PERMIT_MS..PERMIT_MS + 10).for_each(|now_ms| gate.expire(now_ms));
         assert_eq!(gate.window, WINDOW_FIRST / 2);
@@ -263,7 +264,7 @@ mod tests {
 
     #[test]
     fn known_leader_losses_go_first_and_no_group_is_queued_twice() {
-        let mut gate = Gate::default();
+        let mut gate = ElectionLimit::default();
         admit(&mut gate, 0..WINDOW_FIRST, 0);
         for _ in 0..2 {
             assert!(!gate.admit(100, Cause::Timer, 1));

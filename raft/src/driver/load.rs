@@ -141,7 +141,7 @@ impl Driver {
         self.awake.remove(&slot);
         self.stragglers.slots.remove(&slot);
         self.fresh.remove(&slot);
-        self.gate.forget(slot);
+        self.election_limit.forget(slot);
         self.free_slots.push(slot);
         wal.put_removed(group);
         true

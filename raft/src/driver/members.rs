@@ -76,13 +76,13 @@ impl Driver {
                 matched: RaftIndex(progress.matched),
                 is_recently_active: match group.stragglers.contains(&PeerId(*id)) {
                     true => group
-                        .heard
+                        .responded
                         .iter()
                         .any(|(peer, at_ms)| peer.0 == *id && self.now_ms <= at_ms + timeout_ms),
                     false => {
                         *id == group.peer.0
                             || progress.recent_active
-                            || group.is_resting() && !group.is_lost(PeerId(*id))
+                            || group.is_quiescent() && !group.is_lost(PeerId(*id))
                     }
                 },
             })

@@ -50,7 +50,7 @@ pub fn entry_bytes(entry: &Entry) -> usize {
 }
 
 impl Driver {
-    /// Like [`Driver::step`], but accepts only as many entries of an append as fit into `room`.
+    /// Like [`Driver::step`], but accepts only as many entries of an append as fit into `capacity`.
     ///
     /// # Errors
     /// As for [`Driver::step`].
@@ -59,13 +59,13 @@ impl Driver {
         from: PeerId,
         group: RaftGroupId,
         mut message: Message,
-        room: Room,
+        capacity: Room,
     ) -> Result<(), StepError> {
         let is_append = message.get_msg_type() == MessageType::MsgAppend && !message.entries.is_empty();
         let Some(slot) = self.slot_of(group).filter(|_| is_append) else {
             return self.step(from, group, message);
         };
-        let taken_bytes = self.cut_to_fit(slot, &mut message, room);
+        let taken_bytes = self.cut_to_fit(slot, &mut message, capacity);
         let result = self.step(from, group, message);
         if result.is_ok() {
             self.taken_bytes += taken_bytes;
@@ -74,8 +74,8 @@ impl Driver {
         result
     }
 
-    /// Drops the entries that do not fit into `room`. Returns the size of the new entries that remain.
-    fn cut_to_fit(&mut self, slot: usize, message: &mut Message, room: Room) -> usize {
+    /// Drops the entries that do not fit into `capacity`. Returns the size of the new entries that remain.
+    fn cut_to_fit(&mut self, slot: usize, message: &mut Message, capacity: Room) -> usize {
         let group = self.at(slot);
         let log = &group.node.raft.raft_log;
         // Entries that are already in the log need no memory, and the leader must get an acknowledgement for
@@ -85,7 +85,7 @@ impl Driver {
         let mut bytes = 0;
         for entry in message.entries.iter().skip(kept) {
             let with_entry = bytes + entry_bytes(entry);
-            if with_entry as u64 > room.bytes && !(room.takes_one && bytes == 0) {
+            if with_entry as u64 > capacity.bytes && !(capacity.takes_one && bytes == 0) {
                 break;
             }
             bytes = with_entry;
@@ -190,8 +190,8 @@ impl Group {
     /// Sets the backpressure flag in a response to the leader if this follower cannot accept more entries.
     pub(crate) fn mark_backpressure(&self, message: &mut Message) {
         use MessageType::{MsgAppendResponse, MsgHeartbeatResponse};
-        let has_room = !self.is_short && !self.is_held;
-        if !has_room && matches!(message.get_msg_type(), MsgAppendResponse | MsgHeartbeatResponse) {
+        let has_capacity = !self.is_short && !self.is_held;
+        if !has_capacity && matches!(message.get_msg_type(), MsgAppendResponse | MsgHeartbeatResponse) {
             message.commit_term = BACKPRESSURE;
         }
     }

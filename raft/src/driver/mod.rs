@@ -165,7 +165,7 @@ pub struct Driver {
     /// Scheduled elections, as due time and group slot.
     elections: BTreeSet<(u64, usize)>,
     /// Limits the number of concurrent elections.
-    gate: gate::Gate,
+    election_limit: gate::ElectionLimit,
     /// Maximum number of groups that one call to [`Driver::run_ready`] visits.
     visits_max: usize,
     counters: DriverCounters,
@@ -175,7 +175,7 @@ impl Driver {
     /// Creates a driver without groups.
     #[must_use]
     pub fn new(config: DriverConfig) -> Self {
-        let gate = gate::Gate::new(config.scaled(gate::PERMIT_MS));
+        let gate = gate::ElectionLimit::new(config.scaled(gate::PERMIT_MS));
         Self {
             config,
             logger: crate::log::raft_logger(),
@@ -200,7 +200,7 @@ impl Driver {
             now_ms: 0,
             trust_from_ms: 0,
             elections: BTreeSet::new(),
-            gate,
+            election_limit: gate,
             visits_max: ready::VISITS_PER_CALL_MAX,
             counters: DriverCounters::default(),
         }
@@ -343,7 +343,7 @@ impl Driver {
     /// Updates whether the group ticks. Quiescent groups and groups with no other member do not tick.
     fn update_awake(&mut self, slot: usize) {
         let group = self.at(slot);
-        if group.is_only_member() || group.is_resting() {
+        if group.is_only_member() || group.is_quiescent() {
             self.awake.remove(&slot);
         } else if self.awake.insert(slot) {
             self.fresh.insert(slot);

@@ -57,7 +57,7 @@ impl Driver {
             group.paced.retain(|paced| paced.peer != peer);
             group.resume_sending(peer);
         }
-        group.settle();
+        group.seed_election_timeout();
         self.mark_dirty(slot);
     }
 
@@ -84,7 +84,7 @@ impl Driver {
         paced.pace_state = PaceState::AppendInFlight(0);
         group.flush_proposals();
         group.resume_sending(peer);
-        group.settle();
+        group.seed_election_timeout();
         self.mark_dirty(slot);
     }
 
@@ -99,7 +99,7 @@ impl Driver {
         if !hurried.is_empty() {
             group.flush_proposals();
             hurried.into_iter().for_each(|peer| group.resume_sending(peer));
-            group.settle();
+            group.seed_election_timeout();
             self.mark_dirty(slot);
         }
     }
@@ -116,8 +116,8 @@ impl Driver {
             group.is_short = false;
         }
         if std::mem::replace(&mut group.is_held, is_held) && !is_held {
-            let answer = group.unsolicited_heartbeat_response();
-            self.sendable_messages.extend(answer);
+            let response = group.unsolicited_heartbeat_response();
+            self.sendable_messages.extend(response);
         }
     }
 }
@@ -132,10 +132,10 @@ impl Group {
         let Some(paced) = self.paced.iter_mut().find(|paced| paced.peer == peer) else { return };
         paced.pace_state = match paced.pace_state {
             _ if is_short => PaceState::Short,
-            PaceState::AppendInFlight(answers)
-                if kind == MessageType::MsgHeartbeatResponse && answers < LOST_AFTER_HEARTBEATS =>
+            PaceState::AppendInFlight(responses)
+                if kind == MessageType::MsgHeartbeatResponse && responses < LOST_AFTER_HEARTBEATS =>
             {
-                PaceState::AppendInFlight(answers + 1)
+                PaceState::AppendInFlight(responses + 1)
             }
             _ => PaceState::ReadyForAppend,
         };

@@ -124,10 +124,10 @@ impl Driver {
         let group = self.at(slot);
         group.flush_proposals();
         group.node.transfer_leader(to.0);
-        group.settle();
-        let is_under_way = group.node.raft.lead_transferee == Some(to.0);
+        group.seed_election_timeout();
+        let is_in_progress = group.node.raft.lead_transferee == Some(to.0);
         self.mark_dirty(slot);
-        is_under_way
+        is_in_progress
     }
 
     /// Starts an election now, beginning with a pre-vote. Called for the first replica in the assignment of a
@@ -140,11 +140,11 @@ impl Driver {
         if self.at(slot).is_electable() && !self.is_admitted(slot, Cause::Known) {
             return false;
         }
-        let has_begun = self.at(slot).campaign();
+        let has_started = self.at(slot).campaign();
         self.mark_dirty(slot);
-        if has_begun {
+        if has_started {
             self.try_again(slot);
         }
-        has_begun
+        has_started
     }
 }

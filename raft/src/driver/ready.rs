@@ -41,7 +41,7 @@ impl Driver {
                 break;
             }
             let Some(slot) = self.dirty.pop_front() else { break };
-            bytes += self.visit(slot, wal, out);
+            bytes += self.process(slot, wal, out);
         }
         self.evict();
         !self.dirty.is_empty()
@@ -62,7 +62,7 @@ impl Driver {
 
     /// Processes the pending work of one group. Returns the payload bytes that were written or returned as
     /// committed.
-    fn visit(&mut self, slot: usize, wal: &mut dyn LogSink, out: &mut DriverOutput) -> usize {
+    fn process(&mut self, slot: usize, wal: &mut dyn LogSink, out: &mut DriverOutput) -> usize {
         self.counters.visits += 1;
         let group = self.at(slot);
         group.is_dirty = false;
@@ -82,7 +82,7 @@ impl Driver {
         if group.node.raft.state != StateRole::Leader && group.is_sole_voter() {
             group.campaign();
         }
-        group.note_members_settled();
+        group.note_members_changed();
         let has_more = group.node.has_ready();
         self.report_leadership(slot, out);
         if has_more {
@@ -114,7 +114,7 @@ impl Driver {
         self.counters.states_written += states;
         if needs_disk {
             let id = self.at(slot).id;
-            self.await_turn((wal.filling_turn(), id));
+            self.await_wal_write((wal.filling_turn(), id));
         }
         self.update_awake(slot);
         ready_bytes + self.hand_out(slot, committed, wal, out)
@@ -122,7 +122,7 @@ impl Driver {
 
     /// Records that a group is waiting for a WAL write, unless the last queue entry already has the same
     /// group and write.
-    fn await_turn(&mut self, awaited: (WalWriteNumber, RaftGroupId)) {
+    fn await_wal_write(&mut self, awaited: (WalWriteNumber, RaftGroupId)) {
         if self.awaited.back() != Some(&awaited) {
             assert!(
                 self.awaited.back().is_none_or(|(turn, _)| *turn <= awaited.0),
@@ -167,11 +167,11 @@ impl Driver {
             // ORDER: raft-rs learns that the change is applied only once this state is durable
             // (core/docs/safety.md, rule 10).
             wal.put_state(id, &group.storage().state);
-            let turn = wal.filling_turn();
+            let write_number = wal.filling_turn();
             let first = group.configuration_hold.map_or(first_change, |(_, first)| first);
-            group.configuration_hold = Some((turn, first));
+            group.configuration_hold = Some((write_number, first));
             self.counters.states_written += 1;
-            self.await_turn((turn, id));
+            self.await_wal_write((write_number, id));
             self.update_awake(slot);
         }
         self.counters.entries_committed += count;
@@ -203,17 +203,17 @@ impl Driver {
     fn report_leadership(&mut self, slot: usize, out: &mut DriverOutput) {
         let group = self.at(slot);
         let leadership = group.leadership();
-        if group.told == Some(leadership) {
+        if group.reported == Some(leadership) {
             return;
         }
-        group.told = Some(leadership);
+        group.reported = Some(leadership);
         out.leadership.push((group.id, leadership));
         let is_follower = group.node.raft.state == StateRole::Follower;
         match leadership {
-            Leadership::Elected { .. } => self.gate.won(slot),
-            Leadership::Leader { .. } | Leadership::Follower { .. } => self.gate.forget(slot),
+            Leadership::Elected { .. } => self.election_limit.won(slot),
+            Leadership::Leader { .. } | Leadership::Follower { .. } => self.election_limit.forget(slot),
             // Another replica is about to win.
-            Leadership::Unknown { .. } if is_follower => self.gate.ended(slot),
+            Leadership::Unknown { .. } if is_follower => self.election_limit.ended(slot),
             Leadership::Unknown { .. } => {}
         }
         self.counters.leadership_changes += 1;
@@ -251,10 +251,10 @@ fn install(
     // above the snapshot's index as the continuation of the log. Both records are in one WAL write, which is
     // atomic.
     wal.put_replaced(group.id, &group.storage().state);
-    let turn = wal.filling_turn();
-    group.installing = Some(turn);
+    let write_number = wal.filling_turn();
+    group.installing = Some(write_number);
     writes.states += 1;
-    out.installed.push(Installed { group: group.id, log_start, data: content.data, turn });
+    out.installed.push(Installed { group: group.id, log_start, data: content.data, turn: write_number });
 }
 
 /// Copies the hard state from raft-rs. Returns whether the term or the vote changed.
@@ -320,14 +320,14 @@ fn route_messages(
         held.extend(ready.take_messages());
     } else {
         send_all(group, out, ready.take_messages());
-        let answers = held
+        let responses = held
             .extract_if(.., |message| message.get_msg_type() == MessageType::MsgHeartbeatResponse)
             .collect();
-        send_all(group, out, answers);
+        send_all(group, out, responses);
     }
     let number = ready.number();
     if writes.needs_disk {
-        group.unpersisted.push_back(Unpersisted { number, turn: wal.filling_turn(), term, held });
+        group.unpersisted.push_back(Unpersisted { number, write_number: wal.filling_turn(), term, held });
         return None;
     }
     if let Some(last) = group.unpersisted.back_mut() {
@@ -406,7 +406,7 @@ fn apply_configuration(group: &mut Group, entry: &Entry) -> bool {
         }
     };
     group.storage_mut().set_configuration(configuration, index);
-    group.members_settled_at = None;
+    group.members_stable_at = None;
     group.cached.clear();
     // raft-rs lets a leader keep leading after it has ceased to be a voter, and then crashes the process at
     // the next commit. Step down before that happens.
@@ -414,7 +414,7 @@ fn apply_configuration(group: &mut Group, entry: &Entry) -> bool {
         let term = group.node.raft.term;
         group.node.raft.become_follower(term, raft::INVALID_ID);
     }
-    group.settle();
+    group.seed_election_timeout();
     true
 }
 

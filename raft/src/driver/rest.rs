@@ -51,8 +51,8 @@ use raft::eraftpb::{Message, MessageType};
 
 use super::Driver;
 use crate::group::Group;
-use crate::group::peers::{Asking, Heard};
-use crate::group::rest::Rest;
+use crate::group::peers::{QuorumCheck, Received};
+use crate::group::rest::Quiescence;
 
 /// The Raft role before a message was handled, and the fields of the message that matter for quiescence.
 pub(super) struct Before {
@@ -112,7 +112,7 @@ impl Driver {
         let Some(group) = self.group(group) else { return false };
         let election_timeout_ms = self.config.election_ticks as u64 * self.config.tick_ms;
         group.node.raft.state == StateRole::Leader
-            && group.has_heard_quorum(now_ms.saturating_sub(election_timeout_ms))
+            && group.has_quorum_responded(now_ms.saturating_sub(election_timeout_ms))
     }
 
     /// Sends heartbeats immediately to confirm this replica's leadership. When a quorum has responded to
@@ -126,12 +126,12 @@ impl Driver {
         let Some(slot) = self.slot_of(group) else { return false };
         self.wake(slot);
         let group = self.at(slot);
-        if group.node.raft.state != StateRole::Leader || group.is_asking.is_some() {
+        if group.node.raft.state != StateRole::Leader || group.quorum_check.is_some() {
             return false;
         }
         group.flush_proposals();
-        group.questions += 1;
-        group.is_asking = Some(Asking { question: group.questions, answered: Vec::new() });
+        group.quorum_check_count += 1;
+        group.quorum_check = Some(QuorumCheck { number: group.quorum_check_count, responded: Vec::new() });
         group.node.raft.ping();
         if group.is_quorum(|id| id == group.peer.0) {
             self.contacted(slot);
@@ -142,7 +142,7 @@ impl Driver {
 
     fn contacted(&mut self, slot: usize) {
         let group = self.at(slot);
-        group.is_asking = None;
+        group.quorum_check = None;
         let id = group.id;
         self.contacts.push(id);
     }
@@ -150,10 +150,10 @@ impl Driver {
     /// Makes a quiescent group tick again, and withdraws any offer to quiesce.
     pub(super) fn wake(&mut self, slot: usize) {
         let group = self.at(slot);
-        let was_resting = group.is_resting();
-        group.rest = Rest::AWAKE;
+        let was_quiescent = group.is_quiescent();
+        group.quiescence = Quiescence::AWAKE;
         group.stragglers.clear();
-        if !was_resting {
+        if !was_quiescent {
             return;
         }
         // The quiescent group relied on its peer connections and expected no messages from the leader or the
@@ -173,14 +173,14 @@ impl Driver {
             return self.wake(slot);
         }
         if group.node.raft.state == StateRole::Leader {
-            let heard = Heard {
+            let received = Received {
                 peer: before.from,
                 term: before.term,
                 kind: before.kind,
                 context: &before.context,
                 is_trusted,
             };
-            if group.note_heard(&heard, now_ms) {
+            if group.note_response(&received, now_ms) {
                 self.contacted(slot);
             }
             return self.update_leader_quiescence(slot, before);
@@ -200,7 +200,7 @@ impl Driver {
         match offer {
             Some(round) if group.is_quiet_follower(before.from, before.term, before.commit) => {
                 group.quiesce_round = u32::try_from(round).unwrap_or(0);
-                self.rest(slot);
+                self.quiesce(slot);
             }
             _ => self.wake(slot),
         }
@@ -211,8 +211,8 @@ impl Driver {
         if group.node.raft.prs().get(before.from.0).is_none() {
             return;
         }
-        let answer = before.mark.filter(|_| before.kind == MessageType::MsgHeartbeatResponse);
-        if let Some(round) = answer
+        let response = before.mark.filter(|_| before.kind == MessageType::MsgHeartbeatResponse);
+        if let Some(round) = response
             && before.term == group.node.raft.term
         {
             if round != u64::from(group.quiesce_round) || !group.has_whole_log(before.from.0) {
@@ -222,22 +222,22 @@ impl Driver {
                 self.stragglers.caught_up += 1;
                 self.set_straggler(slot, before.from, false);
             } else if let Some(others) = group.note_quiescent(before.from) {
-                self.rest(slot);
+                self.quiesce(slot);
                 others.into_iter().for_each(|peer| self.set_straggler(slot, peer, true));
             }
             return;
         }
-        if group.is_resting() {
+        if group.is_quiescent() {
             self.set_straggler(slot, before.from, true);
         }
     }
 
-    fn rest(&mut self, slot: usize) {
+    fn quiesce(&mut self, slot: usize) {
         let group = self.at(slot);
-        if group.is_resting() {
+        if group.is_quiescent() {
             return;
         }
-        group.rest = Rest::Quiescent;
+        group.quiescence = Quiescence::Quiescent;
         group.node.raft.maybe_free_inflight_buffers();
         self.awake.remove(&slot);
         self.counters.rests += 1;

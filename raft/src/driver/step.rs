@@ -50,7 +50,7 @@ impl Driver {
         self.counters.term_max = self.counters.term_max.max(term);
         self.mark_dirty(slot);
         if seen.is_vote() {
-            self.gate.answered(slot);
+            self.election_limit.on_response(slot);
         }
         self.after_step(slot, &seen);
         self.update_quiescence(slot, &before);
@@ -76,7 +76,7 @@ impl Driver {
         let group = self.at(slot);
         group.flush_proposals();
         report(group);
-        group.settle();
+        group.seed_election_timeout();
         self.mark_dirty(slot);
     }
 }

@@ -47,7 +47,7 @@ impl Driver {
             group.stragglers.push(peer);
         }
         let is_quiescent = |id| !group.is_lost(PeerId(id)) && !group.stragglers.contains(&PeerId(id));
-        if !group.is_resting() || !group.is_quorum(is_quiescent) {
+        if !group.is_quiescent() || !group.is_quorum(is_quiescent) {
             self.wake(slot);
         } else if group.stragglers.is_empty() {
             self.stragglers.slots.remove(&slot);

@@ -19,7 +19,7 @@ use raft::StateRole;
 
 use super::Driver;
 use super::gate::Cause;
-use crate::group::rest::Rest;
+use crate::group::rest::Quiescence;
 
 /// Maximum length of a gap for which ticks are replayed, in election timeouts. A leader steps down after two
 /// election timeouts without its quorum, so replaying more ticks would only add work.
@@ -94,7 +94,7 @@ impl Driver {
         if group.node.raft.state == StateRole::Leader || !group.may_elect() {
             return false;
         }
-        if group.is_timer_held() && self.gate.is_waiting_for_permit(slot) {
+        if group.is_timer_held() && self.election_limit.is_waiting_for_permit(slot) {
             return true;
         }
         let group = self.at(slot);
@@ -104,7 +104,7 @@ impl Driver {
             // This has the same effect as a raft-rs tick but is cheaper, which matters when thousands of
             // groups wait for a leader.
             group.node.raft.election_elapsed = elapsed;
-            group.rest = Rest::AWAKE;
+            group.quiescence = Quiescence::AWAKE;
             self.counters.group_ticks += rounds as u64;
             return true;
         }
@@ -141,6 +141,6 @@ impl Driver {
             .last_tick_ms
             .filter(|_| !self.awake.is_empty() || !self.stragglers.slots.is_empty())
             .map(|last| last + self.config.tick_ms);
-        [election, tick, self.gate.due_ms()].into_iter().flatten().min()
+        [election, tick, self.election_limit.due_ms()].into_iter().flatten().min()
     }
 }

@@ -73,9 +73,9 @@ fn samples() -> Vec<Message> {
 fn heartbeats() -> Vec<(RaftGroupId, Message)> {
     let mut rest = message(MessageType::MsgHeartbeat);
     (rest.commit, rest.index, rest.reject) = (9, 4, true);
-    let mut answer = message(MessageType::MsgHeartbeatResponse);
-    answer.commit = 0x0102_0304_0506;
-    vec![(GROUP, rest), (RaftGroupId(u64::MAX), answer)]
+    let mut response = message(MessageType::MsgHeartbeatResponse);
+    response.commit = 0x0102_0304_0506;
+    vec![(GROUP, rest), (RaftGroupId(u64::MAX), response)]
 }
 
 fn hex(bytes: &[u8]) -> String {
@@ -175,10 +175,10 @@ fn backpressure_flag_round_trips() {
     let frame = encode_heartbeats(std::slice::from_ref(&heartbeat)).remove(0);
     assert_eq!(frame.parts[0][45], FLAG_BACKPRESSURE);
     assert_eq!(decode_heartbeats(&frame.small, &frame.parts), Ok(vec![heartbeat]));
-    let mut answer = rejection();
-    answer.commit_term = BACKPRESSURE;
-    let Encoded { small, parts } = encode(answer.clone());
-    assert_eq!((small[1], decode(GROUP, &small, parts)), (FORM_FIXED, Ok(answer)));
+    let mut response = rejection();
+    response.commit_term = BACKPRESSURE;
+    let Encoded { small, parts } = encode(response.clone());
+    assert_eq!((small[1], decode(GROUP, &small, parts)), (FORM_FIXED, Ok(response)));
 }
 
 #[test]

@@ -3,7 +3,7 @@
 //! Owned by the driver. Every change to the raft-rs node goes through a method in this module, which does two
 //! extra things. Before the change, the method passes the pending proposals to the node
 //! ([`Group::flush_proposals`]), so that an accepted proposal keeps its index and term. After the change, it
-//! restores the deterministic election timeout ([`Group::settle`]).
+//! restores the deterministic election timeout ([`Group::seed_election_timeout`]).
 
 pub(crate) mod peers;
 pub(crate) mod rest;
@@ -31,7 +31,7 @@ pub(crate) struct Unpersisted {
     /// Number of the newest `Ready` that this record covers.
     pub number: u64,
     /// The WAL write that makes it durable.
-    pub turn: WalWriteNumber,
+    pub write_number: WalWriteNumber,
     /// The Raft term at the time of the `Ready`.
     pub term: Term,
     /// Messages that may be sent only after the WAL write is durable.
@@ -70,7 +70,7 @@ pub(crate) struct Group {
     /// Index up to which entries were due for eviction but could not leave the tail yet.
     pub eviction_held_to: Option<RaftIndex>,
     /// The leadership last reported to the shard.
-    pub told: Option<Leadership>,
+    pub reported: Option<Leadership>,
     pub is_dirty: bool,
     /// Peers whose nodes cannot be reached.
     pub lost: Vec<peers::Lost>,
@@ -94,22 +94,22 @@ pub(crate) struct Group {
     pub cached: Vec<(PeerId, RaftIndex)>,
     /// On the leader: the index of the first entry after the latest election or membership change. A voter
     /// that has synced this entry recovers the current membership after a restart.
-    pub members_settled_at: Option<RaftIndex>,
+    pub members_stable_at: Option<RaftIndex>,
     /// This group's contribution to the driver's memory totals.
     pub counted: Counted,
     /// Quiescence state.
-    pub rest: rest::Rest,
+    pub quiescence: rest::Quiescence,
     /// On a quiescent leader: the reachable members that are not quiescent.
     pub stragglers: Vec<PeerId>,
     /// On the leader: the round number of the latest offer to quiesce. On a quiescent follower: the round
     /// number of the offer that it accepted.
     pub quiesce_round: u32,
     /// On the leader: the time of each peer's last response in the current term.
-    pub heard: Vec<(PeerId, u64)>,
+    pub responded: Vec<(PeerId, u64)>,
     /// On the leader: the pending leadership confirmation (`ask_quorum`), with the peers that have responded.
-    pub is_asking: Option<peers::Asking>,
+    pub quorum_check: Option<peers::QuorumCheck>,
     /// Number of leadership confirmations started so far.
-    pub questions: u64,
+    pub quorum_check_count: u64,
     /// Followers that were waiting for a snapshot at the leader's last check.
     snapshots_waiting: Vec<u64>,
     seed: u64,
@@ -152,7 +152,7 @@ impl Group {
             compaction: None,
             flushed_to,
             eviction_held_to: None,
-            told: None,
+            reported: None,
             is_dirty: false,
             lost: Vec::new(),
             unheard: Vec::new(),
@@ -163,14 +163,14 @@ impl Group {
             paced: Vec::new(),
             backpressured_peers: Vec::new(),
             cached: Vec::new(),
-            members_settled_at: None,
+            members_stable_at: None,
             counted: Counted::default(),
-            rest: rest::Rest::AWAKE,
+            quiescence: rest::Quiescence::AWAKE,
             stragglers: Vec::new(),
             quiesce_round: 0,
-            heard: Vec::new(),
-            is_asking: None,
-            questions: 0,
+            responded: Vec::new(),
+            quorum_check: None,
+            quorum_check_count: 0,
             snapshots_waiting: Vec::new(),
             seed: config.seed,
             noise_draws: 0,
@@ -181,7 +181,7 @@ impl Group {
             size_per_message_max: usize::try_from(config.size_per_message_bytes_max).unwrap_or(usize::MAX),
             uncommitted_bytes_max: usize::try_from(config.uncommitted_bytes_max).unwrap_or(usize::MAX),
         };
-        group.settle();
+        group.seed_election_timeout();
         group
     }
 
@@ -199,7 +199,7 @@ impl Group {
         match raft.state {
             // The first condition saves a lookup in the log.
             StateRole::Leader
-                if self.told == Some(Leadership::Leader { term }) || raft.apply_to_current_term() =>
+                if self.reported == Some(Leadership::Leader { term }) || raft.apply_to_current_term() =>
             {
                 Leadership::Leader { term }
             }
@@ -360,7 +360,7 @@ impl Group {
     pub(crate) fn step(&mut self, message: Message) -> raft::Result<()> {
         self.flush_proposals();
         let result = self.node.step(message);
-        self.settle();
+        self.seed_election_timeout();
         result
     }
 
@@ -382,7 +382,7 @@ impl Group {
         } else if has_turned {
             self.draws += 1;
         }
-        self.settle();
+        self.seed_election_timeout();
         true
     }
 
@@ -413,19 +413,19 @@ impl Group {
         // raft-rs makes a sole voter leader immediately, and asserts that its whole log is durable. In
         // addition, messages that the replica queued as a follower would then be treated as a leader's
         // messages, which do not wait for the disk. They could acknowledge entries that are not durable yet.
-        if self.is_sole_voter() && !self.is_at_rest() {
+        if self.is_sole_voter() && !self.is_idle() {
             return false;
         }
         let before = self.node.raft.state;
         self.flush_proposals();
         self.node.campaign().expect("MsgHup never fails");
-        self.settle();
+        self.seed_election_timeout();
         self.node.raft.state != before
     }
 
     /// Returns whether the whole log and state are durable and raft-rs has no pending output. This is
     /// unrelated to quiescence.
-    pub(crate) fn is_at_rest(&self) -> bool {
+    pub(crate) fn is_idle(&self) -> bool {
         let log = &self.node.raft.raft_log;
         log.persisted == log.last_index() && self.unpersisted.is_empty() && !self.node.has_ready()
     }
@@ -442,7 +442,7 @@ impl Group {
         if target > log.applied {
             self.node.advance_apply_to(target);
         }
-        self.settle();
+        self.seed_election_timeout();
         let releasable = self.flushed_to.min(self.raft_applied());
         if releasable > self.storage().tail.released() {
             self.storage_mut().tail.release(releasable);
@@ -463,19 +463,19 @@ impl Group {
     /// it takes a timeout from a thread-local random generator, which would break determinism
     /// (core/docs/safety.md, rule 15). A new value is derived when the role has changed or the timer has
     /// fired.
-    pub(crate) fn settle(&mut self) {
+    pub(crate) fn seed_election_timeout(&mut self) {
         let raft = &self.node.raft;
         let role = (raft.term, raft.state, raft.leader_id);
         if role != self.role {
             if role.1 != self.role.1 {
-                self.heard.clear();
+                self.responded.clear();
                 self.unheard.clear();
-                self.is_asking = None;
+                self.quorum_check = None;
                 self.paced.clear();
                 self.backpressured_peers.clear();
             }
             self.cached.clear();
-            self.members_settled_at = None;
+            self.members_stable_at = None;
             self.role = role;
             self.draws += 1;
         }

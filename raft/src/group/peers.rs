@@ -54,7 +54,7 @@ impl Group {
             self.node.raft.abort_leader_transfer();
         }
         self.note_inactive(lost.peer);
-        self.settle();
+        self.seed_election_timeout();
     }
 
     /// Marks this peer as inactive, so that it does not count in the leader's next quorum check. That check
@@ -73,7 +73,7 @@ impl Group {
         let raft = &mut self.node.raft;
         if raft.state == StateRole::Follower && raft.leader_id == leader.0 {
             raft.leader_id = raft::INVALID_ID;
-            self.settle();
+            self.seed_election_timeout();
         }
     }
 
@@ -89,7 +89,7 @@ impl Group {
         // Restart the timer, because this election replaces the one that the timer would have started.
         self.node.raft.election_elapsed = 0;
         self.node.campaign().expect("MsgHup never fails");
-        self.settle();
+        self.seed_election_timeout();
         true
     }
 
@@ -126,22 +126,22 @@ impl Group {
 
 /// A pending request to the quorum to confirm that this replica still leads.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Asking {
+pub(crate) struct QuorumCheck {
     /// Number of the request. Heartbeats carry it, and their responses echo it.
-    pub question: u64,
+    pub number: u64,
     /// The peers that have responded.
-    pub answered: Vec<PeerId>,
+    pub responded: Vec<PeerId>,
 }
 
-impl Asking {
+impl QuorumCheck {
     /// Returns the request number encoded as a heartbeat context.
     pub(crate) fn context(&self) -> Bytes {
-        Bytes::copy_from_slice(&self.question.to_le_bytes())
+        Bytes::copy_from_slice(&self.number.to_le_bytes())
     }
 }
 
 /// A message that a leader received from a peer.
-pub(crate) struct Heard<'a> {
+pub(crate) struct Received<'a> {
     pub peer: PeerId,
     pub term: u64,
     pub kind: MessageType,
@@ -157,32 +157,34 @@ impl Group {
     ///
     /// Only responses that echo the confirmation's number count towards that quorum. Other responses may have
     /// waited in the inbox while this process was paused.
-    pub(crate) fn note_heard(&mut self, heard: &Heard<'_>, now_ms: u64) -> bool {
-        let peer = heard.peer;
-        let is_answer =
-            matches!(heard.kind, MessageType::MsgAppendResponse | MessageType::MsgHeartbeatResponse);
-        if !is_answer || heard.term != self.node.raft.term {
+    pub(crate) fn note_response(&mut self, received: &Received<'_>, now_ms: u64) -> bool {
+        let peer = received.peer;
+        let is_response =
+            matches!(received.kind, MessageType::MsgAppendResponse | MessageType::MsgHeartbeatResponse);
+        if !is_response || received.term != self.node.raft.term {
             return false;
         }
         self.unheard.retain(|other| *other != peer);
-        let is_asked = self.is_asking.as_ref().is_some_and(|asking| heard.context == asking.context());
-        if heard.is_trusted || is_asked {
-            match self.heard.iter_mut().find(|(other, _)| *other == peer) {
+        let is_requested =
+            self.quorum_check.as_ref().is_some_and(|requesting| received.context == requesting.context());
+        if received.is_trusted || is_requested {
+            match self.responded.iter_mut().find(|(other, _)| *other == peer) {
                 Some((_, at_ms)) => *at_ms = now_ms,
-                None => self.heard.push((peer, now_ms)),
+                None => self.responded.push((peer, now_ms)),
             }
         }
-        let Some(asking) = self.is_asking.as_mut().filter(|_| is_asked) else { return false };
-        if !asking.answered.contains(&peer) {
-            asking.answered.push(peer);
+        let Some(requesting) = self.quorum_check.as_mut().filter(|_| is_requested) else { return false };
+        if !requesting.responded.contains(&peer) {
+            requesting.responded.push(peer);
         }
-        let Some(asking) = &self.is_asking else { return false };
-        self.is_quorum(|id| id == self.peer.0 || asking.answered.contains(&PeerId(id)))
+        let Some(requesting) = &self.quorum_check else { return false };
+        self.is_quorum(|id| id == self.peer.0 || requesting.responded.contains(&PeerId(id)))
     }
 
     /// Returns whether a quorum has responded after `since_ms`.
-    pub(crate) fn has_heard_quorum(&self, since_ms: u64) -> bool {
-        let has_heard = |id: u64| self.heard.iter().any(|(peer, at_ms)| peer.0 == id && *at_ms > since_ms);
+    pub(crate) fn has_quorum_responded(&self, since_ms: u64) -> bool {
+        let has_heard =
+            |id: u64| self.responded.iter().any(|(peer, at_ms)| peer.0 == id && *at_ms > since_ms);
         self.is_quorum(|id| id == self.peer.0 || has_heard(id))
     }
 }

@@ -9,7 +9,7 @@ use super::Group;
 
 /// Quiescence state of a replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Rest {
+pub(crate) enum Quiescence {
     /// The replica ticks. An idle leader counts its idle ticks.
     Awake { idle_ticks: usize },
     /// The leader is offering to quiesce. `rested` lists the followers that have accepted in this round.
@@ -18,27 +18,27 @@ pub(crate) enum Rest {
     Quiescent,
 }
 
-impl Rest {
+impl Quiescence {
     pub(crate) const AWAKE: Self = Self::Awake { idle_ticks: 0 };
 }
 
 impl Group {
-    pub(crate) fn is_resting(&self) -> bool {
-        self.rest == Rest::Quiescent
+    pub(crate) fn is_quiescent(&self) -> bool {
+        self.quiescence == Quiescence::Quiescent
     }
 
     /// Counts a leader's idle ticks, and starts offering to quiesce after `rest_ticks` of them.
     pub(crate) fn consider_quiescing(&mut self, rest_ticks: usize) {
         if !self.is_quiet_leader() {
-            self.rest = Rest::AWAKE;
+            self.quiescence = Quiescence::AWAKE;
             return;
         }
-        if let Rest::Awake { idle_ticks } = &mut self.rest {
+        if let Quiescence::Awake { idle_ticks } = &mut self.quiescence {
             *idle_ticks += 1;
             if *idle_ticks >= rest_ticks {
                 // Each offer has its own round number, so that responses to earlier offers are ignored.
                 self.quiesce_round = self.quiesce_round.wrapping_add(1);
-                self.rest = Rest::Offering { rested: Vec::new() };
+                self.quiescence = Quiescence::Offering { rested: Vec::new() };
             }
         }
     }
@@ -49,7 +49,7 @@ impl Group {
         let is_quiet = raft.state == StateRole::Leader
             && raft.apply_to_current_term()
             && raft.lead_transferee.is_none()
-            && self.is_asking.is_none()
+            && self.quorum_check.is_none()
             && !raft.has_pending_conf()
             && self.is_settled();
         is_quiet
@@ -114,7 +114,7 @@ impl Group {
     /// Records that a follower has become quiescent. If the leader may now become quiescent too, returns the members
     /// that have not accepted its offer.
     pub(crate) fn note_quiescent(&mut self, peer: PeerId) -> Option<Vec<PeerId>> {
-        let Rest::Offering { rested } = &mut self.rest else { return None };
+        let Quiescence::Offering { rested } = &mut self.quiescence else { return None };
         if !rested.contains(&peer) {
             rested.push(peer);
         }
@@ -144,16 +144,16 @@ impl Group {
     /// that number.
     pub(crate) fn mark_heartbeat(&self, message: &mut Message) {
         if message.get_msg_type() == MessageType::MsgHeartbeat
-            && let Some(asking) = &self.is_asking
+            && let Some(requesting) = &self.quorum_check
         {
-            message.context = asking.context();
+            message.context = requesting.context();
         }
         let is_marked = match message.get_msg_type() {
             MessageType::MsgHeartbeat => {
-                !matches!(self.rest, Rest::Awake { .. }) && self.has_whole_log(message.to)
+                !matches!(self.quiescence, Quiescence::Awake { .. }) && self.has_whole_log(message.to)
             }
             MessageType::MsgHeartbeatResponse => {
-                self.is_resting() && self.node.raft.state != StateRole::Leader
+                self.is_quiescent() && self.node.raft.state != StateRole::Leader
             }
             _ => false,
         };

@@ -151,7 +151,7 @@ fn check_snapshot(group: &Group, message: &Message) -> Result<(), StepError> {
 }
 
 fn check_timeout_now(group: &Group) -> Result<(), StepError> {
-    let is_unready_sole_voter = group.is_sole_voter() && !group.is_at_rest();
+    let is_unready_sole_voter = group.is_sole_voter() && !group.is_idle();
     if !group.may_elect() || is_unready_sole_voter { Err(StepError::NotNow) } else { Ok(()) }
 }
 

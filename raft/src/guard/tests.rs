@@ -79,13 +79,13 @@ fn appends_that_would_corrupt_the_log_are_dropped() {
     ] {
         let mut replica = Replica::follower();
         assert_eq!(replica.step(message), Err(expected), "{name}");
-        replica.turn();
+        replica.run_step();
         assert_eq!(replica.driver.last_index(GROUP), Some(RaftIndex(2)), "{name}");
         assert_eq!(replica.driver.counters().dropped_malformed, 1, "{name}");
     }
     let mut replica = Replica::follower();
     assert_eq!(replica.step(append(1, 3, vec![entry(2, 3, 1), entry(3, 3, 2)])), Ok(()));
-    replica.turn();
+    replica.run_step();
     assert_eq!(replica.driver.log_end_offset(GROUP), Some(KafkaOffset(3)));
 }
 
@@ -113,9 +113,9 @@ fn responses_about_entries_the_leader_never_had_are_dropped() {
     accept.reject_hint = 0;
     accept.request_snapshot = 1;
     assert_eq!(Replica::leader().step(accept), Err(StepError::Kind));
-    let mut stranger = message(MessageType::MsgHeartbeatResponse, 1);
-    stranger.from = 44;
-    assert_eq!(Replica::leader().step(stranger), Err(StepError::Refused));
+    let mut unauthenticated = message(MessageType::MsgHeartbeatResponse, 1);
+    unauthenticated.from = 44;
+    assert_eq!(Replica::leader().step(unauthenticated), Err(StepError::Refused));
 }
 
 #[test]
@@ -141,7 +141,7 @@ fn unusable_snapshots_are_dropped_and_a_good_one_replaces_the_log() {
     for now_ms in (0..3000).step_by(30) {
         replica.driver.tick(now_ms);
     }
-    replica.turn();
+    replica.run_step();
     assert_eq!(replica.driver.applied(GROUP), Some(RaftIndex(9)));
     let recovered = replica.sink.recover(GROUP, &[]).unwrap();
     assert!(recovered.entries.is_empty(), "old entries are not recovered as the continuation of the log");
@@ -173,7 +173,7 @@ fn no_message_stops_the_process() {
                 replica.driver.tick(round * 200);
             }
             match random.random_range(0..3) {
-                0 => replica.turn(),
+                0 => replica.run_step(),
                 1 => {
                     while replica.driver.run_ready(&mut replica.sink, &mut replica.out) {}
                     replica.sink.submit();
@@ -181,7 +181,7 @@ fn no_message_stops_the_process() {
                 _ => {}
             }
         }
-        replica.turn();
+        replica.run_step();
         assert!(replica.driver.leadership(GROUP).is_some(), "seed {seed}");
     }
 }

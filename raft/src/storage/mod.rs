@@ -44,7 +44,7 @@ pub(crate) struct WantedRange {
 }
 
 #[derive(Debug)]
-struct Wanted {
+struct RangeRequest {
     range: WantedRange,
     handed_out: bool,
     waiters: Vec<GetEntriesContext>,
@@ -60,7 +60,7 @@ pub(crate) struct GroupStorage {
     /// The decoded form of `state.configuration`.
     pub(crate) configuration: ConfState,
     /// Requested ranges, keyed by their first index.
-    wanted: RefCell<BTreeMap<RaftIndex, Wanted>>,
+    requested: RefCell<BTreeMap<RaftIndex, RangeRequest>>,
     /// The entries that were just read from files. They are kept while the appends that waited for them are
     /// retried.
     supplied: Vec<LogEntry>,
@@ -75,7 +75,7 @@ impl GroupStorage {
             term_runs,
             state,
             configuration,
-            wanted: RefCell::default(),
+            requested: RefCell::default(),
             supplied: Vec::new(),
             suppresses_fetches: false,
         }
@@ -118,12 +118,12 @@ impl GroupStorage {
             term: log_start.term,
             next_offset: log_start.base_offset,
         });
-        self.wanted.get_mut().clear();
+        self.requested.get_mut().clear();
     }
 
     /// Returns the next range to read from files. Each range is returned once.
     pub(crate) fn take_requested_range(&mut self) -> Option<WantedRange> {
-        let wanted = self.wanted.get_mut().values_mut().find(|wanted| !wanted.handed_out)?;
+        let wanted = self.requested.get_mut().values_mut().find(|wanted| !wanted.handed_out)?;
         wanted.handed_out = true;
         Some(wanted.range)
     }
@@ -133,7 +133,7 @@ impl GroupStorage {
     /// request, they are ignored and nothing is sent. raft-rs then requests them again at the follower's next
     /// response.
     pub(crate) fn supply(&mut self, low: RaftIndex, entries: Vec<LogEntry>) -> Vec<GetEntriesContext> {
-        let Some(wanted) = self.wanted.get_mut().remove(&low) else { return Vec::new() };
+        let Some(wanted) = self.requested.get_mut().remove(&low) else { return Vec::new() };
         if low < self.first() {
             // The range was compacted in the meantime. The retry makes raft-rs send a snapshot.
             return wanted.waiters;
@@ -170,13 +170,16 @@ impl GroupStorage {
         (!entries.is_empty()).then_some(entries)
     }
 
-    fn wish(&self, range: WantedRange, context: GetEntriesContext) {
-        let mut all = self.wanted.borrow_mut();
+    fn request_range(&self, range: WantedRange, context: GetEntriesContext) {
+        let mut all = self.requested.borrow_mut();
         if !all.contains_key(&range.low) && all.len() >= FETCHES_MAX {
             return;
         }
-        let wanted =
-            all.entry(range.low).or_insert_with(|| Wanted { range, handed_out: false, waiters: Vec::new() });
+        let wanted = all.entry(range.low).or_insert_with(|| RangeRequest {
+            range,
+            handed_out: false,
+            waiters: Vec::new(),
+        });
         if wanted.waiters.len() < WAITERS_MAX {
             wanted.waiters.push(context);
         }
@@ -220,7 +223,7 @@ impl Storage for GroupStorage {
         }
         if !self.suppresses_fetches {
             let high = high.min(self.tail.first_index());
-            self.wish(WantedRange { low, high, bytes_max }, context);
+            self.request_range(WantedRange { low, high, bytes_max }, context);
         }
         Err(Error::Store(StorageError::LogTemporarilyUnavailable))
     }

@@ -68,8 +68,8 @@ fn entries_below_the_tail_are_fetched_once_and_supplied() {
     let mut storage = storage();
     assert_eq!(read(&storage, 2, 7, 999, true), Err(StorageError::LogTemporarilyUnavailable));
     assert_eq!(read(&storage, 2, 7, 999, true), Err(StorageError::LogTemporarilyUnavailable));
-    let wish = WantedRange { low: RaftIndex(2), high: RaftIndex(4), bytes_max: 999 };
-    assert_eq!(storage.take_requested_range(), Some(wish));
+    let fetch_params = WantedRange { low: RaftIndex(2), high: RaftIndex(4), bytes_max: 999 };
+    assert_eq!(storage.take_requested_range(), Some(fetch_params));
     assert_eq!(storage.take_requested_range(), None);
     let waiters = storage.supply(RaftIndex(2), vec![entry(2, 1), entry(3, 2)]);
     assert_eq!(waiters.len(), 2);
@@ -118,10 +118,10 @@ fn snapshot_is_at_the_log_start_with_the_newest_configuration() {
         LogStart { index: RaftIndex(3), term: Term(2), offset: KafkaOffset(3), base_offset: KafkaOffset(3) };
     storage.compact_to(log_start, Bytes::from_static(b"state"));
     storage.set_configuration(ConfState::from((vec![1, 2, 3], vec![])), RaftIndex(5));
-    let made = storage.snapshot(0, 2).unwrap();
-    assert_eq!((made.get_metadata().index, made.get_metadata().term), (3, 2));
-    assert_eq!(made.get_metadata().get_conf_state().get_voters(), [1, 2, 3]);
-    let content = snapshot::read(&made).unwrap();
+    let created = storage.snapshot(0, 2).unwrap();
+    assert_eq!((created.get_metadata().index, created.get_metadata().term), (3, 2));
+    assert_eq!(created.get_metadata().get_conf_state().get_voters(), [1, 2, 3]);
+    let content = snapshot::read(&created).unwrap();
     assert_eq!((content.log_start, content.configuration_index), (log_start, RaftIndex(5)));
     assert_eq!(storage.first_index().unwrap(), 4);
     assert_eq!(read(&storage, 3, 4, 9, true), Err(StorageError::Compacted));

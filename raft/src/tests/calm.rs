@@ -4,7 +4,7 @@
 use super::*;
 
 /// Creates a cluster in which every group has a leader and is quiescent.
-fn resting(seed: u64) -> Cluster {
+fn quiescent_cluster(seed: u64) -> Cluster {
     let mut cluster = Cluster::new(seed);
     for round in 0..600 {
         cluster.step();
@@ -26,7 +26,7 @@ fn ticks(cluster: &Cluster) -> u64 {
 #[test]
 fn idle_cluster_neither_ticks_nor_sends() {
     for seed in 0..20 {
-        let mut cluster = resting(seed);
+        let mut cluster = quiescent_cluster(seed);
         let (sent, ticks_before) = (cluster.sent, ticks(&cluster));
         (0..500).for_each(|_| cluster.step());
         assert_eq!((cluster.sent, ticks(&cluster)), (sent, ticks_before), "seed {seed}");
@@ -45,7 +45,7 @@ fn idle_cluster_neither_ticks_nor_sends() {
 fn new_leader_is_elected_soon_after_the_leader_process_dies() {
     let mut times_ms = Vec::new();
     for seed in 0..100 {
-        let mut cluster = resting(seed);
+        let mut cluster = quiescent_cluster(seed);
         if seed % 2 == 0 {
             // The cluster is busy when the leader dies, so the replicas' logs differ in length.
             for _ in 0..20 {
@@ -76,9 +76,9 @@ fn new_leader_is_elected_soon_after_the_leader_process_dies() {
 #[test]
 fn a_stall_deposes_no_leader() {
     for seed in 0..50 {
-        let mut cluster = resting(seed);
+        let mut cluster = quiescent_cluster(seed);
         let leaders = GROUPS.map(|group| cluster.leader_of(group).unwrap());
-        let terms = cluster.truth.leaders.len();
+        let terms = cluster.history.leaders.len();
         for _ in 0..5 {
             let stalled = cluster.random.random_range(0..3);
             // Keep all replicas awake and busy.
@@ -92,7 +92,7 @@ fn a_stall_deposes_no_leader() {
             cluster.nodes[stalled].stalled_until_ms = cluster.now_ms + stall_ms;
             (0..200).for_each(|_| cluster.step());
             assert_eq!(GROUPS.map(|group| cluster.leader_of(group).unwrap()), leaders, "seed {seed}");
-            assert_eq!(cluster.truth.leaders.len(), terms, "seed {seed}: no other leader was elected");
+            assert_eq!(cluster.history.leaders.len(), terms, "seed {seed}: no other leader was elected");
         }
     }
 }
@@ -102,7 +102,7 @@ fn a_stall_deposes_no_leader() {
 #[test]
 fn partitioned_quiescent_leader_is_replaced_and_then_follows() {
     for seed in 0..50 {
-        let mut cluster = resting(seed);
+        let mut cluster = quiescent_cluster(seed);
         let group = GROUPS[1];
         let old = cluster.leader_of(group).unwrap();
         cluster.sides[old] = 1;
@@ -134,17 +134,17 @@ fn partitioned_quiescent_leader_is_replaced_and_then_follows() {
 #[test]
 fn a_follower_that_restarts_deposes_no_leader() {
     for seed in 0..50 {
-        let mut cluster = resting(seed);
+        let mut cluster = quiescent_cluster(seed);
         let group = GROUPS[0];
         let leader = cluster.leader_of(group).unwrap();
         let follower = (0..3).find(|number| *number != leader && !cluster.leads(*number, GROUPS[1]));
         let Some(follower) = follower else { continue };
-        let terms = cluster.truth.leaders.len();
+        let terms = cluster.history.leaders.len();
         cluster.crash(follower);
         cluster.restart(follower);
         (0..400).for_each(|_| cluster.step());
         assert_eq!(cluster.leader_of(group), Some(leader), "seed {seed}");
-        assert_eq!(cluster.truth.leaders.len(), terms, "seed {seed}: no other leader was elected");
+        assert_eq!(cluster.history.leaders.len(), terms, "seed {seed}: no other leader was elected");
         assert_eq!(cluster.awake_members(group), [], "seed {seed}: all members are quiescent again");
     }
 }
@@ -154,7 +154,7 @@ fn a_follower_that_restarts_deposes_no_leader() {
 #[test]
 fn quorum_becomes_quiescent_without_a_member_that_is_down() {
     for seed in 0..50 {
-        let mut cluster = resting(seed);
+        let mut cluster = quiescent_cluster(seed);
         let group = GROUPS[0];
         let leader = cluster.leader_of(group).unwrap();
         let down = (0..3).find(|number| *number != leader).unwrap();

@@ -50,22 +50,22 @@ impl Cluster {
                 link.is_up = !link.is_up;
                 link.restarts = self.nodes[to].restarts;
                 self.nodes[from].links[to] = link;
-                self.tell_link(from, to, !is_alive);
+                self.report_link(from, to, !is_alive);
             }
         }
         self.nodes[from].links[to] = link;
     }
 
-    fn tell_link(&mut self, from: usize, to: usize, is_gone: bool) {
+    fn report_link(&mut self, from: usize, to: usize, is_gone: bool) {
         let peer = PeerId(to as u64 + 1);
-        let is_refused = is_gone && self.random.random_bool(0.7);
+        let is_rejected = is_gone && self.random.random_bool(0.7);
         let rank = (0..from).filter(|other| *other != to).count();
         let node = &mut self.nodes[from];
         for group in GROUPS {
             if node.links[to].is_up {
                 node.driver.peer_found(group, peer);
             } else {
-                node.driver.peer_lost(group, peer, rank, is_refused);
+                node.driver.peer_lost(group, peer, rank, is_rejected);
             }
         }
     }

@@ -88,7 +88,7 @@ fn members_change_one_by_one_while_nodes_crash() {
         for group in GROUPS {
             assert!(cluster.has_reached(group, targets[3]), "seed {seed}");
         }
-        snapshots += cluster.truth.snapshots_installed;
+        snapshots += cluster.history.snapshots_installed;
     }
     assert!(snapshots > 5, "some members must catch up by snapshot: {snapshots}");
 }

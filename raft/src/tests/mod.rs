@@ -66,13 +66,13 @@ struct InTransit {
 }
 
 #[derive(Default)]
-struct Truth {
+struct History {
     /// Committed entries by index, from 1.
     committed: BTreeMap<RaftGroupId, Vec<LogEntry>>,
     leaders: BTreeMap<(RaftGroupId, Term), PeerId>,
     /// When the first leader of a term was ready to serve.
     led_from_ms: BTreeMap<(RaftGroupId, Term), u64>,
-    rests: u64,
+    quiescent_count: u64,
     snapshots_installed: u64,
     fetches_served: u64,
     configurations: u64,
@@ -88,7 +88,7 @@ struct Cluster {
     /// The side of the network partition that each node is on.
     sides: [u8; NODES],
     loss: f64,
-    truth: Truth,
+    history: History,
 }
 
 impl Cluster {
@@ -102,7 +102,7 @@ impl Cluster {
             network: BTreeMap::new(),
             sides: [0; NODES],
             loss: 0.0,
-            truth: Truth::default(),
+            history: History::default(),
         };
         for number in 0..NODES {
             let mut node = Node {
@@ -175,13 +175,13 @@ impl Cluster {
         let node = &mut self.nodes[number];
         node.driver.tick(self.now_ms);
         if node.sink.is_writing() && node.disk_done_ms <= self.now_ms {
-            let turn = node.sink.complete().unwrap();
-            node.apply_to_files(turn);
-            node.driver.on_durable(turn);
+            let write_number = node.sink.complete().unwrap();
+            node.apply_to_files(write_number);
+            node.driver.on_durable(write_number);
         }
         for fetch in std::mem::take(&mut self.nodes[number].fetches) {
             self.nodes[number].serve_fetch(fetch);
-            self.truth.fetches_served += 1;
+            self.history.fetches_served += 1;
         }
         self.run(number);
         self.check_contact(number);
@@ -210,9 +210,9 @@ impl Cluster {
         for group in GROUPS {
             let driver = &self.nodes[number].driver;
             let Some(Leadership::Leader { term }) = driver.leadership(group) else { continue };
-            self.truth.led_from_ms.entry((group, term)).or_insert(self.now_ms);
+            self.history.led_from_ms.entry((group, term)).or_insert(self.now_ms);
             if driver.has_quorum_contact(group, self.now_ms) {
-                let next = self.truth.led_from_ms.range((group, Term(term.0 + 1))..).next();
+                let next = self.history.led_from_ms.range((group, Term(term.0 + 1))..).next();
                 let is_stale =
                     next.is_some_and(|((other, _), from_ms)| *other == group && from_ms + 370 < self.now_ms);
                 assert!(!is_stale, "seed {}: a stale leader of {group} reports quorum contact", self.seed);
@@ -230,7 +230,7 @@ impl Cluster {
                 installed.log_start.offset.0.to_le_bytes(),
                 "the snapshot's data must match its log start offset"
             );
-            self.truth.snapshots_installed += 1;
+            self.history.snapshots_installed += 1;
         }
         for committed in out.committed.drain(..) {
             for entry in committed.entries {
@@ -241,7 +241,7 @@ impl Cluster {
         for (group, leadership) in out.leadership.drain(..) {
             let (Leadership::Leader { term } | Leadership::Elected { term }) = leadership else { continue };
             let peer = PeerId(number as u64 + 1);
-            let leader = *self.truth.leaders.entry((group, term)).or_insert(peer);
+            let leader = *self.history.leaders.entry((group, term)).or_insert(peer);
             assert_eq!(leader, peer, "seed {}: two leaders in term {term} of group {group}", self.seed);
         }
         let node = &mut self.nodes[number];
@@ -279,7 +279,7 @@ impl Cluster {
         let seed = self.seed;
         let is_durable = entry.index <= self.nodes[number].sink.last_index(group);
         assert!(is_durable, "seed {seed}: node {number} committed an entry that is not on its disk");
-        let committed = self.truth.committed.entry(group).or_default();
+        let committed = self.history.committed.entry(group).or_default();
         let at = usize::try_from(entry.index.0).unwrap() - 1;
         let Some(known) = committed.get(at) else {
             assert_eq!(at, committed.len(), "seed {seed}: the committed entries have a gap");
@@ -297,20 +297,20 @@ impl Cluster {
         let log_start = (entry.kind == EntryKind::LogStart)
             .then(|| KafkaOffset(i64::from_le_bytes(entry.data[..].try_into().unwrap())));
         if matches!(entry.kind, EntryKind::ConfChangeV2) {
-            self.truth.configurations += 1;
+            self.history.configurations += 1;
         }
         node.unflushed.entry(group).or_default().push(entry);
         if let Some(offset) = log_start {
             let old = node.driver.log_start(group).unwrap();
-            let all = &self.truth.committed[&group];
+            let all = &self.history.committed[&group];
             let reach = node.driver.applied(group).unwrap().min(all.last().unwrap().index);
             let new = log_start_at(old, all, offset, reach);
-            if let Some(place) = node.driver.position_before(group, new.offset)
-                && place.index > old.index
-                && place.index <= reach
+            if let Some(index) = node.driver.position_before(group, new.offset)
+                && index.index > old.index
+                && index.index <= reach
             {
                 assert_eq!(
-                    (place.index, place.term, place.next_offset),
+                    (index.index, index.term, index.next_offset),
                     (new.index, new.term, new.base_offset)
                 );
             }
@@ -383,7 +383,7 @@ impl Cluster {
     fn move_log_start(&mut self, group: RaftGroupId) {
         let Some(leader) = self.leader_of(group) else { return };
         let end = self
-            .truth
+            .history
             .committed
             .get(&group)
             .and_then(|all| all.last())
@@ -410,12 +410,12 @@ impl Cluster {
     }
 
     fn crash(&mut self, number: usize) {
-        let is_turn_kept = self.random.random_bool(0.5);
+        let is_write_kept = self.random.random_bool(0.5);
         let node = &mut self.nodes[number];
-        node.sink.crash(is_turn_kept);
+        node.sink.crash(is_write_kept);
         node.is_up = false;
         node.inbox.clear();
-        self.truth.rests += node.driver.counters().rests;
+        self.history.quiescent_count += node.driver.counters().rests;
         node.fetches.clear();
         node.unflushed.clear();
         // Files are deleted only after the WAL write that records the deletion is durable. A crash before
@@ -522,14 +522,14 @@ impl Cluster {
     }
 
     fn committed_len(&self, group: RaftGroupId) -> usize {
-        self.truth.committed.get(&group).map_or(0, Vec::len)
+        self.history.committed.get(&group).map_or(0, Vec::len)
     }
 }
 
 impl Node {
-    fn apply_to_files(&mut self, turn: WalWriteNumber) {
+    fn apply_to_files(&mut self, write_number: WalWriteNumber) {
         for (awaited, group, below) in std::mem::take(&mut self.on_durable) {
-            if awaited > turn {
+            if awaited > write_number {
                 self.on_durable.push((awaited, group, below));
                 continue;
             }
@@ -583,7 +583,7 @@ fn create_missing(node: &mut Node, number: usize) {
 }
 
 /// Runs one simulation. Returns its history, so that runs can be compared.
-fn run_seed(seed: u64, steps: usize) -> Truth {
+fn run_seed(seed: u64, steps: usize) -> History {
     let mut cluster = Cluster::new(seed);
     let mut is_calm = false;
     for step in 0..steps {
@@ -596,12 +596,13 @@ fn run_seed(seed: u64, steps: usize) -> Truth {
         }
     }
     cluster.check_liveness();
-    cluster.truth.rests += cluster.nodes.iter().map(|node| node.driver.counters().rests).sum::<u64>();
-    cluster.truth
+    cluster.history.quiescent_count +=
+        cluster.nodes.iter().map(|node| node.driver.counters().rests).sum::<u64>();
+    cluster.history
 }
 
 /// Runs one simulation and adds the seed to any panic message.
-fn run_named(seed: u64, steps: usize) -> Truth {
+fn run_named(seed: u64, steps: usize) -> History {
     let result = std::panic::catch_unwind(|| run_seed(seed, steps));
     result.unwrap_or_else(|cause| {
         let text = cause.downcast_ref::<String>().cloned();
@@ -623,7 +624,7 @@ fn simulated_clusters_stay_safe_and_live() {
         total.2 += truth.fetches_served;
         total.3 += truth.configurations;
         total.4 += truth.leaders.len();
-        rests += truth.rests;
+        rests += truth.quiescent_count;
     }
     let (entries, snapshots, fetches, configurations, leaders) = total;
     tracing::info!(entries, snapshots, fetches, configurations, leaders, "clusters done");

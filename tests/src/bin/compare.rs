@@ -1,6 +1,6 @@
 //! `bench/compare`: compares chronik with Apache Kafka on this machine. See [`chronik_tests::compare`].
 
-use chronik_tests::compare::{Plan, carry_out, groups, load_names, page};
+use chronik_tests::compare::{Plan, execute, groups, load_names, page};
 use chronik_tests::{lock, panic_text, paths, report};
 use clap::Parser;
 use clap::builder::PossibleValuesParser;
@@ -53,16 +53,16 @@ const IDLE: Duration = Duration::from_secs(15);
 fn main() {
     let arguments = Arguments::parse();
     if cfg!(debug_assertions) {
-        refuse("a debug build is too slow to measure; run bench/compare, which uses an optimised build");
+        reject("a debug build is too slow to measure; run bench/compare, which uses an optimised build");
     }
     if arguments.nodes == 2 {
-        refuse("--nodes must be 1 or 3; two nodes tolerate no more failures than one");
+        reject("--nodes must be 1 or 3; two nodes tolerate no more failures than one");
     }
     if let Some(path) = arguments.baseline.as_ref().filter(|path| !path.is_file()) {
-        refuse(&format!("--baseline: {} is not a file; give the path of a chronik-server", path.display()));
+        reject(&format!("--baseline: {} is not a file; give the path of a chronik-server", path.display()));
     }
     if let Some(section) = &arguments.publish {
-        page::check(section).unwrap_or_else(|error| refuse(&error));
+        page::check(section).unwrap_or_else(|error| reject(&error));
     }
     let plan = Plan {
         nodes: arguments.nodes.into(),
@@ -76,16 +76,16 @@ fn main() {
         baseline: arguments.baseline.and_then(|path| path.canonicalize().ok()),
     };
     if groups(&plan).is_empty() {
-        refuse("no scenario group has this name; see --help");
+        reject("no scenario group has this name; see --help");
     }
     let _machine = lock::alone();
     leave_nothing_behind();
-    let table = carry_out(&plan, report);
+    let table = execute(&plan, report);
     // If standard output is closed, nobody is reading the table, so the error is ignored.
     let _ = std::io::stdout().write_all(format!("\n{}", table.markdown()).as_bytes());
     if let Some(section) = &arguments.publish {
         let given: Vec<String> = std::env::args().skip(1).collect();
-        page::publish(section, &given, &table).unwrap_or_else(|error| refuse(&error));
+        page::publish(section, &given, &table).unwrap_or_else(|error| reject(&error));
     }
 }
 
@@ -105,7 +105,7 @@ fn leave_nothing_behind() {
     }));
 }
 
-fn refuse(text: &str) -> ! {
+fn reject(text: &str) -> ! {
     report(&format!("bench/compare: {text}"));
     std::process::exit(2);
 }

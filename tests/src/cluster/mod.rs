@@ -233,7 +233,7 @@ impl Cluster {
     pub fn restart(&mut self, id: i32) -> Duration {
         let started = Instant::now();
         self.spawn(id);
-        self.wait_answering(id, FORM_TIMEOUT);
+        self.wait_responding(id, FORM_TIMEOUT);
         started.elapsed()
     }
 

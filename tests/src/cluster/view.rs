@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// Request timeout. A node serves these requests from memory, so it responds immediately unless it is paused.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A partition as Metadata describes it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -57,16 +57,16 @@ impl View {
     /// # Errors
     /// If the node is unreachable or does not respond.
     pub fn of(address: &str) -> Result<Self> {
-        let mut connection = Connection::try_open_within(address, ANSWER_TIMEOUT)?;
+        let mut connection = Connection::try_open_within(address, RESPONSE_TIMEOUT)?;
         Ok(Self::read(&connection.metadata_all()?))
     }
 
-    fn read(answer: &MetadataResponse) -> Self {
+    fn read(response: &MetadataResponse) -> Self {
         let broker = |broker: &chronik_net::codec::BrokerListing| {
             (broker.node_id, format!("{}:{}", broker.host.as_str(), broker.port))
         };
         let mut topics = BTreeMap::new();
-        for topic in &answer.topics {
+        for topic in &response.topics {
             let name = topic.name.as_ref().map(ToString::to_string).unwrap_or_default();
             let partitions = topic.partitions.iter().map(|listing| {
                 let view = PartitionView {
@@ -81,9 +81,9 @@ impl View {
             topics.insert(name, partitions.collect());
         }
         Self {
-            brokers: answer.brokers.iter().map(broker).collect(),
-            controller: answer.controller_id,
-            cluster_id: answer.cluster_id.as_ref().map(ToString::to_string),
+            brokers: response.brokers.iter().map(broker).collect(),
+            controller: response.controller_id,
+            cluster_id: response.cluster_id.as_ref().map(ToString::to_string),
             topics,
         }
     }

@@ -51,14 +51,14 @@ impl Cluster {
     }
 
     /// Waits until a node responds to Metadata and lists itself as a broker.
-    pub fn wait_answering(&mut self, id: i32, timeout: Duration) -> Duration {
+    pub fn wait_responding(&mut self, id: i32, timeout: Duration) -> Duration {
         self.wait(&format!("node {id} responds"), timeout, |cluster| {
             cluster.view(id).is_some_and(|view| view.brokers.contains_key(&id))
         })
     }
 
     /// Waits until all running nodes agree on a running leader for every partition of `topic`.
-    pub fn wait_led(&mut self, topic: &str, timeout: Duration) -> BTreeMap<i32, i32> {
+    pub fn wait_leaders(&mut self, topic: &str, timeout: Duration) -> BTreeMap<i32, i32> {
         let mut found = None;
         self.wait(&format!("one leader for each partition of {topic}"), timeout, |cluster| {
             found = cluster.agreed_leaders(topic);
@@ -74,9 +74,9 @@ impl Cluster {
         loop {
             let leader = self.leader(topic, partition);
             let mut connection = self.connect(leader);
-            let answer = connection.produce(topic, partition, batch(values)).expect("a response");
-            match answer.error {
-                ErrorCode::None => return (connection, answer.base_offset),
+            let response = connection.produce(topic, partition, batch(values)).expect("a response");
+            match response.error {
+                ErrorCode::None => return (connection, response.base_offset),
                 ErrorCode::NotLeaderOrFollower if Instant::now() < deadline => {}
                 error => panic!("{topic}-{partition} rejects the batch: {error:?}\n{}", self.describe()),
             }
@@ -127,6 +127,6 @@ impl Cluster {
 
     /// Waits until the running nodes agree on the leaders of `topic`, and returns the leader of `partition`.
     pub fn leader(&mut self, topic: &str, partition: i32) -> i32 {
-        self.wait_led(topic, FORM_TIMEOUT)[&partition]
+        self.wait_leaders(topic, FORM_TIMEOUT)[&partition]
     }
 }

@@ -45,9 +45,9 @@ pub fn run(side: &mut Side, plan: &Plan) -> Vec<Figure> {
     #[allow(clippy::cast_precision_loss, reason = "far below 2^52")]
     let rate = filled as f64 / 1e6 / took.as_secs_f64();
     vec![
-        Figure::new(SCENARIO, "compaction throughput", "MB/s", rate).aims(Target::AtLeast(1.0)),
+        Figure::new(SCENARIO, "compaction throughput", "MB/s", rate).targets(Target::AtLeast(1.0)),
         Figure::new(SCENARIO, "p99 produce latency during compaction", "ms", at(&beside, "/latency/p99_ms"))
-            .aims(Target::AtMost(0.5)),
+            .targets(Target::AtMost(0.5)),
     ]
 }
 
@@ -61,8 +61,8 @@ fn fill(connection: &mut Connection, records: u64) {
             let key = rng.random_range(0..records).to_string();
             batch.push(now_ms(), Some(key.as_bytes()), Some(&value));
         }
-        let answer = connection.produce(TOPIC, 0, batch.build().expect("a batch")).expect("a response");
-        assert_eq!(answer.error, ErrorCode::None);
+        let response = connection.produce(TOPIC, 0, batch.build().expect("a batch")).expect("a response");
+        assert_eq!(response.error, ErrorCode::None);
     }
 }
 
@@ -84,9 +84,9 @@ fn wait_until_size_is_stable(address: &str, started: Instant, filled: i64) -> Du
 /// Returns the topic's size on disk, in bytes.
 fn size(connection: &mut Connection) -> i64 {
     let request = DescribeLogDirsRequest::default().with_topics(None);
-    let answer: DescribeLogDirsResponse =
-        connection.ask(ApiKey::DescribeLogDirs, 1, &request).expect("a response");
-    let topics = answer.results.iter().flat_map(|directory| &directory.topics);
+    let response: DescribeLogDirsResponse =
+        connection.request(ApiKey::DescribeLogDirs, 1, &request).expect("a response");
+    let topics = response.results.iter().flat_map(|directory| &directory.topics);
     let partitions = topics.filter(|topic| &**topic.name == TOPIC).flat_map(|topic| &topic.partitions);
     partitions.map(|partition| partition.partition_size).sum()
 }

@@ -55,11 +55,11 @@ pub(super) fn measure(time: Duration) -> Vec<Figure> {
     let file = written_file(directory.path());
     let block = AlignedBuffer::new(BLOCK_BYTES).expect("memory");
     let (started, mut took_ms) = (Instant::now(), Vec::new());
-    for place in (0..FILE_BYTES).step_by(BLOCK_BYTES).cycle() {
-        let begun = Instant::now();
-        file.write_all_at(block.as_bytes(), place as u64).expect("written");
+    for position in (0..FILE_BYTES).step_by(BLOCK_BYTES).cycle() {
+        let started_at = Instant::now();
+        file.write_all_at(block.as_bytes(), position as u64).expect("written");
         file.sync_data().expect("synced");
-        took_ms.push(begun.elapsed().as_secs_f64() * 1e3);
+        took_ms.push(started_at.elapsed().as_secs_f64() * 1e3);
         if started.elapsed() >= time {
             break;
         }

@@ -25,7 +25,7 @@ const THREADS: usize = 100;
 const HEARTBEAT: Duration = Duration::from_secs(5);
 /// Time to wait after a group has changed. chronik temporarily shortens the heartbeat interval after a
 /// change; after this time, members send no more heartbeats to chronik than to Kafka.
-const REST: Duration = Duration::from_secs(16);
+const STABLE_TIME: Duration = Duration::from_secs(16);
 const BACKLOG: i64 = 10_000_000;
 
 /// The members of equally sized consumer groups that all subscribe to one topic.
@@ -59,7 +59,7 @@ impl MemberPool {
         let connections: Vec<Vec<Connection>> = (0..THREADS).map(of_thread).collect();
         scope(|scope| {
             for (first, own) in connections.into_iter().enumerate() {
-                scope.spawn(move || crowd.beat(own, first));
+                scope.spawn(move || crowd.heartbeat(own, first));
             }
             let seen = watch(crowd);
             crowd.has_ended.store(true, Relaxed);
@@ -68,7 +68,7 @@ impl MemberPool {
     }
 
     /// Runs the members of one thread. Their first heartbeats are spread evenly over one interval.
-    fn beat(&self, mut connections: Vec<Connection>, first: usize) {
+    fn heartbeat(&self, mut connections: Vec<Connection>, first: usize) {
         let join = |number: usize| {
             joining(
                 &format!("{}-{}", self.topic, number / self.group_size),
@@ -83,27 +83,30 @@ impl MemberPool {
             .collect();
         while !self.has_ended.load(Relaxed) {
             let mut wakes = Instant::now() + Duration::from_millis(50);
-            for (number, beat, due) in &mut members {
+            for (number, heartbeat, due) in &mut members {
                 let leaves = *number < self.away.load(Relaxed);
-                while if leaves { beat.member_epoch > 0 } else { *due <= Instant::now() } {
-                    let place = *number / THREADS % connections.len();
+                while if leaves { heartbeat.member_epoch > 0 } else { *due <= Instant::now() } {
+                    let index = *number / THREADS % connections.len();
                     let request = ConsumerHeartbeat {
-                        member_epoch: if leaves { -1 } else { beat.member_epoch },
-                        ..beat.clone()
+                        member_epoch: if leaves { -1 } else { heartbeat.member_epoch },
+                        ..heartbeat.clone()
                     };
-                    let ModernResponse::ConsumerGroupHeartbeat(answer) =
-                        connections[place].ask_modern(&ModernRequest::ConsumerGroupHeartbeat(request))
+                    let ModernResponse::ConsumerGroupHeartbeat(response) = connections[index]
+                        .send_modern_request(&ModernRequest::ConsumerGroupHeartbeat(request))
                     else {
                         unreachable!("the response is decoded as a ConsumerGroupHeartbeat")
                     };
-                    let stays = answer.fault.is_none() && !leaves;
-                    *beat = if stays { following(beat, &answer) } else { join(*number) };
-                    if let Some(owned) = &beat.owned {
+                    let stays = response.fault.is_none() && !leaves;
+                    *heartbeat = if stays { following(heartbeat, &response) } else { join(*number) };
+                    if let Some(owned) = &heartbeat.owned {
                         self.shares[*number]
                             .store(owned.iter().map(|row| row.partitions.len()).sum(), Relaxed);
                     }
-                    let wait_ms =
-                        if stays && beat.owned.is_some() { 0 } else { answer.heartbeat_interval_ms.max(100) };
+                    let wait_ms = if stays && heartbeat.owned.is_some() {
+                        0
+                    } else {
+                        response.heartbeat_interval_ms.max(100)
+                    };
                     *due = Instant::now() + Duration::from_millis(wait_ms.unsigned_abs().into());
                 }
                 wakes = if leaves { wakes } else { wakes.min(*due) };
@@ -143,19 +146,19 @@ pub fn rebalance(side: &mut Side, _: &Plan) -> Vec<Figure> {
         for away in [0, 100, 0, 100, 0] {
             crowd.settle(away, 5_000);
         }
-        sleep(REST);
+        sleep(STABLE_TIME);
         [100, 0].map(|away| crowd.settle(away, 5_000))
     });
     vec![
         Figure::new(SCENARIO, "after 10% of the members leave", "s", gone),
         Figure::new(SCENARIO, "after these members rejoin", "s", back),
-        Figure::new(SCENARIO, "total", "s", gone + back).aims(Target::AtMost(0.5)),
+        Figure::new(SCENARIO, "total", "s", gone + back).targets(Target::AtMost(0.5)),
     ]
 }
 
 /// Measures the broker's CPU use for the heartbeats of many stable consumer groups.
 pub fn heartbeats(side: &mut Side, plan: &Plan) -> Vec<Figure> {
-    let ways = [
+    let methods = [
         ("narrow", THREADS, "broker CPU, 100 connections"),
         ("apart", 10_000, "broker CPU, one connection per member"),
     ];
@@ -165,14 +168,14 @@ pub fn heartbeats(side: &mut Side, plan: &Plan) -> Vec<Figure> {
             crowd.settle(0, 10_000);
             // Wait longer than a session timeout, so that the previous run's members have expired.
             for _ in 0..3 {
-                report(&format!("warming up: {:.1} %", side.idle_percent(REST)));
+                report(&format!("warming up: {:.1} %", side.idle_percent(STABLE_TIME)));
             }
             side.idle_percent(plan.idle)
         });
         Figure::new("heartbeats of 10,000 members in 100 stable groups", what, "% of a core", percent)
-            .aims(Target::AtMost(0.3))
+            .targets(Target::AtMost(0.3))
     };
-    ways.map(measure).into()
+    methods.map(measure).into()
 }
 
 /// Measures a share group that consumes a backlog.
@@ -185,7 +188,7 @@ pub fn queue(side: &mut Side, plan: &Plan) -> Vec<Figure> {
             .map(|_| connection.produce_send("jobs", 0, batch.clone()).expect("the request can be sent"))
             .collect();
         sent.iter().for_each(|header| {
-            assert_eq!(connection.produce_answer(header).expect("a response").error.code(), 0)
+            assert_eq!(connection.produce_response(header).expect("a response").error.code(), 0)
         });
     }
     let mut figures = Vec::new();
@@ -206,9 +209,10 @@ pub fn queue(side: &mut Side, plan: &Plan) -> Vec<Figure> {
         }
         report(&format!("{scenario}: {runs:.2?}"));
         let [rate, cpu] =
-            [0, 1].map(|place| runs.iter().rev().take(4).map(|run| run[place]).sum::<f64>() / 4.0);
+            [0, 1].map(|index| runs.iter().rev().take(4).map(|run| run[index]).sum::<f64>() / 4.0);
         figures.push(
-            Figure::new(scenario, "records acknowledged per second", "/s", rate).aims(Target::AtLeast(2.0)),
+            Figure::new(scenario, "records acknowledged per second", "/s", rate)
+                .targets(Target::AtLeast(2.0)),
         );
         figures.push(Figure::new(scenario, "broker CPU per record", "µs", cpu));
     }
@@ -222,21 +226,22 @@ fn consume_backlog(side: &mut Side, group: &str, max_records: i32, time: Duratio
     alter_group(&mut Connection::open(&addresses[0]), group, &[FROM_START]);
     init_share_group(&addresses, group, "jobs", 1);
     let work = |number: usize| {
-        let (mut member, mut said) =
+        let (mut member, mut output) =
             (ShareTestMember::new(&addresses[0], "jobs", &format!("member-{number}")), Vec::new());
         // Acquire whole batches, as clients do by default, unless a batch has more records than requested.
         (member.request.group_id, member.request.acquire_mode) =
             (Some(group.into()), i8::from(max_records < 100));
         while !has_ended.load(Relaxed) {
-            let delivery = member.exchange(&said, max_records);
+            let delivery = member.exchange(&output, max_records);
             done.fetch_add(
-                said.iter()
+                output
+                    .iter()
                     .filter(|_| delivery.acknowledge_fault.is_none())
                     .map(|(first, last, _)| last - first + 1)
                     .sum(),
                 Relaxed,
             );
-            said = delivery
+            output = delivery
                 .acquired
                 .iter()
                 .map(|range| (range.first_offset, range.last_offset, ACCEPT))

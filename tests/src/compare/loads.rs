@@ -38,7 +38,7 @@ pub struct Load {
     /// Duration of a measured run, if it differs from the plan's.
     time: Option<Duration>,
     /// Targets for the comparison with Kafka's default configuration.
-    aims: Targets,
+    targets: Targets,
     /// Targets for the comparison with Kafka's `flush.messages=1`. If they are set, the load is run in four
     /// configurations: each broker with and without a sync before the acknowledgement.
     durable_targets: Option<Targets>,
@@ -76,7 +76,7 @@ pub(super) struct Reader {
     pub(super) measures: [&'static str; 2],
     pub(super) arguments: &'static str,
     /// Targets for the throughput and the broker's CPU time, as ratios to Kafka's values.
-    pub(super) aims: Option<(f64, f64)>,
+    pub(super) targets: Option<(f64, f64)>,
 }
 
 pub(super) const fn load(
@@ -86,7 +86,7 @@ pub(super) const fn load(
     partitions: i32,
     (rate, cpu, p99): (f64, f64, f64),
 ) -> Load {
-    let aims = Targets { rate: Some(rate), cpu, p99: Some(p99) };
+    let targets = Targets { rate: Some(rate), cpu, p99: Some(p99) };
     Load {
         scenario,
         topic,
@@ -94,7 +94,7 @@ pub(super) const fn load(
         arguments,
         partitions,
         time: None,
-        aims,
+        targets,
         durable_targets: None,
         message_bytes: None,
         counted: Counted::Messages,
@@ -138,7 +138,7 @@ impl Load {
     /// targets.
     pub(super) const fn paired(mut self, durable: Targets, cached: Targets) -> Self {
         self.durable_targets = Some(durable);
-        self.aims = cached;
+        self.targets = cached;
         self
     }
 
@@ -242,9 +242,9 @@ impl Load {
         side.create(self.topic, self.partitions, pairing.topic_configs(side.kind()));
         self.wait_for_partitions(side);
         let (found, cpu_seconds) = self.produce(side, time);
-        let aims =
-            self.durable_targets.as_ref().filter(|_| pairing == Pairing::Durable).unwrap_or(&self.aims);
-        let mut figures = self.figures(aims, &found, cpu_seconds);
+        let targets =
+            self.durable_targets.as_ref().filter(|_| pairing == Pairing::Durable).unwrap_or(&self.targets);
+        let mut figures = self.figures(targets, &found, cpu_seconds);
         for (left, reader) in (0..self.readers.len()).rev().zip(self.readers) {
             let read = reader.run(self, side, if left == 0 { AND_DELETE } else { "" });
             // The readers' targets apply only to the comparison with Kafka's default configuration.
@@ -300,13 +300,13 @@ impl Load {
         topics::delete(&mut Connection::open(&side.addresses()[0]), self.topic);
     }
 
-    fn figures(&self, aims: &Targets, found: &Value, cpu_seconds: f64) -> Vec<Figure> {
+    fn figures(&self, targets: &Targets, found: &Value, cpu_seconds: f64) -> Vec<Figure> {
         let figure = |measure, unit, value| Figure::new(self.scenario, measure, unit, value);
         let rate = |measure, unit, path| Figure {
-            target: aims.rate.map(Target::AtLeast),
+            target: targets.rate.map(Target::AtLeast),
             ..figure(measure, unit, at(found, path))
         };
-        let cost = Target::AtMost(aims.cpu);
+        let cost = Target::AtMost(targets.cpu);
         let mut figures = Vec::new();
         if self.readers.is_empty() {
             if !self.is_paced() {
@@ -314,7 +314,7 @@ impl Load {
                 figures.push(rate(measure, unit, "/messages_per_second"));
             }
             let each_us = cpu_seconds * 1e6 / at(found, "/messages");
-            figures.push(figure(self.counted.cost(), "µs", each_us).aims(cost));
+            figures.push(figure(self.counted.cost(), "µs", each_us).targets(cost));
             if self.counted == Counted::Connections {
                 let [full, resumed] =
                     ["/tls/full_handshakes", "/tls/resumed_handshakes"].map(|path| at(found, path));
@@ -327,12 +327,13 @@ impl Load {
         } else {
             figures.push(rate("produce throughput", "MB/s", "/megabytes_per_second"));
             figures.push(
-                figure("broker CPU per GB produced", "s", cpu_seconds * 1e9 / at(found, "/bytes")).aims(cost),
+                figure("broker CPU per GB produced", "s", cpu_seconds * 1e9 / at(found, "/bytes"))
+                    .targets(cost),
             );
         }
         figures.push(figure("p50", "ms", at(found, "/latency/p50_ms")));
         let p99 = figure("p99", "ms", at(found, "/latency/p99_ms"));
-        figures.push(Figure { target: aims.p99.map(Target::AtMost), ..p99 });
+        figures.push(Figure { target: targets.p99.map(Target::AtMost), ..p99 });
         figures.push(figure("p99.9", "ms", at(found, "/latency/p999_ms")));
         figures
     }
@@ -360,14 +361,14 @@ impl Reader {
         let (found, cpu_seconds) = measured(side, load.topic, &arguments);
         let [rate, cost] = self.measures;
         let each_s = cpu_seconds * 1e9 / at(&found, "/bytes");
-        let (rate_aim, cpu_aim) =
-            self.aims.map(|(rate, cpu)| (Target::AtLeast(rate), Target::AtMost(cpu))).unzip();
+        let (rate_target, cpu_target) =
+            self.targets.map(|(rate, cpu)| (Target::AtLeast(rate), Target::AtMost(cpu))).unzip();
         [
             Figure {
-                target: rate_aim,
+                target: rate_target,
                 ..Figure::new(load.scenario, rate, "MB/s", at(&found, "/megabytes_per_second"))
             },
-            Figure { target: cpu_aim, ..Figure::new(load.scenario, cost, "s", each_s) },
+            Figure { target: cpu_target, ..Figure::new(load.scenario, cost, "s", each_s) },
         ]
     }
 }

@@ -75,8 +75,8 @@ pub(super) fn from_kafka(kind: Kind, plan: &Plan) -> Vec<Figure> {
     source.bench(TOPIC, &fill);
     super::host::sync_disks();
 
-    let maker = (kind == Kind::Kafka).then(|| start_mirror_maker(&from, &to, directory.path()));
-    if maker.is_none() {
+    let generator = (kind == Kind::Kafka).then(|| start_mirror_maker(&from, &to, directory.path()));
+    if generator.is_none() {
         run(
             "mirror start",
             Command::new(server_binary()).args(["mirror", "start", "old", "--topic", TOPIC, "-b", &to]),
@@ -85,21 +85,21 @@ pub(super) fn from_kafka(kind: Kind, plan: &Plan) -> Vec<Figure> {
     let mut here = Connection::open(&to);
     let [warm, end] = [0.25, 0.95].map(|share| {
         eventually("the backlog is copied", TIMEOUT, || record_count(&mut here) >= count * share);
-        let maker_cpu = maker.as_ref().map_or(0.0, |maker| cpu_seconds(maker.id()));
+        let maker_cpu = generator.as_ref().map_or(0.0, |generator| cpu_seconds(generator.id()));
         (record_count(&mut here) * MESSAGE_BYTES / 1e6, Instant::now(), target.cpu_seconds(), maker_cpu)
     });
     let (megabytes, node_cpu, maker_cpu) = (end.0 - warm.0, end.2 - warm.2, end.3 - warm.3);
     let (rate, copier_cpu) =
-        (megabytes / (end.1 - warm.1).as_secs_f64(), if maker.is_some() { maker_cpu } else { node_cpu });
+        (megabytes / (end.1 - warm.1).as_secs_f64(), if generator.is_some() { maker_cpu } else { node_cpu });
     let mut figures = vec![
-        Figure::new(CATCHING_UP, "throughput", "MB/s", rate).aims(Target::AtLeast(2.0)),
+        Figure::new(CATCHING_UP, "throughput", "MB/s", rate).targets(Target::AtLeast(2.0)),
         Figure::new(
             CATCHING_UP,
             "CPU per GB: the whole node, or MirrorMaker alone",
             "s",
             copier_cpu * 1e3 / megabytes,
         )
-        .aims(Target::AtMost(0.3)),
+        .targets(Target::AtMost(0.3)),
         Figure::new(
             CATCHING_UP,
             "CPU per GB: node and MirrorMaker",
@@ -109,14 +109,15 @@ pub(super) fn from_kafka(kind: Kind, plan: &Plan) -> Vec<Figure> {
     ];
     eventually("the backlog is copied", TIMEOUT, || record_count(&mut here) >= count);
     let lag = Figure::new(STEADY, "highest lag", "s", highest_lag(&mut source, &mut here, plan));
-    if maker.is_none() {
+    if generator.is_none() {
         target.create("produced", PARTITIONS, &[]);
         let produced = at(&target.bench("produced", &fill), "/megabytes_per_second");
         let measure = "throughput relative to producers with the same batches";
-        figures
-            .push(Figure::new(CATCHING_UP, measure, "", rate / produced).aims(Target::AtLeastAbsolute(0.8)));
+        figures.push(
+            Figure::new(CATCHING_UP, measure, "", rate / produced).targets(Target::AtLeastAbsolute(0.8)),
+        );
     }
-    figures.push(lag.aims(Target::AtMostAbsolute(1.0)));
+    figures.push(lag.targets(Target::AtMostAbsolute(1.0)));
     figures
 }
 

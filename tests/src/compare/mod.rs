@@ -210,7 +210,7 @@ pub fn groups(plan: &Plan) -> Vec<(usize, Group)> {
 
 /// Runs a plan. `say` is called with a progress line for each value that is measured.
 #[must_use]
-pub fn carry_out(plan: &Plan, mut say: impl FnMut(&str)) -> table::Table {
+pub fn execute(plan: &Plan, mut say: impl FnMut(&str)) -> table::Table {
     let mut table = table::Table::against(plan.peer());
     for (nodes, group) in groups(plan) {
         let (security, loads) = match group.run {
@@ -218,7 +218,7 @@ pub fn carry_out(plan: &Plan, mut say: impl FnMut(&str)) -> table::Table {
             Run::Secured(security, loads) => (security, loads),
             Run::Fresh(run) => {
                 // Start new nodes, so that no scenario group inherits state from another.
-                take_turns(plan, &mut table, &mut say, |kind| run(&mut Side::start(kind, nodes), plan));
+                alternate(plan, &mut table, &mut say, |kind| run(&mut Side::start(kind, nodes), plan));
                 continue;
             }
             Run::FixedRate(security, scenarios) => {
@@ -226,7 +226,7 @@ pub fn carry_out(plan: &Plan, mut say: impl FnMut(&str)) -> table::Table {
                 continue;
             }
             Run::Own(run) => {
-                take_turns(plan, &mut table, &mut say, |kind| run(kind, plan));
+                alternate(plan, &mut table, &mut say, |kind| run(kind, plan));
                 continue;
             }
         };
@@ -239,7 +239,7 @@ pub fn carry_out(plan: &Plan, mut say: impl FnMut(&str)) -> table::Table {
 }
 
 /// Runs a scenario group for each side in turn, once per round.
-fn take_turns(
+fn alternate(
     plan: &Plan,
     table: &mut table::Table,
     say: &mut impl FnMut(&str),
@@ -303,7 +303,7 @@ impl Figure {
 
     /// Sets the target.
     #[must_use]
-    pub fn aims(mut self, target: Target) -> Self {
+    pub fn targets(mut self, target: Target) -> Self {
         self.target = Some(target);
         self
     }

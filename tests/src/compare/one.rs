@@ -51,9 +51,9 @@ fn steady(side: &mut Side, plan: &Plan) -> Vec<Figure> {
     let load = format!("-m end-to-end -c 4000 -s 256 --rate-limit 20000 --acks all -w 3s -d {seconds}s");
     let found = side.bench("steady", &load);
     let mut figures = vec![
-        Figure::new(STEADY, "p99", "ms", at(&found, "/latency/p99_ms")).aims(Target::AtMost(0.5)),
+        Figure::new(STEADY, "p99", "ms", at(&found, "/latency/p99_ms")).targets(Target::AtMost(0.5)),
         Figure::new(STEADY, "p99.9", "ms", at(&found, "/latency/p999_ms")),
-        Figure::new(STEADY, "p99.99", "ms", at(&found, "/latency/p9999_ms")).aims(Target::AtMost(0.3)),
+        Figure::new(STEADY, "p99.99", "ms", at(&found, "/latency/p9999_ms")).targets(Target::AtMost(0.3)),
     ];
     // Measure the raw disk while the nodes are idle.
     figures.extend(super::disk::measure(Duration::from_secs(seconds)));
@@ -66,7 +66,7 @@ fn partitions(side: &mut Side, plan: &Plan) -> Vec<Figure> {
     let load = format!("-c 2000 -s 256 --key-pattern random --acks all -w 3s -d {seconds}s");
     let rate = at(&side.bench("wide", &load), "/messages_per_second");
     let scenario = "small batches produced to 1,000 partitions";
-    vec![Figure::new(scenario, "messages per second", "msg/s", rate).aims(Target::AtLeast(3.0))]
+    vec![Figure::new(scenario, "messages per second", "msg/s", rate).targets(Target::AtLeast(3.0))]
 }
 
 fn start(side: &mut Side, plan: &Plan) -> Vec<Figure> {
@@ -76,8 +76,8 @@ fn start(side: &mut Side, plan: &Plan) -> Vec<Figure> {
     let memory = side.resident_mebibytes();
     vec![
         Figure::new("time from startup to the first Metadata response", "", "s", took.as_secs_f64())
-            .aims(Target::AtMost(0.05)),
-        Figure::new("idle", "memory", "MiB", memory).aims(Target::AtMostAbsolute(64.0)),
+            .targets(Target::AtMost(0.05)),
+        Figure::new("idle", "memory", "MiB", memory).targets(Target::AtMostAbsolute(64.0)),
         Figure::new("idle", "CPU", "% of a core", side.idle_percent(plan.idle)),
     ]
 }
@@ -86,9 +86,9 @@ fn topics(side: &mut Side, plan: &Plan) -> Vec<Figure> {
     let took = side.create_many(TOPICS, THREADS).as_secs_f64();
     std::thread::sleep(plan.idle);
     vec![
-        Figure::new(MANY, "time", "s", took).aims(Target::AtMost(0.15)),
+        Figure::new(MANY, "time", "s", took).targets(Target::AtMost(0.15)),
         Figure::new(MANY, "idle CPU afterwards", "% of a core", side.idle_percent(plan.idle))
-            .aims(Target::AtMost(0.5)),
+            .targets(Target::AtMost(0.5)),
         Figure::new(MANY, "memory", "MiB", side.resident_mebibytes()),
     ]
 }
@@ -103,7 +103,7 @@ fn restart(side: &mut Side, plan: &Plan) -> Vec<Figure> {
     let took = side.restart(1).as_secs_f64();
     let scenario = "restart after kill -9 (data size set by --restart-gib)";
     vec![
-        Figure::new(scenario, "time to the first response", "s", took).aims(Target::AtMostAbsolute(2.0)),
+        Figure::new(scenario, "time to the first response", "s", took).targets(Target::AtMostAbsolute(2.0)),
         Figure::new(scenario, "memory", "MiB", side.resident_mebibytes()),
     ]
 }

@@ -16,17 +16,17 @@ const READERS: &[Reader] = &[
     Reader {
         measures: ["consume throughput", "broker CPU per GB consumed"],
         arguments: "-c 2",
-        aims: Some((1.1, 0.6)),
+        targets: Some((1.1, 0.6)),
     },
     Reader {
         measures: ["consume throughput, native client", "broker CPU per GB consumed, native client"],
         arguments: NATIVE_READER,
-        aims: None,
+        targets: None,
     },
     Reader {
         measures: ["consume throughput, third consumer", "broker CPU per GB consumed, third consumer"],
         arguments: NATIVE_READER,
-        aims: None,
+        targets: None,
     },
     Reader {
         measures: [
@@ -34,7 +34,7 @@ const READERS: &[Reader] = &[
             "broker CPU per GB consumed from the page cache",
         ],
         arguments: NATIVE_READER,
-        aims: Some((1.2, 0.6)),
+        targets: Some((1.2, 0.6)),
     },
 ];
 

@@ -40,7 +40,7 @@ pub enum Security {
 const READERS: &[Reader] = &[Reader {
     measures: ["consume throughput", "broker CPU per GB consumed"],
     arguments: "-c 2 --client native",
-    aims: Some((1.1, 0.4)),
+    targets: Some((1.1, 0.4)),
 }];
 
 const LARGE_TARGETS: Targets = Targets { rate: Some(1.1), cpu: 0.4, p99: None };

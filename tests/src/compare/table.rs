@@ -138,9 +138,9 @@ impl Pair {
             value
                 .map_or("–".to_string(), |value| format!("{} {unit}", number(value)).trim_end().to_string())
         };
-        let verdict = self.target.map_or(String::new(), |target| verdict(target, chronik, ratio));
+        let result = self.target.map_or(String::new(), |target| verdict(target, chronik, ratio));
         let marks = self.saturated.map(|is_saturated| if is_saturated { " †" } else { "" });
-        [cell(chronik, unit) + marks[0], cell(peer, unit) + marks[1], cell(ratio, "×"), verdict]
+        [cell(chronik, unit) + marks[0], cell(peer, unit) + marks[1], cell(ratio, "×"), result]
     }
 }
 
@@ -203,7 +203,7 @@ mod tests {
     #[test]
     fn medians_ratios_and_targets() {
         let mut table = Table::against(Kind::Kafka);
-        let figure = |value| Figure::new("s", "m", "ms", value).aims(Target::AtMost(0.6));
+        let figure = |value| Figure::new("s", "m", "ms", value).targets(Target::AtMost(0.6));
         for value in [1.0, 9.0, 2.0] {
             table.add(Pairing::Defaults, Kind::Chronik, figure(value));
         }
@@ -213,7 +213,7 @@ mod tests {
         table.add(
             Pairing::Defaults,
             Kind::Chronik,
-            Figure::new("s", "n", "msg/s", 1_234_567.0).aims(Target::AtLeast(2.0)),
+            Figure::new("s", "n", "msg/s", 1_234_567.0).targets(Target::AtLeast(2.0)),
         );
         let text = table.markdown();
         let rows: Vec<&str> = text.lines().skip(2).collect();
@@ -225,10 +225,10 @@ mod tests {
     #[test]
     fn produce_loads_have_four_columns_and_a_ratio_for_each_pair() {
         let mut table = Table::against(Kind::Kafka);
-        for (pairing, chronik, kafka, aim) in
+        for (pairing, chronik, kafka, target) in
             [(Pairing::Durable, 6.0, 2.0, 3.0), (Pairing::Cached, 8.0, 8.0, 1.2)]
         {
-            let figure = |value| Figure::new("A", "rate", "", value).aims(Target::AtLeast(aim));
+            let figure = |value| Figure::new("A", "rate", "", value).targets(Target::AtLeast(target));
             table.add(pairing, Kind::Chronik, figure(chronik));
             table.add(pairing, Kind::Kafka, figure(kafka));
         }
@@ -249,7 +249,7 @@ mod tests {
     #[test]
     fn a_baseline_has_no_targets_and_saturated_runs_are_marked() {
         let mut table = Table::against(Kind::Baseline);
-        let figure = Figure::new("s", "m", "ms", 1.0).aims(Target::AtMost(0.5));
+        let figure = Figure::new("s", "m", "ms", 1.0).targets(Target::AtMost(0.5));
         table.add(Pairing::Defaults, Kind::Chronik, figure.clone());
         table.add(Pairing::Defaults, Kind::Baseline, Figure { is_saturated: true, ..figure });
         let text = table.markdown();

@@ -42,7 +42,7 @@ fn large(side: &mut Side, plan: &Plan) -> Vec<Figure> {
     let measure = "CPU of all three nodes per GB produced";
     vec![
         Figure::new(LARGE, "produce throughput", "MB/s", at(&found, "/megabytes_per_second")),
-        Figure::new(LARGE, measure, "s", cost).aims(Target::AtMost(0.25)),
+        Figure::new(LARGE, measure, "s", cost).targets(Target::AtMost(0.25)),
     ]
 }
 
@@ -76,19 +76,19 @@ fn kills(side: &mut Side, plan: &Plan) -> Vec<Figure> {
     }
     let finished = load.finish(&side.addresses());
     finished.assert_no_anomaly();
-    let place = ("kills".to_string(), 0);
+    let topic_partition = ("kills".to_string(), 0);
     // Find the longest time without an acknowledgement after each kill. The search ends shortly before the
     // next kill.
     let ends = killed_at.iter().skip(1).map(|next| next.saturating_sub(APART)).chain([Duration::MAX]);
     let gap = |(at, end): (&Duration, Duration)| {
-        longest_gap(&finished.history, &place, *at, end.min(*at + GAP_WINDOW / 3)).length
+        longest_gap(&finished.history, &topic_partition, *at, end.min(*at + GAP_WINDOW / 3)).length
     };
     let mut gaps: Vec<Duration> = killed_at.iter().zip(ends).map(gap).collect();
     gaps.sort_unstable();
     let (median, most) = (gaps[gaps.len() / 2], gaps[gaps.len() - 1]);
     vec![
-        Figure::new(KILL, "median", "s", median.as_secs_f64()).aims(Target::AtMostAbsolute(0.5)),
-        Figure::new(KILL, "max", "s", most.as_secs_f64()).aims(Target::AtMostAbsolute(1.0)),
+        Figure::new(KILL, "median", "s", median.as_secs_f64()).targets(Target::AtMostAbsolute(0.5)),
+        Figure::new(KILL, "max", "s", most.as_secs_f64()).targets(Target::AtMostAbsolute(1.0)),
     ]
 }
 
@@ -113,8 +113,8 @@ fn rolling_restart(side: &mut Side) -> Vec<Figure> {
     let errors = finished.producer_errors.len() as f64;
     vec![
         Figure::new(ROLLING, "p99.9 produce latency during the restart", "s", tail.as_secs_f64())
-            .aims(Target::AtMostAbsolute(1.0)),
-        Figure::new(ROLLING, "client errors", "", errors).aims(Target::AtMostAbsolute(0.0)),
+            .targets(Target::AtMostAbsolute(1.0)),
+        Figure::new(ROLLING, "client errors", "", errors).targets(Target::AtMostAbsolute(0.0)),
     ]
 }
 
@@ -124,9 +124,9 @@ fn topics(side: &mut Side, plan: &Plan) -> Vec<Figure> {
     let idle = side.idle_percent(plan.idle);
     let memory = side.resident_mebibytes();
     vec![
-        Figure::new(MANY, "time", "s", took).aims(Target::AtMost(0.2)),
+        Figure::new(MANY, "time", "s", took).targets(Target::AtMost(0.2)),
         Figure::new(MANY, "idle CPU afterwards, all three nodes", "% of a core", idle)
-            .aims(Target::AtMostAbsolute(5.0)),
-        Figure::new(MANY, "memory per node (highest)", "MiB", memory).aims(Target::AtMostAbsolute(256.0)),
+            .targets(Target::AtMostAbsolute(5.0)),
+        Figure::new(MANY, "memory per node (highest)", "MiB", memory).targets(Target::AtMostAbsolute(256.0)),
     ]
 }

@@ -86,14 +86,14 @@ impl Side {
         self.fill("backlog", bytes);
         super::host::sync_disks();
         let puts = |side: &Self| side.store_metric("requests_total{operation=\"put\"");
-        let (stored, cpu, puts_before, begun) =
+        let (stored, cpu, puts_before, started_at) =
             (bytes_below(bucket), self.cpu_seconds(), puts(self), Instant::now());
         topics::alter(&mut self.connect(), "backlog", &TIERED);
         let mut connection = self.connect();
         eventually("the backlog is uploaded", TIMEOUT, || {
             list_offset(&mut connection, "backlog", 0, -5).1.unsigned_abs() >= bytes / MESSAGE_BYTES / 10 * 9
         });
-        let (seconds, cpu) = (begun.elapsed().as_secs_f64(), self.cpu_seconds() - cpu);
+        let (seconds, cpu) = (started_at.elapsed().as_secs_f64(), self.cpu_seconds() - cpu);
         let mut figures = vec![
             Figure::new(scenario, "throughput", "MB/s", bytes as f64 * 0.9 / 1e6 / seconds),
             Figure::new(scenario, "broker CPU per GB", "s", cpu * 1e9 / (bytes as f64 * 0.9)),
@@ -102,7 +102,7 @@ impl Side {
         let gib = (bytes_below(bucket) - stored) as f64 / f64::from(1 << 30);
         let per_gib = puts(self).zip(puts_before).map(|(after, before)| (after - before) / gib);
         figures.extend(per_gib.map(|count| {
-            Figure::new(scenario, "PUTs per GiB", "", count).aims(Target::AtMostAbsolute(33.0))
+            Figure::new(scenario, "PUTs per GiB", "", count).targets(Target::AtMostAbsolute(33.0))
         }));
         figures
     }
@@ -132,7 +132,7 @@ impl Side {
         let ratio = ratio.map(|(loaded, served)| {
             Figure::new(scenario, "bytes loaded per byte served", "", loaded / served)
         });
-        figures.extend(ratio.map(|figure| figure.aims(Target::AtMostAbsolute(loaded_max))));
+        figures.extend(ratio.map(|figure| figure.targets(Target::AtMostAbsolute(loaded_max))));
         figures
     }
 
@@ -150,14 +150,14 @@ fn p99_beside_a_read(side: &mut Side, read: &str) -> f64 {
     let (mut connection, time) = (side.connect(), Duration::from_secs(8));
     std::thread::scope(|scope| {
         scope.spawn(move || {
-            let (begun, mut offset, mut bytes) = (Instant::now(), 0, 0);
-            while begun.elapsed() < time {
+            let (started_at, mut offset, mut bytes) = (Instant::now(), 0, 0);
+            while started_at.elapsed() < time {
                 let data = connection.fetch(read, 0, offset, 500).expect("a response").records.concat();
                 let last = chronik_wal::batch::batches(&data).map_while(Result::ok).last();
                 offset = last.map_or(offset, |(info, _)| info.next_offset().0);
                 bytes += data.len();
                 std::thread::sleep(
-                    Duration::from_secs_f64(bytes as f64 / 1e8).saturating_sub(begun.elapsed()),
+                    Duration::from_secs_f64(bytes as f64 / 1e8).saturating_sub(started_at.elapsed()),
                 );
             }
         });
@@ -183,7 +183,7 @@ pub(super) fn on_directory(kind: Kind, plan: &Plan) -> Vec<Figure> {
     if kind == Kind::Chronik {
         let share =
             Figure::new(UPLOAD, "throughput / raw disk throughput", "", figures[0].value / disk::rate());
-        figures.push(share.aims(Target::AtLeastAbsolute(0.7)));
+        figures.push(share.targets(Target::AtLeastAbsolute(0.7)));
     }
     for (scenario, topic) in [
         ("tiered, directory: cold read, 1 partition", "backlog"),
@@ -196,14 +196,15 @@ pub(super) fn on_directory(kind: Kind, plan: &Plan) -> Vec<Figure> {
     let [(_, local_cpu), (found, cpu)] =
         ["local", "steady"].map(|topic| side.produce_paced(topic, 50_000, 2 * plan.load));
     figures.extend([
-        Figure::new(STEADY, "p99", "ms", at(&found, "/latency/p99_ms")).aims(Target::AtMost(1.0)),
+        Figure::new(STEADY, "p99", "ms", at(&found, "/latency/p99_ms")).targets(Target::AtMost(1.0)),
         Figure::new(STEADY, "broker CPU per GB", "s", cpu),
-        Figure::new(STEADY, "of which for tiering", "s", cpu - local_cpu).aims(Target::AtMostAbsolute(2.0)),
+        Figure::new(STEADY, "of which for tiering", "s", cpu - local_cpu)
+            .targets(Target::AtMostAbsolute(2.0)),
     ]);
     let lag = side.store_metric("upload_lag_bytes").map(|bytes| bytes / 4.0 / f64::from(1 << 20));
     figures.extend(lag.map(|mib| {
         Figure::new(STEADY, "upload lag per partition at the end", "MiB", mib)
-            .aims(Target::AtMostAbsolute(64.0))
+            .targets(Target::AtMostAbsolute(64.0))
     }));
     figures
 }
@@ -236,7 +237,7 @@ pub(super) fn on_s3(kind: Kind, plan: &Plan) -> Vec<Figure> {
     let [local, cold] = ["local", "backlog"].map(|topic| p99_beside_a_read(&mut side, topic));
     let beside = "tiered, S3: producing 5,000 records per second beside a read of 100 MB/s";
     let ratio = Figure::new(beside, "p99 beside a cold read / beside a local read", "", cold / local);
-    figures.push(ratio.aims(Target::AtMostAbsolute(2.0)));
+    figures.push(ratio.targets(Target::AtMostAbsolute(2.0)));
     side.fill_remote("wide", 64, bytes);
     figures.extend(side.read_cold("tiered, S3: cold read, 64 partitions", "wide", bytes, direct, 1.1));
     drop(side);
@@ -268,25 +269,26 @@ fn stall(side: &mut Side, proxy: &StoreProxy) -> Vec<Figure> {
         side.produce_paced("stalled", 20_000, Duration::from_secs(seconds)).0
     });
     proxy.set(StoreFault::Distant);
-    let begun = Instant::now();
+    let started_at = Instant::now();
     eventually("the uploads catch up", TIMEOUT, || side.store_metric("upload_lag_bytes") == Some(0.0));
     let p99 = at(&during, "/latency/p99_ms") / at(&before, "/latency/p99_ms");
     vec![
-        Figure::new(STALL, "failed messages", "", at(&during, "/failures")).aims(Target::AtMostAbsolute(0.0)),
-        Figure::new(STALL, "p99 / p99 before", "", p99).aims(Target::AtMostAbsolute(1.2)),
-        Figure::new(STALL, "time to catch up", "s", begun.elapsed().as_secs_f64())
-            .aims(Target::AtMostAbsolute(60.0)),
+        Figure::new(STALL, "failed messages", "", at(&during, "/failures"))
+            .targets(Target::AtMostAbsolute(0.0)),
+        Figure::new(STALL, "p99 / p99 before", "", p99).targets(Target::AtMostAbsolute(1.2)),
+        Figure::new(STALL, "time to catch up", "s", started_at.elapsed().as_secs_f64())
+            .targets(Target::AtMostAbsolute(60.0)),
     ]
 }
 
 fn restore(flags: &[String], server: &S3Server) -> Figure {
-    let (side, begun) = (start_chronik(flags, 5_000), Instant::now());
+    let (side, started_at) = (start_chronik(flags, 5_000), Instant::now());
     let mut command = std::process::Command::new(server_binary());
     command.args(["cluster", "restore", "--from", "s3://test/distant", "-b", &side.addresses()[0]]);
     run("cluster restore", command.arg("--store-credentials").arg(server.key_file()));
     let scenario = "tiered, distant S3: restoring 1,069 partitions";
-    Figure::new(scenario, "time until all are served", "s", begun.elapsed().as_secs_f64())
-        .aims(Target::AtMostAbsolute(30.0))
+    Figure::new(scenario, "time until all are served", "s", started_at.elapsed().as_secs_f64())
+        .targets(Target::AtMostAbsolute(30.0))
 }
 
 /// Measures the first fetch at a random offset, with an empty cache.
@@ -309,16 +311,17 @@ fn first_record(flags: &[String], proxy: &StoreProxy) -> Vec<Figure> {
     for _ in 0..5 {
         side.kill(1);
         side.restart(1);
-        let (mut connection, begun, offset) = (side.connect(), Instant::now(), rand::random_range(0..end));
-        let answer = connection.fetch("deep", 0, offset, 5_000).expect("a response");
-        assert!(answer.error == ErrorCode::None && !answer.records.is_empty(), "{answer:?}");
-        slowest = slowest.max(begun.elapsed());
+        let (mut connection, started_at, offset) =
+            (side.connect(), Instant::now(), rand::random_range(0..end));
+        let response = connection.fetch("deep", 0, offset, 5_000).expect("a response");
+        assert!(response.error == ErrorCode::None && !response.records.is_empty(), "{response:?}");
+        slowest = slowest.max(started_at.elapsed());
         gets_max = gets_max.max(side.store_metric("requests_total{operation=\"get\"").unwrap_or_default());
     }
     vec![
         Figure::new(SEEK, "slowest of 5", "ms", slowest.as_secs_f64() * 1e3)
-            .aims(Target::AtMostAbsolute(300.0)),
-        Figure::new(SEEK, "most GETs", "", gets_max).aims(Target::AtMostAbsolute(4.0)),
+            .targets(Target::AtMostAbsolute(300.0)),
+        Figure::new(SEEK, "most GETs", "", gets_max).targets(Target::AtMostAbsolute(4.0)),
     ]
 }
 
@@ -340,7 +343,7 @@ pub(super) fn wiped_node(kind: Kind, plan: &Plan) -> Vec<Figure> {
     cluster.kill(3);
     let local = bytes_below(&cluster.data_dir(3).join("data"));
     cluster.wipe(3);
-    let begun = Instant::now();
+    let started_at = Instant::now();
     cluster.restart(3);
     cluster.wait("the node is ready", TIMEOUT, |cluster| {
         http::get(&cluster.admin_address(3), "/health/ready").is_ok_and(|(status, _)| status == 200)
@@ -348,8 +351,8 @@ pub(super) fn wiped_node(kind: Kind, plan: &Plan) -> Vec<Figure> {
     cluster.wait_in_sync("t", TIMEOUT);
     let scenario = "tiered, directory: replacing a wiped node";
     vec![
-        Figure::new(scenario, "time until it is in sync", "s", begun.elapsed().as_secs_f64())
-            .aims(Target::AtMostAbsolute(10.0)),
+        Figure::new(scenario, "time until it is in sync", "s", started_at.elapsed().as_secs_f64())
+            .targets(Target::AtMostAbsolute(10.0)),
         Figure::new(scenario, "data in the store", "MiB", (bytes_below(directory.path()) >> 20) as f64),
         Figure::new(scenario, "data on the node before", "MiB", (local >> 20) as f64),
     ]

@@ -84,7 +84,7 @@ pub fn brokers() -> String {
 #[must_use]
 pub fn elsewhere() -> String {
     let rows = broker_configs().iter().filter_map(|config| match config.support {
-        Support::Node(place) => Some([format!("`{}`", config.name), format!("`{place}`")]),
+        Support::Node(location) => Some([format!("`{}`", config.name), format!("`{location}`")]),
         _ => None,
     });
     table(["Kafka broker config", "node file key"], rows)

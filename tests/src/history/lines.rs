@@ -3,20 +3,20 @@
 //! The program produces the values 0, 1, 2… to one partition and prints `acked VALUE OFFSET` and
 //! `sent COUNT`, as `chaos` in `tests/clients` does.
 
-use super::{Outcome, Place, Send};
+use super::{Outcome, Send, TopicPartition};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// Returns the sends that a producer printed as `lines`. The output has no times, so all sends count as
 /// concurrent and always pass the real-time order check.
 #[must_use]
-pub fn sends(producer: u32, place: &Place, lines: &[String]) -> Vec<Send> {
+pub fn sends(producer: u32, topic_partition: &TopicPartition, lines: &[String]) -> Vec<Send> {
     let acknowledged: BTreeMap<u64, i64> = lines.iter().filter_map(|line| acknowledged(line)).collect();
     let printed = lines.iter().find_map(|line| line.strip_prefix("sent ")?.parse().ok());
     let most = acknowledged.keys().next_back().map_or(0, |value| value + 1);
     let send = |value| Send {
         producer,
-        place: place.clone(),
+        topic_partition: topic_partition.clone(),
         value,
         invoked: Duration::ZERO,
         completed: Duration::MAX,

@@ -12,7 +12,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 /// A topic name and a partition index.
-pub type Place = (String, i32);
+pub type TopicPartition = (String, i32);
 
 /// The outcome of a send.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -21,7 +21,7 @@ pub enum Outcome {
     /// offset.
     Acknowledged(Option<i64>),
     /// Rejected, and definitely not in the partition log.
-    Refused,
+    Rejected,
     /// The record may or may not be in the partition log.
     Unknown,
 }
@@ -32,7 +32,7 @@ pub struct Send {
     /// ID of the producer.
     pub producer: u32,
     /// Destination partition.
-    pub place: Place,
+    pub topic_partition: TopicPartition,
     /// Value of the record.
     pub value: u64,
     /// Time at which the client accepted the record, measured from the start of the history.
@@ -52,7 +52,7 @@ pub struct Poll {
     /// unchanged, the consumer's positions may only move forward.
     pub assignment: u64,
     /// Source partition.
-    pub place: Place,
+    pub topic_partition: TopicPartition,
     /// Offset and value of each record.
     pub records: Vec<(i64, u64)>,
 }
@@ -66,7 +66,7 @@ pub struct History {
     /// All polls. The polls of one consumer are in the order in which they happened.
     pub polls: Vec<Poll>,
     /// Offset and value of every record in each partition, read after all faults have healed.
-    pub last_reads: Vec<(Place, Vec<(i64, u64)>)>,
+    pub last_reads: Vec<(TopicPartition, Vec<(i64, u64)>)>,
 }
 
 /// A history that several clients write to concurrently.
@@ -100,8 +100,8 @@ impl Recorder {
     }
 
     /// Records the final read of a partition.
-    pub fn last_read(&self, place: Place, records: Vec<(i64, u64)>) {
-        self.with(|history| history.last_reads.push((place, records)));
+    pub fn last_read(&self, topic_partition: TopicPartition, records: Vec<(i64, u64)>) {
+        self.with(|history| history.last_reads.push((topic_partition, records)));
     }
 
     fn with<T>(&self, change: impl FnOnce(&mut History) -> T) -> T {

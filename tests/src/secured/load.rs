@@ -47,22 +47,22 @@ impl Load {
         // The Java program sleeps for this many milliseconds after every 50 records. The others are slow
         // enough already.
         command.arg("50");
-        CLIENT_SETUPS[0].tell(&mut command, cluster, user, None);
+        CLIENT_SETUPS[0].configure(&mut command, cluster, user, None);
         command.stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut process = Process::spawn(topic, &mut command).expect("the program starts");
         let output = process.child().stdout.take().expect("standard output is a pipe");
         let acknowledged = Arc::new(Mutex::new(Vec::new()));
         let found = Arc::clone(&acknowledged);
         let reader = std::thread::spawn(move || {
-            let mut said = String::new();
+            let mut text = String::new();
             for line in BufReader::new(output).lines() {
                 let line = line.expect("text");
                 match acked(&line) {
                     Some(record) => found.lock().expect("no thread panics").push(record),
-                    None => said += &(line + "\n"),
+                    None => text += &(line + "\n"),
                 }
             }
-            said
+            text
         });
         Self { topic, process, acknowledged, reader }
     }
@@ -91,8 +91,8 @@ impl Load {
         drop(input);
         let status = self.process.wait(PROGRESS_TIMEOUT);
         self.process.kill();
-        let said = self.reader.join().expect("the reader ends");
-        assert!(status.is_some_and(|status| status.success()), "{}: {status:?}\n{said}", self.topic);
+        let output = self.reader.join().expect("the reader ends");
+        assert!(status.is_some_and(|status| status.success()), "{}: {status:?}\n{output}", self.topic);
         let read =
             cluster.done(&format!("consume {} --from beginning --until-end --format %o=%s", self.topic));
         let read: Vec<(u64, u64)> = read.lines().map(|line| pair(line, '=').expect("a record")).collect();

@@ -23,7 +23,7 @@ use crate::paths;
 use crate::process::{Process, eventually};
 pub use load::{Load, REAUTHENTICATING, Sender};
 use node::Ports;
-pub use ways::{CLIENT_SETUPS, Listener, Way};
+pub use ways::{CLIENT_SETUPS, ClientSecurity, Listener};
 
 /// Time limit for the cluster to form. Forming takes only one election; the rest is a margin for a debug
 /// build on a machine that runs all tests at once.
@@ -96,8 +96,8 @@ impl Secured {
         let mut init = Command::new(server_binary());
         init.args(["security", "init", "--dir"]).arg(directory.path().join("secured"));
         for (id, ports) in &ports {
-            let place = format!("{id}=localhost:{},localhost:{}", ports.clients, ports.raft);
-            init.args(["--node", &place]);
+            let addresses = format!("{id}=localhost:{},localhost:{}", ports.clients, ports.raft);
+            init.args(["--node", &addresses]);
         }
         succeeded("security init", init.output().expect("chronik-server starts"));
         let mut cluster = Self { directory, ports, processes: BTreeMap::new(), expected: Vec::new() };

@@ -19,7 +19,7 @@ pub enum Listener {
 
 /// A client security configuration.
 #[derive(Debug, Clone, Copy)]
-pub struct Way {
+pub struct ClientSecurity {
     /// The listener to connect to.
     pub listener: Listener,
     /// Kafka's `security.protocol`.
@@ -29,18 +29,18 @@ pub struct Way {
 }
 
 /// All configurations. The first is the one that `security init` sets up.
-pub const CLIENT_SETUPS: [Way; 5] = [
-    Way { listener: Listener::Clients, protocol: "SASL_SSL", mechanism: "SCRAM-SHA-512" },
-    Way { listener: Listener::Clients, protocol: "SASL_SSL", mechanism: "SCRAM-SHA-256" },
-    Way { listener: Listener::Clients, protocol: "SASL_SSL", mechanism: "PLAIN" },
-    Way { listener: Listener::Inside, protocol: "SASL_PLAINTEXT", mechanism: "SCRAM-SHA-512" },
-    Way { listener: Listener::Certified, protocol: "SSL", mechanism: "" },
+pub const CLIENT_SETUPS: [ClientSecurity; 5] = [
+    ClientSecurity { listener: Listener::Clients, protocol: "SASL_SSL", mechanism: "SCRAM-SHA-512" },
+    ClientSecurity { listener: Listener::Clients, protocol: "SASL_SSL", mechanism: "SCRAM-SHA-256" },
+    ClientSecurity { listener: Listener::Clients, protocol: "SASL_SSL", mechanism: "PLAIN" },
+    ClientSecurity { listener: Listener::Inside, protocol: "SASL_PLAINTEXT", mechanism: "SCRAM-SHA-512" },
+    ClientSecurity { listener: Listener::Certified, protocol: "SSL", mechanism: "" },
 ];
 
-impl Way {
+impl ClientSecurity {
     /// Sets the environment variables that make a client program connect with this configuration, as the
     /// given user or with the given certificate.
-    pub fn tell<'a>(
+    pub fn configure<'a>(
         &self,
         command: &'a mut Command,
         cluster: &Secured,

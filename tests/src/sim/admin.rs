@@ -29,7 +29,7 @@ use rand::seq::SliceRandom;
 use uuid::Uuid;
 
 use super::churn::CHURN;
-use super::clients::Asked;
+use super::clients::PendingRequest;
 use super::model::TopicModel;
 use super::world::World;
 use crate::topics::text;
@@ -127,7 +127,7 @@ impl World {
         let snapshot = self.random_snapshot();
         if snapshot.is_some_and(|snapshot| snapshot.topic(CONSUMER_OFFSETS).is_none()) {
             let request = ControllerRequest::AutoCreate(vec![CONSUMER_OFFSETS.to_owned()]);
-            return self.ask_admin(CONSUMER_OFFSETS, AdminRequest::Internal, request);
+            return self.send_admin(CONSUMER_OFFSETS, AdminRequest::Internal, request);
         }
         if self.plan.moves && self.rng.random_bool(0.3) {
             return self.move_replicas();
@@ -172,12 +172,12 @@ impl World {
             .with_allow_replication_factor_change(true)
             .with_topics(vec![row]);
         self.count("move");
-        let ask = Asked::Admin(AdminRequest::Move);
+        let operation = PendingRequest::Admin(AdminRequest::Move);
         let request = Request::Controller {
             request: Box::new(ControllerRequest::Reassign(request)),
             timeout_ms: TIMEOUT_MS,
         };
-        self.ask(target, Vec::new(), 2, ask, u64::from(TIMEOUT_MS), request);
+        self.send_request(target, Vec::new(), 2, operation, u64::from(TIMEOUT_MS), request);
     }
 
     /// Checks the response to a reassignment.
@@ -196,15 +196,22 @@ impl World {
         Ok(())
     }
 
-    fn ask_admin(&mut self, name: &str, ask: AdminRequest, request: ControllerRequest) {
+    fn send_admin(&mut self, name: &str, operation: AdminRequest, request: ControllerRequest) {
         if self.clients.admin.busy.contains_key(name) {
             return;
         }
         let Some(target) = self.some_shard_0() else { return };
         self.count("admin");
-        self.clients.admin.busy.insert(name.to_owned(), Some(ask.clone()));
+        self.clients.admin.busy.insert(name.to_owned(), Some(operation.clone()));
         let request = Request::Controller { request: Box::new(request), timeout_ms: TIMEOUT_MS };
-        self.ask(target, Vec::new(), 2, Asked::Admin(ask), u64::from(TIMEOUT_MS), request);
+        self.send_request(
+            target,
+            Vec::new(),
+            2,
+            PendingRequest::Admin(operation),
+            u64::from(TIMEOUT_MS),
+            request,
+        );
     }
 
     fn create(&mut self, slot: &str, name: &str) {
@@ -212,7 +219,7 @@ impl World {
             return;
         }
         // Segments must stay open long enough for large batches to be written to them directly.
-        let segment_ms_max = if self.plan.places { 60_000 } else { 3_000 };
+        let segment_ms_max = if self.plan.direct_writes { 60_000 } else { 3_000 };
         let mut configs = vec![("segment.ms", self.rng.random_range(100..segment_ms_max).to_string())];
         let is_compacted = self.plan.compacts && slot == "c";
         if is_compacted {
@@ -253,7 +260,11 @@ impl World {
             .with_replication_factor(self.plan.replicas() as i16)
             .with_configs(pairs.collect());
         let request = CreateTopicsRequest::default().with_topics(vec![topic]);
-        self.ask_admin(name, AdminRequest::Create(name.to_owned()), ControllerRequest::CreateTopics(request));
+        self.send_admin(
+            name,
+            AdminRequest::Create(name.to_owned()),
+            ControllerRequest::CreateTopics(request),
+        );
     }
 
     fn delete(&mut self, name: &str, id: Uuid) {
@@ -261,11 +272,11 @@ impl World {
             return;
         }
         if let Some(topic) = self.model.topics.get_mut(&id) {
-            topic.delete_asked = true;
+            topic.delete_requested = true;
         }
         let topic = DeleteTopicState::default().with_name(Some(text(name).into()));
         let request = DeleteTopicsRequest::default().with_topics(vec![topic]);
-        self.ask_admin(
+        self.send_admin(
             name,
             AdminRequest::Delete(name.to_owned(), id),
             ControllerRequest::DeleteTopics(request, 6),
@@ -283,7 +294,7 @@ impl World {
             .with_count(count)
             .with_assignments(None);
         let request = CreatePartitionsRequest::default().with_topics(vec![topic]);
-        self.ask_admin(
+        self.send_admin(
             name,
             AdminRequest::Grow(name.to_owned(), count),
             ControllerRequest::CreatePartitions(request),
@@ -319,19 +330,19 @@ impl World {
             .with_resource_name(text(name))
             .with_configs(configs);
         let request = IncrementalAlterConfigsRequest::default().with_resources(vec![resource]);
-        let ask = AdminRequest::Configure(name.to_owned(), id, value);
-        self.ask_admin(name, ask, ControllerRequest::IncrementalAlterConfigs(request));
+        let operation = AdminRequest::Configure(name.to_owned(), id, value);
+        self.send_admin(name, operation, ControllerRequest::IncrementalAlterConfigs(request));
     }
 
     /// Handles a change with an unknown outcome. The topic name is not used again until the next metadata
     /// check reveals its state.
-    pub(super) fn admin_not_decided(&mut self, ask: &AdminRequest) {
-        match ask {
+    pub(super) fn admin_not_decided(&mut self, operation: &AdminRequest) {
+        match operation {
             AdminRequest::Move => {}
             AdminRequest::Internal => {
                 self.clients.admin.busy.remove(CONSUMER_OFFSETS);
             }
-            ask if self.plan.moves => self.clients.admin.succeed(ask.name()),
+            operation if self.plan.moves => self.clients.admin.succeed(operation.name()),
             _ => {}
         }
     }
@@ -340,11 +351,11 @@ impl World {
     pub(super) fn check_admin_response(
         &mut self,
         node: usize,
-        asked_us: u64,
-        ask: &AdminRequest,
+        requested_us: u64,
+        operation: &AdminRequest,
         reply: &ControllerReply,
     ) -> Result<(), String> {
-        let (name, code) = match (ask, reply) {
+        let (name, code) = match (operation, reply) {
             (AdminRequest::Internal, reply) => {
                 self.clients.admin.busy.remove(CONSUMER_OFFSETS);
                 return match reply {
@@ -355,15 +366,15 @@ impl World {
                 };
             }
             // The request had no effect.
-            (ask, ControllerReply::NotController) => {
+            (operation, ControllerReply::NotController) => {
                 self.count("not controller");
-                self.clients.admin.busy.remove(ask.name());
+                self.clients.admin.busy.remove(operation.name());
                 return Ok(());
             }
             // The request failed or timed out. After a timeout it may still have taken effect.
             (_, ControllerReply::Refused(..)) => {
                 self.count("change not decided");
-                self.admin_not_decided(ask);
+                self.admin_not_decided(operation);
                 return Ok(());
             }
             (AdminRequest::Move, ControllerReply::Reassign(reply)) => return self.replicas_moved(reply),
@@ -379,14 +390,14 @@ impl World {
             (AdminRequest::Configure(name, ..), ControllerReply::IncrementalAlterConfigs(reply)) => {
                 (name, reply.responses[0].error_code)
             }
-            (ask, reply) => return Err(format!("unexpected response to {ask:?}: {reply:?}")),
+            (operation, reply) => return Err(format!("unexpected response to {operation:?}: {reply:?}")),
         };
         match code {
             0 => {}
             // NOT_CONTROLLER, REQUEST_TIMED_OUT: the change may have taken effect.
             41 | 7 => {
                 self.count("change not decided");
-                self.admin_not_decided(ask);
+                self.admin_not_decided(operation);
                 return Ok(());
             }
             // INVALID_REPLICATION_FACTOR: too few brokers are up.
@@ -402,14 +413,14 @@ impl World {
                 self.clients.admin.busy.remove(name);
                 return Ok(());
             }
-            code => return Err(format!("{ask:?} was rejected with error code {code}")),
+            code => return Err(format!("{operation:?} was rejected with error code {code}")),
         }
         self.count("changed");
         self.clients.admin.busy.remove(name);
         // The change must be visible on the node that responded.
         let Some(snapshot) = self.nodes[node].snapshot.clone() else { return Ok(()) };
         let view = snapshot.topic(name).cloned();
-        match ask {
+        match operation {
             AdminRequest::Create(name) => {
                 let Some(view) = view else {
                     return Err(format!("{name} was created but is missing on node {node}, which responded"));
@@ -418,7 +429,7 @@ impl World {
                 // `LEADERS_WAIT_US`. In a cluster, a node other than the active controller may learn of the
                 // leaders later. A later response means that the wait timed out, which happens when a full
                 // disk keeps a leader from writing its first entry.
-                let here = self.plan.nodes == 1 && self.now_us() < asked_us + LEADERS_WAIT_US;
+                let here = self.plan.nodes == 1 && self.now_us() < requested_us + LEADERS_WAIT_US;
                 if here && view.partitions.iter().any(|partition| partition.leader.is_none()) {
                     return Err(format!(
                         "the creation of {name} was acknowledged before its partitions had leaders"
@@ -453,7 +464,7 @@ impl World {
             topic.deleted = true;
         }
         let lanes = self.clients.producers.iter_mut().flat_map(|producer| producer.lanes.iter_mut());
-        lanes.filter(|(place, _)| place.0 == id).for_each(|(_, lane)| lane.dead = true);
+        lanes.filter(|(topic_partition, _)| topic_partition.0 == id).for_each(|(_, lane)| lane.dead = true);
     }
 
     fn topic_appeared(&mut self, view: &TopicView) -> Result<(), String> {
@@ -462,7 +473,7 @@ impl World {
         let topic = self.model.topics.entry(id).or_insert_with(|| TopicModel {
             name: name.clone(),
             partitions: BTreeMap::new(),
-            delete_asked: false,
+            delete_requested: false,
             deleted: false,
             segment_ms: (None, Vec::new()),
         });
@@ -530,14 +541,17 @@ impl World {
 
     fn check_config(&mut self, view: &TopicView) -> Result<(), String> {
         let Some(topic) = self.model.topics.get_mut(&view.id) else { return Ok(()) };
-        let told = view.config.segment_ms;
-        let (acknowledged, asked) = &mut topic.segment_ms;
-        if acknowledged.is_some_and(|value| value != told) && !asked.contains(&told) {
-            return Err(format!("{}: segment.ms was set to {acknowledged:?}, now it is {told}", topic.name));
+        let reported = view.config.segment_ms;
+        let (acknowledged, pending_request) = &mut topic.segment_ms;
+        if acknowledged.is_some_and(|value| value != reported) && !pending_request.contains(&reported) {
+            return Err(format!(
+                "{}: segment.ms was set to {acknowledged:?}, now it is {reported}",
+                topic.name
+            ));
         }
-        if acknowledged.is_some() || asked.contains(&told) {
-            *acknowledged = Some(told);
-            asked.clear();
+        if acknowledged.is_some() || pending_request.contains(&reported) {
+            *acknowledged = Some(reported);
+            pending_request.clear();
         }
         Ok(())
     }

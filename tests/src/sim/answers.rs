@@ -6,9 +6,9 @@ use chronik_net::codec::ErrorCode;
 use chronik_net::codec::modern::ModernResponse;
 use chronik_wal::types::{KafkaOffset, RaftGroupId};
 
-use super::clients::{Asked, InRequest, Pending};
+use super::clients::{InRequest, Pending, PendingRequest};
 use super::model::Bounds;
-use super::records::{Place, check_no_empty_batch, end_of, read};
+use super::records::{TopicPartition, check_no_empty_batch, end_of, read};
 use super::setup::Planted;
 use super::watch::STALE_US_MAX;
 use super::world::World;
@@ -25,63 +25,73 @@ impl World {
     pub(super) fn check_response(
         &mut self,
         node: usize,
-        asked_us: u64,
-        asked: Asked,
+        requested_us: u64,
+        pending_request: PendingRequest,
         reply: Reply,
         stale: &[(RaftGroupId, u64)],
     ) -> Result<(), String> {
-        match (asked, reply) {
-            (Asked::ProduceUntracked(items, _), Reply::Produce(outcomes)) => {
+        match (pending_request, reply) {
+            (PendingRequest::ProduceUntracked(items, _), Reply::Produce(outcomes)) => {
                 items.iter().zip(&outcomes).try_for_each(|(item, outcome)| match outcome.error {
                     ErrorCode::None if outcome.base_offset.0 < 0 => {
                         Err(format!("acknowledged without an offset: {item:?}"))
                     }
                     ErrorCode::None => Ok(()),
-                    code => self.may_fail(item.sent.place, code),
+                    code => self.may_fail(item.sent.topic_partition, code),
                 })
             }
-            (Asked::Produce(items), Reply::Produce(outcomes)) => {
+            (PendingRequest::Produce(items), Reply::Produce(outcomes)) => {
                 if items.len() != outcomes.len() {
                     return Err(format!("{} outcomes for {} batches", outcomes.len(), items.len()));
                 }
                 items.iter().zip(&outcomes).try_for_each(|(item, outcome)| self.produced(item, outcome))
             }
-            (Asked::Fetch(items), Reply::Fetch(outcomes)) => {
+            (PendingRequest::Fetch(items), Reply::Fetch(outcomes)) => {
                 let single = items.len() == 1;
-                for ((place, offset, floor), outcome) in items.into_iter().zip(outcomes) {
-                    let floor = self.floor_for(place, floor, stale);
-                    self.fetched(place, offset, floor, outcome, single)?;
+                for ((topic_partition, offset, floor), outcome) in items.into_iter().zip(outcomes) {
+                    let floor = self.floor_for(topic_partition, floor, stale);
+                    self.fetched(topic_partition, offset, floor, outcome, single)?;
                 }
                 Ok(())
             }
-            (Asked::FetchNearby(place, offset), Reply::Fetch(mut outcomes)) => {
+            (PendingRequest::FetchNearby(topic_partition, offset), Reply::Fetch(mut outcomes)) => {
                 let outcome = outcomes.pop().ok_or("a fetch without an outcome")?;
-                self.fetched_nearby(place, offset, outcome)
+                self.fetched_nearby(topic_partition, offset, outcome)
             }
-            (Asked::EpochEnd(place, query, floor), Reply::EpochEnds(answers)) => {
-                self.check_epoch_end(place, query, floor, answers[0], stale)
+            (PendingRequest::EpochEnd(topic_partition, query, floor), Reply::EpochEnds(responses)) => {
+                self.check_epoch_end(topic_partition, query, floor, responses[0], stale)
             }
-            (Asked::Offsets(place, timestamp, floor), Reply::Offsets(answers)) => {
-                let floor = self.floor_for(place, floor, stale);
-                self.check_list_offsets(place, timestamp, floor, answers[0])
+            (PendingRequest::Offsets(topic_partition, timestamp, floor), Reply::Offsets(responses)) => {
+                let floor = self.floor_for(topic_partition, floor, stale);
+                self.check_list_offsets(topic_partition, timestamp, floor, responses[0])
             }
-            (Asked::DeleteRecords(place, target, floor), Reply::Deleted(outcomes)) => match outcomes[0] {
-                Ok(KafkaOffset(low)) if low < target => Err(format!(
-                    "{place:?}: deleted up to {target}, but the response has log start offset {low}"
-                )),
-                Ok(KafkaOffset(low)) => {
-                    let high_watermark = floor.high_watermark.max(low);
-                    self.model.bounds(place, floor, Bounds { high_watermark, log_start: low, ..floor })
+            (PendingRequest::DeleteRecords(topic_partition, target, floor), Reply::Deleted(outcomes)) => {
+                match outcomes[0] {
+                    Ok(KafkaOffset(low)) if low < target => Err(format!(
+                        "{topic_partition:?}: deleted up to {target}, but the response has log start offset {low}"
+                    )),
+                    Ok(KafkaOffset(low)) => {
+                        let high_watermark = floor.high_watermark.max(low);
+                        self.model.bounds(
+                            topic_partition,
+                            floor,
+                            Bounds { high_watermark, log_start: low, ..floor },
+                        )
+                    }
+                    Err(ErrorCode::OffsetOutOfRange) => {
+                        Err(format!("{topic_partition:?}: {target} is out of range"))
+                    }
+                    Err(code) => self.may_fail(topic_partition, code),
                 }
-                Err(ErrorCode::OffsetOutOfRange) => Err(format!("{place:?}: {target} is out of range")),
-                Err(code) => self.may_fail(place, code),
-            },
-            (Asked::Admin(ask), Reply::Controller(reply)) => {
-                self.check_admin_response(node, asked_us, &ask, &reply)
             }
-            (Asked::Rights(fact), Reply::Controller(reply)) => self.check_acl_response(fact, &reply),
-            (Asked::ProducerId(number), Reply::ProducerId(given)) => {
-                self.clients.producers[number].asking = false;
+            (PendingRequest::Admin(operation), Reply::Controller(reply)) => {
+                self.check_admin_response(node, requested_us, &operation, &reply)
+            }
+            (PendingRequest::Permissions(fact), Reply::Controller(reply)) => {
+                self.check_acl_response(fact, &reply)
+            }
+            (PendingRequest::ProducerId(number), Reply::ProducerId(given)) => {
+                self.clients.producers[number].has_request = false;
                 let Ok(id) = given else { return Ok(()) };
                 if !self.model.producer_ids.insert(id) {
                     return Err(format!("producer id {id} was allocated twice"));
@@ -89,37 +99,48 @@ impl World {
                 self.clients.producers[number].id = Some(id);
                 Ok(())
             }
-            (Asked::Commit(group, place, offset), Reply::Group(response)) => {
-                self.committed(group, place, offset, &response)
+            (PendingRequest::Commit(group, topic_partition, offset), Reply::Group(response)) => {
+                self.committed(group, topic_partition, offset, &response)
             }
-            (Asked::Committed(group, place, floor), Reply::Group(response)) => {
+            (PendingRequest::Committed(group, topic_partition, floor), Reply::Group(response)) => {
                 let floor = floor.filter(|_| stale.is_empty());
-                self.check_offset_fetch(&group, place, floor, &response)
+                self.check_offset_fetch(&group, topic_partition, floor, &response)
             }
-            (Asked::Member(ask), Reply::Group(response)) => self.check_member_response(ask, &response),
-            (Asked::Consumer(ask), reply) => self
-                .check_consumer_response(ask, asked_us, reply, !stale.is_empty())
+            (PendingRequest::Member(operation), Reply::Group(response)) => {
+                self.check_member_response(operation, &response)
+            }
+            (PendingRequest::Consumer(operation), reply) => self
+                .check_consumer_response(operation, requested_us, reply, !stale.is_empty())
                 .map(|()| self.consumers_follow_up()),
-            (Asked::ShareTestMember(ask), reply) => self.check_share_response(ask, asked_us, reply),
-            (Asked::Mover(ask), reply) => self.check_txn_response(ask, reply),
-            (Asked::Mirror(ask), reply) => self.check_mirror_response(ask, reply, !stale.is_empty()),
-            (Asked::Moved(partition, stable), Reply::Fetch(outcomes)) => {
+            (PendingRequest::ShareTestMember(operation), reply) => {
+                self.check_share_response(operation, requested_us, reply)
+            }
+            (PendingRequest::TxnProducer(operation), reply) => self.check_txn_response(operation, reply),
+            (PendingRequest::Mirror(operation), reply) => {
+                self.check_mirror_response(operation, reply, !stale.is_empty())
+            }
+            (PendingRequest::Moved(partition, stable), Reply::Fetch(outcomes)) => {
                 self.check_committed_fetch(partition, stable, outcomes, stale)
             }
-            (Asked::Liveness, reply) => {
-                self.probe_answered(&reply);
+            (PendingRequest::Liveness, reply) => {
+                self.on_probe_response(&reply);
                 Ok(())
             }
-            (Asked::MovedOffset(mover), reply) => {
-                self.moved_offset_told(mover, Some(reply));
+            (PendingRequest::MovedOffset(producer), reply) => {
+                self.on_moved_offset(producer, Some(reply));
                 Ok(())
             }
-            (asked, reply) => self.finish_answer(asked, reply),
+            (pending_request, reply) => self.check_final_response(pending_request, reply),
         }
     }
 
-    fn floor_for(&mut self, place: Place, floor: Bounds, stale: &[(RaftGroupId, u64)]) -> Bounds {
-        let group = self.model.partition(place).map(|partition| partition.group);
+    fn floor_for(
+        &mut self,
+        topic_partition: TopicPartition,
+        floor: Bounds,
+        stale: &[(RaftGroupId, u64)],
+    ) -> Bounds {
+        let group = self.model.partition(topic_partition).map(|partition| partition.group);
         let is_stale = group.is_some_and(|group| stale.iter().any(|(other, _)| *other == group));
         if is_stale { Bounds::default() } else { floor }
     }
@@ -133,16 +154,18 @@ impl World {
     ) -> Result<(), String> {
         for (group, since_us) in stale {
             self.count("answers of older leaders");
-            let Some(place) = pending.groups.iter().position(|other| other == group) else { continue };
-            let answers = match reply {
-                Reply::Fetch(_) if matches!(pending.asked, Asked::FetchNearby(..)) => false,
-                Reply::Fetch(outcomes) => outcomes[place].error == ErrorCode::None,
-                Reply::EpochEnds(answers) => answers[place].error == ErrorCode::None,
-                Reply::Offsets(answers) => answers[place].error == ErrorCode::None,
+            let Some(topic_partition) = pending.groups.iter().position(|other| other == group) else {
+                continue;
+            };
+            let responses = match reply {
+                Reply::Fetch(_) if matches!(pending.request, PendingRequest::FetchNearby(..)) => false,
+                Reply::Fetch(outcomes) => outcomes[topic_partition].error == ErrorCode::None,
+                Reply::EpochEnds(responses) => responses[topic_partition].error == ErrorCode::None,
+                Reply::Offsets(responses) => responses[topic_partition].error == ErrorCode::None,
                 Reply::Group(response) => match &**response {
                     GroupResponse::OffsetFetch(response) => response.groups[0].error_code == 0,
-                    GroupResponse::Modern(ModernResponse::ConsumerGroupHeartbeat(answer)) => {
-                        answer.fault.is_none()
+                    GroupResponse::Modern(ModernResponse::ConsumerGroupHeartbeat(result)) => {
+                        result.fault.is_none()
                     }
                     _ => false,
                 },
@@ -157,14 +180,14 @@ impl World {
             };
             // A request that was sent before the deadline may be served from the state at the time of
             // sending, so only later requests count as violations.
-            if answers && knows_us + STALE_US_MAX < pending.asked_us {
-                self.tells_all = true;
+            if responses && knows_us + STALE_US_MAX < pending.requested_us {
+                self.lists_all = true;
                 return Err(format!(
                     "node {} responds as the leader of Raft group {group}, but another node has led it \
                      since {} ms: {:?}, {}",
                     pending.node,
                     since_us / 1_000,
-                    pending.asked,
+                    pending.request,
                     self.replicas_of(*group)
                 ));
             }
@@ -175,7 +198,7 @@ impl World {
     fn produced(&mut self, item: &InRequest, outcome: &ProduceOutcome) -> Result<(), String> {
         self.trace(outcome.base_offset.0 as u64 ^ (u64::from(outcome.error != ErrorCode::None) << 60));
         self.batch_not_decided(item);
-        let place = item.sent.place;
+        let topic_partition = item.sent.topic_partition;
         match outcome.error {
             ErrorCode::None => {}
             ErrorCode::OutOfOrderSequenceNumber if item.again.is_none() && self.earlier_is_missing(item) => {
@@ -201,12 +224,12 @@ impl World {
                     lane.timed_out |=
                         matches!(code, ErrorCode::RequestTimedOut | ErrorCode::KafkaStorageError);
                 }
-                return self.may_fail(place, code).map_err(|why| format!("{why}: {item:?}"));
+                return self.may_fail(topic_partition, code).map_err(|reason| format!("{reason}: {item:?}"));
             }
         }
         let base = outcome.base_offset.0;
         if item.again.is_some_and(|again| again != base) {
-            let known = self.model.floor(place);
+            let known = self.model.floor(topic_partition);
             return Err(format!(
                 "a retry was acknowledged at a different offset {base}, {known:?}: {item:?}"
             ));
@@ -244,9 +267,13 @@ impl World {
     }
 
     /// Checks that an error is one that clients must expect and retry.
-    pub(super) fn may_fail(&mut self, place: Place, code: ErrorCode) -> Result<(), String> {
-        let topic = self.model.topics.get(&place.0);
-        let deleting = topic.is_some_and(|topic| topic.delete_asked);
+    pub(super) fn may_fail(
+        &mut self,
+        topic_partition: TopicPartition,
+        code: ErrorCode,
+    ) -> Result<(), String> {
+        let topic = self.model.topics.get(&topic_partition.0);
+        let deleting = topic.is_some_and(|topic| topic.delete_requested);
         match code {
             ErrorCode::RequestTimedOut => {
                 self.count("timed out");
@@ -287,18 +314,18 @@ impl World {
             }
             ErrorCode::UnknownTopicOrPartition if deleting => {
                 let lanes = self.clients.producers.iter_mut();
-                for lane in lanes.filter_map(|producer| producer.lanes.get_mut(&place)) {
+                for lane in lanes.filter_map(|producer| producer.lanes.get_mut(&topic_partition)) {
                     lane.dead = true;
                 }
                 Ok(())
             }
-            code => Err(format!("{place:?}: {code:?}")),
+            code => Err(format!("{topic_partition:?}: {code:?}")),
         }
     }
 
     pub(super) fn fetched(
         &mut self,
-        place: Place,
+        topic_partition: TopicPartition,
         offset: i64,
         floor: Bounds,
         mut outcome: FetchOutcome,
@@ -308,92 +335,95 @@ impl World {
             outcome.high_watermark.0 += 1;
         }
         let (high_watermark, log_start) = (outcome.high_watermark.0, outcome.log_start_offset.0);
-        let told = Bounds { high_watermark, log_start, ..Bounds::default() };
+        let reported = Bounds { high_watermark, log_start, ..Bounds::default() };
         match outcome.error {
             ErrorCode::None => {}
             ErrorCode::OffsetOutOfRange => {
-                let told = Bounds { high_watermark: floor.high_watermark.max(told.log_start), ..told };
-                self.model.bounds(place, floor, told)?;
-                let within = told.log_start <= offset && offset <= floor.shown.max(floor.high_watermark);
+                let reported =
+                    Bounds { high_watermark: floor.high_watermark.max(reported.log_start), ..reported };
+                self.model.bounds(topic_partition, floor, reported)?;
+                let within = reported.log_start <= offset && offset <= floor.shown.max(floor.high_watermark);
                 return if within {
-                    Err(format!("{place:?}: OFFSET_OUT_OF_RANGE for offset {offset}, which is in range"))
+                    Err(format!(
+                        "{topic_partition:?}: OFFSET_OUT_OF_RANGE for offset {offset}, which is in range"
+                    ))
                 } else {
                     Ok(())
                 };
             }
-            code => return self.may_fail(place, code),
+            code => return self.may_fail(topic_partition, code),
         }
         self.trace(outcome.high_watermark.0 as u64);
-        self.model.bounds(place, floor, told)?;
-        if offset < told.log_start {
+        self.model.bounds(topic_partition, floor, reported)?;
+        if offset < reported.log_start {
             return Err(format!(
-                "{place:?}: a fetch at offset {offset} succeeded, but the log start offset is {}",
-                told.log_start
+                "{topic_partition:?}: a fetch at offset {offset} succeeded, but the log start offset is {}",
+                reported.log_start
             ));
         }
-        self.fetched_to.extend(end_of(&outcome.records).map(|end| (place, end)));
-        let seen = read(&outcome.records, place, self.is_compacted(place))
-            .map_err(|why| format!("{place:?} from {offset}: {why}"))?;
-        if self.is_compacted(place) {
+        self.fetched_to.extend(end_of(&outcome.records).map(|end| (topic_partition, end)));
+        let seen = read(&outcome.records, topic_partition, self.is_compacted(topic_partition))
+            .map_err(|reason| format!("{topic_partition:?} from {offset}: {reason}"))?;
+        if self.is_compacted(topic_partition) {
             check_no_empty_batch(&outcome.records)
-                .map_err(|why| format!("{place:?} from {offset}: {why}"))?;
+                .map_err(|reason| format!("{topic_partition:?} from {offset}: {reason}"))?;
             let end = end_of(&outcome.records);
-            if end.is_some_and(|end| end <= offset || end > told.high_watermark)
-                || end.is_none() && offset < told.high_watermark && single
+            if end.is_some_and(|end| end <= offset || end > reported.high_watermark)
+                || end.is_none() && offset < reported.high_watermark && single
             {
                 return Err(format!(
-                    "{place:?}: fetched from {offset} with {told:?}, got records up to {end:?}"
+                    "{topic_partition:?}: fetched from {offset} with {reported:?}, got records up to {end:?}"
                 ));
             }
-            return seen.into_iter().try_for_each(|seen| self.model.record_at(place, seen));
+            return seen.into_iter().try_for_each(|seen| self.model.record_at(topic_partition, seen));
         }
         let Some((first, last)) = seen.first().zip(seen.last()) else {
             // If the fetch has a second partition, that partition may have used up the size limit. Tiered
             // records may still be loading.
-            let empty = offset < told.high_watermark && single && !self.plan.tiers;
+            let empty = offset < reported.high_watermark && single && !self.plan.tiers;
             return if empty {
                 Err(format!(
-                    "{place:?}: a fetch at offset {offset} returned no records, although the bounds are {told:?}"
+                    "{topic_partition:?}: a fetch at offset {offset} returned no records, although the bounds are {reported:?}"
                 ))
             } else {
                 Ok(())
             };
         };
-        if first.offset > offset || last.offset < offset || last.offset >= told.high_watermark {
+        if first.offset > offset || last.offset < offset || last.offset >= reported.high_watermark {
             return Err(format!(
-                "{place:?}: fetched from {offset}, got offsets {} to {}",
+                "{topic_partition:?}: fetched from {offset}, got offsets {} to {}",
                 first.offset, last.offset
             ));
         }
         for seen in seen {
-            self.model.record_at(place, seen)?;
+            self.model.record_at(topic_partition, seen)?;
         }
         Ok(())
     }
 
     fn check_list_offsets(
         &mut self,
-        place: Place,
+        topic_partition: TopicPartition,
         timestamp: i64,
         floor: Bounds,
-        answer: OffsetAnswer,
+        response: OffsetAnswer,
     ) -> Result<(), String> {
-        if answer.error != ErrorCode::None {
-            return self.may_fail(place, answer.error);
+        if response.error != ErrorCode::None {
+            return self.may_fail(topic_partition, response.error);
         }
-        let offset = answer.offset.0;
-        let told = match timestamp {
+        let offset = response.offset.0;
+        let reported = match timestamp {
             -1 => Bounds { high_watermark: offset, ..floor },
             -2 => Bounds { high_watermark: floor.high_watermark.max(offset), log_start: offset, ..floor },
             _ => return Ok(()),
         };
-        self.model.bounds(place, floor, told)
+        self.model.bounds(topic_partition, floor, reported)
     }
 
     fn committed(
         &mut self,
         group: String,
-        place: Place,
+        topic_partition: TopicPartition,
         offset: i64,
         response: &GroupResponse,
     ) -> Result<(), String> {
@@ -401,28 +431,28 @@ impl World {
             return Err(format!("unexpected response to OffsetCommit: {response:?}"));
         };
         let code = response.topics[0].partitions[0].error_code;
-        self.clients.committing.remove(&(group.clone(), place));
+        self.clients.committing.remove(&(group.clone(), topic_partition));
         let is_members = group == self.clients.member.group();
         if code == 0 {
             self.count("committed");
-            let known = self.model.commits.entry((group, place)).or_default();
+            let known = self.model.commits.entry((group, topic_partition)).or_default();
             known.0 = known.0.max(Some(offset));
         } else if code == UNKNOWN_TOPIC_ID {
-            return self.offset_without_topic(place);
+            return self.offset_without_topic(topic_partition);
         } else if is_members {
-            return self.member_commit_refused(code);
+            return self.member_commit_rejected(code);
         }
         Ok(())
     }
 
     /// Checks an unknown-topic error for an offset commit or fetch. The error is valid only if the topic may
     /// have been deleted.
-    fn offset_without_topic(&mut self, place: Place) -> Result<(), String> {
+    fn offset_without_topic(&mut self, topic_partition: TopicPartition) -> Result<(), String> {
         self.count("offset of a deleted topic");
-        match self.model.topics.get(&place.0) {
-            Some(topic) if !topic.delete_asked => {
-                Err(format!("{place:?} exists, but an offset request for it failed with UNKNOWN_TOPIC_ID"))
-            }
+        match self.model.topics.get(&topic_partition.0) {
+            Some(topic) if !topic.delete_requested => Err(format!(
+                "{topic_partition:?} exists, but an offset request for it failed with UNKNOWN_TOPIC_ID"
+            )),
             _ => Ok(()),
         }
     }
@@ -430,29 +460,29 @@ impl World {
     fn check_offset_fetch(
         &mut self,
         group: &str,
-        place: Place,
+        topic_partition: TopicPartition,
         floor: Option<i64>,
         response: &GroupResponse,
     ) -> Result<(), String> {
         let GroupResponse::OffsetFetch(response) = response else {
             return Err(format!("unexpected response to OffsetFetch: {response:?}"));
         };
-        let told = &response.groups[0];
-        if told.error_code == 0 && told.topics[0].partitions[0].error_code == UNKNOWN_TOPIC_ID {
-            return self.offset_without_topic(place);
+        let reported = &response.groups[0];
+        if reported.error_code == 0 && reported.topics[0].partitions[0].error_code == UNKNOWN_TOPIC_ID {
+            return self.offset_without_topic(topic_partition);
         }
-        if told.error_code != 0 || told.topics[0].partitions[0].error_code != 0 {
+        if reported.error_code != 0 || reported.topics[0].partitions[0].error_code != 0 {
             // The coordinator is loading or a commit is in flight. Retry later.
             self.count("offset not told");
-            self.read_offset_again(group, place);
+            self.read_offset_again(group, topic_partition);
             return Ok(());
         }
-        let offset = told.topics[0].partitions[0].committed_offset;
-        let known = self.model.commits.entry((group.to_owned(), place)).or_default();
-        let asked = offset == -1 || known.1.contains(&offset);
-        if !asked || offset < floor.unwrap_or(-1) {
+        let offset = reported.topics[0].partitions[0].committed_offset;
+        let known = self.model.commits.entry((group.to_owned(), topic_partition)).or_default();
+        let pending_request = offset == -1 || known.1.contains(&offset);
+        if !pending_request || offset < floor.unwrap_or(-1) {
             return Err(format!(
-                "{group} fetched offset {offset} for {place:?}, but {floor:?} was committed"
+                "{group} fetched offset {offset} for {topic_partition:?}, but {floor:?} was committed"
             ));
         }
         Ok(())

@@ -19,38 +19,42 @@ use chronik_wal::types::{KafkaOffset, LeaderEpoch, RaftGroupId};
 use rand::Rng;
 
 use super::caching::Caching;
-use super::clients::{Asked, InRequest, Target, Unacknowledged};
-use super::records::{Place, Sent, is_tombstone, key_of};
+use super::clients::{InRequest, PendingRequest, Target, Unacknowledged};
+use super::records::{Sent, TopicPartition, is_tombstone, key_of};
 use super::setup::{WALL_START_MS, node_number};
 use super::world::World;
 
 impl World {
     /// Creates a new batch for a partition.
-    pub(super) fn new_batch(&mut self, place: Place, producer: Option<(i64, i32)>) -> Sent {
-        let is_large = self.plan.places && self.rng.random_bool(0.4);
+    pub(super) fn new_batch(
+        &mut self,
+        topic_partition: TopicPartition,
+        producer: Option<(i64, i32)>,
+    ) -> Sent {
+        let is_large = self.plan.direct_writes && self.rng.random_bool(0.4);
         let count = if is_large { self.rng.random_range(40..100) } else { self.rng.random_range(1..5) };
         let first = self.clients.next_record;
         self.clients.next_record += count;
         let codecs = [Compression::None, Compression::None, Compression::Lz4, Compression::Snappy];
         let codec = codecs[self.rng.random_range(0..codecs.len())];
         let timestamp = WALL_START_MS + (self.now_us() / 1_000) as i64;
-        let compacted = self.is_compacted(place);
+        let compacted = self.is_compacted(topic_partition);
         if compacted {
             for record in (first..first + count).filter(|record| is_tombstone(*record)) {
-                self.model.tombstones.entry((place, key_of(record))).or_default().push(record);
+                self.model.tombstones.entry((topic_partition, key_of(record))).or_default().push(record);
             }
         }
-        Sent { first, count, place, timestamp, producer, codec, compacted }
+        Sent { first, count, topic_partition, timestamp, producer, codec, compacted }
     }
 
     /// Has an idempotent producer send its next batch, or resend its unacknowledged batches.
     pub(super) fn produce_idempotent(&mut self) {
         let number = self.rng.random_range(0..self.clients.producers.len());
-        let Some(id) = self.clients.producers[number].id else { return self.ask_producer_id(number) };
-        let Some((place, target)) = self.random_partition() else { return };
-        let lane = self.clients.producers[number].lanes.entry(place).or_default();
+        let Some(id) = self.clients.producers[number].id else { return self.request_producer_id(number) };
+        let Some((topic_partition, target)) = self.random_partition() else { return };
+        let lane = self.clients.producers[number].lanes.entry(topic_partition).or_default();
         if lane.wants_resend() {
-            return self.resend(number, place, target);
+            return self.resend(number, topic_partition, target);
         }
         let run = (target.node, self.nodes[target.node].starts);
         if !lane.is_open((self.plan.nodes > 1).then_some(run)) {
@@ -58,8 +62,8 @@ impl World {
         }
         lane.sent_to = run;
         let sequence = lane.next_sequence;
-        let sent = self.new_batch(place, Some((id, sequence)));
-        if let Some(lane) = self.clients.producers[number].lanes.get_mut(&place) {
+        let sent = self.new_batch(topic_partition, Some((id, sequence)));
+        if let Some(lane) = self.clients.producers[number].lanes.get_mut(&topic_partition) {
             lane.next_sequence += sent.count as i32;
             let before = lane.batches;
             lane.batches += 1;
@@ -74,10 +78,10 @@ impl World {
 
     /// Resends the unacknowledged batches in order on the producer's connection. In a cluster, where leaders
     /// change, it resends one batch at a time, as Kafka's producers do.
-    pub(super) fn resend(&mut self, number: usize, place: Place, target: Target) {
+    pub(super) fn resend(&mut self, number: usize, topic_partition: TopicPartition, target: Target) {
         self.count("batches sent again");
         let run = (target.node, self.nodes[target.node].starts);
-        let Some(lane) = self.clients.producers[number].lanes.get_mut(&place) else { return };
+        let Some(lane) = self.clients.producers[number].lanes.get_mut(&topic_partition) else { return };
         lane.sent_to = run;
         let count = if self.plan.nodes > 1 { 1 } else { lane.unacknowledged.len() };
         lane.unacknowledged.iter_mut().take(count).for_each(|waiting| waiting.in_flight += 1);
@@ -92,8 +96,8 @@ impl World {
     /// Deliberately sends a duplicate of an in-flight batch or of the last acknowledged batch.
     pub(super) fn repeat_on_purpose(&mut self) {
         let number = self.rng.random_range(0..self.clients.producers.len());
-        let Some((place, target)) = self.random_partition() else { return };
-        let Some(lane) = self.clients.producers[number].lanes.get_mut(&place) else { return };
+        let Some((topic_partition, target)) = self.random_partition() else { return };
+        let Some(lane) = self.clients.producers[number].lanes.get_mut(&topic_partition) else { return };
         let newest = lane.unacknowledged.back_mut();
         let again = match newest {
             Some(waiting) if waiting.in_flight > 0 => {
@@ -102,7 +106,7 @@ impl World {
             }
             Some(_) => return,
             None => match lane.last.clone() {
-                Some((sent, base)) if self.model.is_kept(place, base) => (sent, Some(base)),
+                Some((sent, base)) if self.model.is_kept(topic_partition, base) => (sent, Some(base)),
                 _ => return,
             },
         };
@@ -123,10 +127,10 @@ impl World {
     }
 
     fn add_plain(&mut self, items: &mut Vec<(RaftGroupId, InRequest)>, to: Target) {
-        let Some((place, target)) = self.random_partition() else { return };
+        let Some((topic_partition, target)) = self.random_partition() else { return };
         let same = target.node == to.node && target.shard == to.shard;
         if same && items.iter().all(|(group, _)| *group != target.group) {
-            let sent = self.new_batch(place, None);
+            let sent = self.new_batch(topic_partition, None);
             items.push((target.group, InRequest { sent, producer: None, again: None }));
         }
     }
@@ -153,36 +157,43 @@ impl World {
         };
         let groups = items.iter().map(|(group, _)| *group).collect();
         let items = items.into_iter().map(|(_, item)| item).collect();
-        let asked = match acks {
-            _ if self.plan.caching == Some(Caching::Lossy) => Asked::ProduceUntracked(items, acks),
-            Acks::Leader if self.plan.nodes > 1 => Asked::ProduceUntracked(items, acks),
-            _ => Asked::Produce(items),
+        let pending_request = match acks {
+            _ if self.plan.caching == Some(Caching::Lossy) => PendingRequest::ProduceUntracked(items, acks),
+            Acks::Leader if self.plan.nodes > 1 => PendingRequest::ProduceUntracked(items, acks),
+            _ => PendingRequest::Produce(items),
         };
-        self.ask(to, groups, connection, asked, u64::from(timeout_ms), Request::Produce(slice));
+        self.send_request(
+            to,
+            groups,
+            connection,
+            pending_request,
+            u64::from(timeout_ms),
+            Request::Produce(slice),
+        );
     }
 
-    fn ask_producer_id(&mut self, number: usize) {
+    fn request_producer_id(&mut self, number: usize) {
         let Some(target) = self.some_shard_0() else { return };
-        if std::mem::replace(&mut self.clients.producers[number].asking, true) {
+        if std::mem::replace(&mut self.clients.producers[number].has_request, true) {
             return;
         }
-        let asked = Asked::ProducerId(number);
-        self.ask(target, Vec::new(), number as u64, asked, u64::MAX, Request::ProducerId);
+        let pending_request = PendingRequest::ProducerId(number);
+        self.send_request(target, Vec::new(), number as u64, pending_request, u64::MAX, Request::ProducerId);
     }
 
     /// Fetches one or two partitions from random offsets. At the end of a partition log, the fetch waits for
     /// more data.
     pub(super) fn fetch_something(&mut self) {
         let Some((_, to)) = self.random_partition() else { return };
-        let mut asked = Vec::new();
+        let mut pending_request = Vec::new();
         let mut items = Vec::new();
         for _ in 0..self.rng.random_range(1..=2) {
-            let Some((place, target)) = self.random_partition() else { return };
+            let Some((topic_partition, target)) = self.random_partition() else { return };
             let same = target.node == to.node && target.shard == to.shard;
             if !same || items.iter().any(|item: &FetchItem| item.group == target.group) {
                 continue;
             }
-            let floor = self.model.floor(place);
+            let floor = self.model.floor(topic_partition);
             let offset = match self.rng.random_range(0..4) {
                 0 => floor.shown,
                 1 => floor.log_start,
@@ -191,12 +202,12 @@ impl World {
             };
             let max_bytes = [1, 600, 8_000, 1 << 20][self.rng.random_range(0..4)];
             // Read-ahead only serves a consumer that continues where its last fetch ended.
-            let next = self.fetched_to.get(&place).filter(|next| **next < floor.high_watermark);
+            let next = self.fetched_to.get(&topic_partition).filter(|next| **next < floor.high_watermark);
             let (offset, max_bytes) = match self.plan.reads_ahead && max_bytes != 600 {
                 true => next.map_or((offset, max_bytes.min(3_000)), |next| (*next, 3_000)),
                 false => (offset, max_bytes),
             };
-            asked.push((place, offset, floor));
+            pending_request.push((topic_partition, offset, floor));
             items.push(FetchItem { max_bytes, ..fetch_item(target.group, offset) });
         }
         if items.is_empty() {
@@ -214,11 +225,18 @@ impl World {
             elsewhere: None,
         };
         let groups = slice.items.iter().map(|item| item.group).collect();
-        self.ask(to, groups, 11, Asked::Fetch(asked), u64::from(max_wait_ms), Request::Fetch(slice));
+        self.send_request(
+            to,
+            groups,
+            11,
+            PendingRequest::Fetch(pending_request),
+            u64::from(max_wait_ms),
+            Request::Fetch(slice),
+        );
     }
 
-    pub(super) fn ask_offsets(&mut self) {
-        let Some((place, target)) = self.random_partition() else { return };
+    pub(super) fn request_offsets(&mut self) {
+        let Some((topic_partition, target)) = self.random_partition() else { return };
         let now_ms = WALL_START_MS + (self.now_us() / 1_000) as i64;
         let timestamp = match self.rng.random_range(0..5) {
             0 => -2,
@@ -226,32 +244,39 @@ impl World {
             2 => now_ms - self.rng.random_range(0..5_000),
             _ => -1,
         };
-        let floor = self.model.floor(place);
+        let floor = self.model.floor(topic_partition);
         let query = offset_query(target.group, timestamp);
-        let asked = Asked::Offsets(place, timestamp, floor);
-        self.ask(target, vec![target.group], 3, asked, 1_000, Request::ListOffsets(vec![query]));
+        let pending_request = PendingRequest::Offsets(topic_partition, timestamp, floor);
+        self.send_request(
+            target,
+            vec![target.group],
+            3,
+            pending_request,
+            1_000,
+            Request::ListOffsets(vec![query]),
+        );
     }
 
     pub(super) fn delete_records(&mut self) {
-        let Some((place, target)) = self.random_partition() else { return };
-        let floor = self.model.floor(place);
-        if floor.high_watermark == 0 || self.rng.random_bool(0.5) || self.is_compacted(place) {
+        let Some((topic_partition, target)) = self.random_partition() else { return };
+        let floor = self.model.floor(topic_partition);
+        if floor.high_watermark == 0 || self.rng.random_bool(0.5) || self.is_compacted(topic_partition) {
             return;
         }
         let before = self.rng.random_range(floor.log_start..=floor.high_watermark.max(floor.log_start));
-        self.delete_before(place, target, before);
+        self.delete_before(topic_partition, target, before);
     }
 
-    pub(super) fn delete_before(&mut self, place: Place, target: Target, before: i64) {
-        let floor = self.model.floor(place);
-        if let Some(partition) = self.model.partition(place) {
-            partition.delete_asked = partition.delete_asked.max(before);
+    pub(super) fn delete_before(&mut self, topic_partition: TopicPartition, target: Target, before: i64) {
+        let floor = self.model.floor(topic_partition);
+        if let Some(partition) = self.model.partition(topic_partition) {
+            partition.delete_requested = partition.delete_requested.max(before);
         }
         self.count("delete records");
         let items = vec![DeleteItem { group: target.group, before: KafkaOffset(before) }];
         let request = Request::DeleteRecords { items, timeout_ms: 5_000 };
-        let asked = Asked::DeleteRecords(place, before, floor);
-        self.ask(target, vec![target.group], 3, asked, 5_000, request);
+        let pending_request = PendingRequest::DeleteRecords(topic_partition, before, floor);
+        self.send_request(target, vec![target.group], 3, pending_request, 5_000, request);
     }
 
     /// Commits or fetches an offset for a random consumer group.
@@ -265,7 +290,7 @@ impl World {
 
     /// Returns a partition to commit an offset for, and the consumer group's coordinator. The topic may be
     /// deleted concurrently.
-    fn place_to_commit(&mut self, group: &str) -> Option<(Place, Target)> {
+    fn partition_to_commit(&mut self, group: &str) -> Option<(TopicPartition, Target)> {
         let snapshot = self.random_snapshot()?;
         // Runs with several nodes and no reassignments are used to detect planted bugs with known seeds. They
         // therefore always use the topic that is never deleted.
@@ -277,33 +302,34 @@ impl World {
             }
             false => snapshot.topic("kept"),
         }?;
-        let place = (topic.id, self.rng.random_range(0..topic.partitions.len() as i32));
+        let topic_partition = (topic.id, self.rng.random_range(0..topic.partitions.len() as i32));
         let known = self.model.topics.contains_key(&topic.id);
-        known.then(|| self.coordinator(group, &snapshot)).flatten().map(|target| (place, target))
+        known.then(|| self.coordinator(group, &snapshot)).flatten().map(|target| (topic_partition, target))
     }
 
     fn read_some_offset(&mut self, group: String) {
-        if let Some((place, target)) = self.place_to_commit(&group) {
-            self.read_committed(group, place, target);
+        if let Some((topic_partition, target)) = self.partition_to_commit(&group) {
+            self.read_committed(group, topic_partition, target);
         }
     }
 
     /// Commits an offset for a consumer group. If the group has a member, the request uses that member's ID
     /// and generation.
     pub(super) fn commit_offset(&mut self, group: String) {
-        let Some((place, target)) = self.place_to_commit(&group) else { return };
-        if !self.clients.committing.insert((group.clone(), place)) {
+        let Some((topic_partition, target)) = self.partition_to_commit(&group) else { return };
+        if !self.clients.committing.insert((group.clone(), topic_partition)) {
             return;
         }
         self.count("commit");
         let offset = self.clients.next_call as i64;
-        self.model.commits.entry((group.clone(), place)).or_default().1.insert(offset);
+        self.model.commits.entry((group.clone(), topic_partition)).or_default().1.insert(offset);
         let partition = OffsetCommitRequestPartition::default()
-            .with_partition_index(place.1)
+            .with_partition_index(topic_partition.1)
             .with_committed_offset(offset)
             .with_committed_metadata(Some(StrBytes::from_static_str("by the simulator")));
-        let topic =
-            OffsetCommitRequestTopic::default().with_topic_id(place.0).with_partitions(vec![partition]);
+        let topic = OffsetCommitRequestTopic::default()
+            .with_topic_id(topic_partition.0)
+            .with_partitions(vec![partition]);
         let member = &self.clients.member;
         let identity = if member.group() == group { member.identity() } else { None };
         let (id, generation) = identity.unwrap_or((StrBytes::default(), -1));
@@ -313,7 +339,14 @@ impl World {
             .with_generation_id_or_member_epoch(generation)
             .with_topics(vec![topic]);
         let request = group_request(target.group, RequestKind::OffsetCommit(kind), 10);
-        self.ask(target, vec![target.group], 5, Asked::Commit(group, place, offset), 6_000, request);
+        self.send_request(
+            target,
+            vec![target.group],
+            5,
+            PendingRequest::Commit(group, topic_partition, offset),
+            6_000,
+            request,
+        );
     }
 
     /// Returns the coordinator of a consumer group according to `snapshot`.
@@ -329,16 +362,24 @@ impl World {
     }
 
     /// Fetches a committed offset.
-    pub(super) fn read_committed(&mut self, group: String, place: Place, to: Target) {
-        let topic =
-            OffsetFetchRequestTopics::default().with_topic_id(place.0).with_partition_indexes(vec![place.1]);
-        let asked = OffsetFetchRequestGroup::default()
+    pub(super) fn read_committed(&mut self, group: String, topic_partition: TopicPartition, to: Target) {
+        let topic = OffsetFetchRequestTopics::default()
+            .with_topic_id(topic_partition.0)
+            .with_partition_indexes(vec![topic_partition.1]);
+        let pending_request = OffsetFetchRequestGroup::default()
             .with_group_id(StrBytes::from_string(group.clone()).into())
             .with_topics(Some(vec![topic]));
-        let kind = OffsetFetchRequest::default().with_groups(vec![asked]).with_require_stable(true);
+        let kind = OffsetFetchRequest::default().with_groups(vec![pending_request]).with_require_stable(true);
         let request = group_request(to.group, RequestKind::OffsetFetch(kind), 10);
-        let floor = self.model.commits.get(&(group.clone(), place)).and_then(|known| known.0);
-        self.ask(to, vec![to.group], 5, Asked::Committed(group, place, floor), 10_000, request);
+        let floor = self.model.commits.get(&(group.clone(), topic_partition)).and_then(|known| known.0);
+        self.send_request(
+            to,
+            vec![to.group],
+            5,
+            PendingRequest::Committed(group, topic_partition, floor),
+            10_000,
+            request,
+        );
     }
 }
 

@@ -15,8 +15,8 @@ use chronik_raft::leadership::Leadership;
 use chronik_wal::types::{KafkaOffset, RaftGroupId, RaftIndex, Term};
 use rand::Rng;
 
-use super::clients::{Asked, InRequest, Target};
-use super::records::Place;
+use super::clients::{InRequest, PendingRequest, Target};
+use super::records::TopicPartition;
 use super::setup::{node_id, node_number};
 use super::world::{Phase, World, WorldEvent};
 
@@ -46,7 +46,7 @@ struct EarlyAck {
     voters: Vec<usize>,
     /// Index of the configuration entry that established these voters.
     changed_at: RaftIndex,
-    asked_us: u64,
+    requested_us: u64,
     acknowledged_us: u64,
 }
 
@@ -80,14 +80,14 @@ pub struct Ledger {
 impl World {
     /// Sends several batches to one partition at once, so that they are in flight together.
     pub(super) fn produce_burst(&mut self) {
-        if let Some((place, target)) = self.random_partition() {
-            self.produce_burst_to(place, target);
+        if let Some((topic_partition, target)) = self.random_partition() {
+            self.produce_burst_to(topic_partition, target);
         }
     }
 
-    fn produce_burst_to(&mut self, place: Place, target: Target) {
+    fn produce_burst_to(&mut self, topic_partition: TopicPartition, target: Target) {
         for _ in 0..self.rng.random_range(1..6) {
-            let item = InRequest { sent: self.new_batch(place, None), producer: None, again: None };
+            let item = InRequest { sent: self.new_batch(topic_partition, None), producer: None, again: None };
             self.produce(7, target, vec![(target.group, item)]);
         }
     }
@@ -97,12 +97,12 @@ impl World {
         let (Some(pending), Reply::Produce(outcomes)) = (self.pending.get(&id), reply) else { return Ok(()) };
         // A response for several partitions may have been delayed by one of the other partitions.
         let ([group], [outcome]) = (&pending.groups[..], &outcomes[..]) else { return Ok(()) };
-        let is_waited_for = !matches!(pending.asked, Asked::ProduceUntracked(_, Acks::Leader));
+        let is_waited_for = !matches!(pending.request, PendingRequest::ProduceUntracked(_, Acks::Leader));
         let early = (outcome.error == ErrorCode::None && is_waited_for)
-            .then(|| self.early_ack_of(node, *group, outcome.base_offset, pending.asked_us));
+            .then(|| self.early_ack_of(node, *group, outcome.base_offset, pending.requested_us));
         let Some(promise) = early.flatten() else { return Ok(()) };
-        if self.plan.caching.is_none() || matches!(pending.asked, Asked::Mover(_)) {
-            return Err(format!("acknowledged before its commit: {promise:?}, {:?}", pending.asked));
+        if self.plan.caching.is_none() || matches!(pending.request, PendingRequest::TxnProducer(_)) {
+            return Err(format!("acknowledged before its commit: {promise:?}, {:?}", pending.request));
         }
         self.count("early acknowledgements");
         self.check_early_ack(&promise)?;
@@ -122,7 +122,7 @@ impl World {
         node: usize,
         group: RaftGroupId,
         offset: KafkaOffset,
-        asked_us: u64,
+        requested_us: u64,
     ) -> Option<EarlyAck> {
         let shard = self.shard_with(node, group)?;
         let partition =
@@ -141,7 +141,7 @@ impl World {
             term,
             voters,
             changed_at,
-            asked_us,
+            requested_us,
             acknowledged_us,
         })
     }
@@ -155,7 +155,7 @@ impl World {
         let EarlyAck { group, index, term, .. } = *promise;
         let lacks = |node: &&usize| {
             let Some(driver) = self.shard_with(**node, group).map(Shard::driver) else { return false };
-            self.ledger.ended_us.get(node).is_none_or(|ended_us| *ended_us < promise.asked_us)
+            self.ledger.ended_us.get(node).is_none_or(|ended_us| *ended_us < promise.requested_us)
                 && driver.leadership(group).is_some_and(|leadership| leadership.term() <= term)
                 && (driver.last_index(group) < Some(index)
                     || driver.persisted(group) <= Some(promise.changed_at))
@@ -195,7 +195,7 @@ impl World {
             }
             let took_it = |(node, at_us, lost): &&(usize, u64, Unsynced)| {
                 promise.voters.contains(node)
-                    && *at_us >= promise.asked_us
+                    && *at_us >= promise.requested_us
                     && lost.group == promise.group
                     && (lost.synced.next()..=lost.last).contains(&promise.index)
             };
@@ -280,7 +280,7 @@ impl World {
             if self.plan.forges_old_reports && report.term.0 > 1 {
                 let mut forged = *report;
                 (forged.index.0, forged.term.0) = (report.index.0 + 3, report.term.0 - 1);
-                self.nodes[node_number(out.node)].peer_says(
+                self.nodes[node_number(out.node)].on_peer_message(
                     from * 64,
                     node_id(from),
                     PeerMessage::Cached(vec![forged]),
@@ -292,7 +292,12 @@ impl World {
                 *old = *report;
             } else if old.term < report.term {
                 let message = PeerMessage::Cached(vec![*old]);
-                self.nodes[node_number(out.node)].peer_says(from * 64, node_id(from), message, &mut self.rng);
+                self.nodes[node_number(out.node)].on_peer_message(
+                    from * 64,
+                    node_id(from),
+                    message,
+                    &mut self.rng,
+                );
             }
         }
     }
@@ -305,16 +310,18 @@ impl World {
         let Some(shard) = self.nodes[node].hosts.get(shard).map(|host| &host.shard) else { return };
         let mut changed = Vec::new();
         for (group, partition) in shard.partitions() {
-            let place = (partition.name.topic_id, partition.name.index);
+            let topic_partition = (partition.name.topic_id, partition.name.index);
             let index =
                 shard.driver().state(*group).map(|state| state.configuration_index).unwrap_or_default();
             if matches!(shard.driver().leadership(*group), Some(Leadership::Leader { .. }))
                 && self.ledger.changed_at.insert(*group, index).is_some_and(|known| known < index)
-                && self.model.partition(place).is_some()
+                && self.model.partition(topic_partition).is_some()
             {
-                changed.extend(self.target(node, *group).map(|target| (place, target)));
+                changed.extend(self.target(node, *group).map(|target| (topic_partition, target)));
             }
         }
-        changed.into_iter().for_each(|(place, target)| self.produce_burst_to(place, target));
+        changed
+            .into_iter()
+            .for_each(|(topic_partition, target)| self.produce_burst_to(topic_partition, target));
     }
 }

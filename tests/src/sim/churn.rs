@@ -10,8 +10,8 @@ use chronik_net::codec::messages::delete_topics_request::{DeleteTopicState, Dele
 use chronik_wal::types::KafkaOffset;
 use rand::Rng;
 
-use super::clients::Asked;
-use super::movers::{ASK_MS, TxnOutcome, TxnProducerRequest, origin};
+use super::clients::PendingRequest;
+use super::movers::{REQUEST_TIMEOUT_MS, TxnOutcome, TxnProducerRequest, origin};
 use super::world::World;
 use crate::topics::text;
 
@@ -24,19 +24,20 @@ impl World {
     pub(super) fn churn(&mut self) {
         let Some(target) = self.partition_target(CHURN, 0) else { return };
         let end = self.watch.committed_offset(target.group);
-        let asked = Asked::Mover(TxnProducerRequest::Churn);
+        let pending_request = PendingRequest::TxnProducer(TxnProducerRequest::Churn);
         if self.plan.recreates && self.rng.random_bool(0.15) {
             let Some(target) = self.some_shard_0() else { return };
             let topic = DeleteTopicState::default().with_name(Some(text(CHURN).into()));
             let request =
                 ControllerRequest::DeleteTopics(DeleteTopicsRequest::default().with_topics(vec![topic]), 6);
-            let request = Request::Controller { request: Box::new(request), timeout_ms: ASK_MS as u32 };
-            self.ask(target, Vec::new(), 14, asked, ASK_MS, request);
+            let request =
+                Request::Controller { request: Box::new(request), timeout_ms: REQUEST_TIMEOUT_MS as u32 };
+            self.send_request(target, Vec::new(), 14, pending_request, REQUEST_TIMEOUT_MS, request);
         } else if self.plan.deletes_records {
             let before = KafkaOffset(self.rng.random_range((end - 6).max(0)..=end));
             let items = vec![DeleteItem { group: target.group, before }];
-            let request = Request::DeleteRecords { items, timeout_ms: ASK_MS as u32 };
-            self.ask(target, vec![target.group], 14, asked, ASK_MS, request);
+            let request = Request::DeleteRecords { items, timeout_ms: REQUEST_TIMEOUT_MS as u32 };
+            self.send_request(target, vec![target.group], 14, pending_request, REQUEST_TIMEOUT_MS, request);
         }
     }
 
@@ -55,14 +56,15 @@ impl World {
             self.count("topics re-created under transactions");
         }
         for (value, commits) in lives.into_iter().flatten() {
-            let (mover, number, _) = origin(value);
-            let known = self.movers.all.get(mover).and_then(|mover| mover.transactions.get(&number));
-            let fate = known.map(|(_, fate)| *fate);
-            if fate
-                .is_none_or(|fate| fate == if commits { TxnOutcome::Aborted } else { TxnOutcome::Committed })
-            {
+            let (producer, number, _) = origin(value);
+            let known =
+                self.txn_producers.all.get(producer).and_then(|producer| producer.transactions.get(&number));
+            let outcome = known.map(|(_, outcome)| *outcome);
+            if outcome.is_none_or(|outcome| {
+                outcome == if commits { TxnOutcome::Aborted } else { TxnOutcome::Committed }
+            }) {
                 return Err(format!(
-                    "{CHURN}: transaction {number} of producer {mover} was reported as {fate:?}, but its \
+                    "{CHURN}: transaction {number} of producer {producer} was reported as {outcome:?}, but its \
                      marker has commit = {commits}"
                 ));
             }

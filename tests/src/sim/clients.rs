@@ -19,11 +19,11 @@ use super::admin::AdminRequest;
 use super::caching::Caching;
 use super::consumers::ConsumerRequest;
 use super::groups::MemberRequest;
-use super::mirrors::MirrorAsk;
+use super::mirrors::MirrorOperation;
 use super::model::Bounds;
 use super::movers::TxnProducerRequest;
 use super::node::Node;
-use super::records::{Place, Sent};
+use super::records::{Sent, TopicPartition};
 use super::rights::Fact;
 use super::setup::{RunPlan, node_number};
 use super::sharers::ShareConsumerRequest;
@@ -37,7 +37,7 @@ const LATE_US_MAX: u64 = 20_000_000;
 const FORMING_US_MAX: u64 = 60_000_000;
 
 /// Time that a client keeps waiting after a request's timeout before it abandons an unresponsive connection.
-const PATIENCE_US: u64 = 300_000;
+const GRACE_US: u64 = 300_000;
 
 /// Maximum number of in-flight batches per producer and partition.
 const WINDOW: usize = 3;
@@ -78,8 +78,8 @@ pub struct ProducerPartitionState {
 #[derive(Clone, Debug, Default)]
 pub struct Producer {
     pub(super) id: Option<i64>,
-    pub(super) asking: bool,
-    pub(super) lanes: BTreeMap<Place, ProducerPartitionState>,
+    pub(super) has_request: bool,
+    pub(super) lanes: BTreeMap<TopicPartition, ProducerPartitionState>,
 }
 
 /// A batch in a produce request.
@@ -94,32 +94,32 @@ pub struct InRequest {
 
 /// An in-flight request.
 #[derive(Clone, Debug)]
-pub enum Asked {
+pub enum PendingRequest {
     /// Produce.
     Produce(Vec<InRequest>),
     /// A Produce request that the model does not track, because its batches may be lost after the
     /// acknowledgement: with `acks=1`, or with power cuts under write caching.
     ProduceUntracked(Vec<InRequest>, Acks),
     /// Fetch, with the offset and the known bounds of each partition.
-    Fetch(Vec<(Place, i64, Bounds)>),
+    Fetch(Vec<(TopicPartition, i64, Bounds)>),
     /// Fetch at an offset from a nearby replica, which may be a follower.
-    FetchNearby(Place, i64),
+    FetchNearby(TopicPartition, i64),
     /// OffsetForLeaderEpoch.
-    EpochEnd(Place, EpochQuery, Bounds),
+    EpochEnd(TopicPartition, EpochQuery, Bounds),
     /// ListOffsets, with the requested timestamp or its special value.
-    Offsets(Place, i64, Bounds),
+    Offsets(TopicPartition, i64, Bounds),
     /// DeleteRecords, up to an offset.
-    DeleteRecords(Place, i64, Bounds),
+    DeleteRecords(TopicPartition, i64, Bounds),
     /// A metadata change.
     Admin(AdminRequest),
     /// A change of a user's password or ACLs.
-    Rights(Fact),
+    Permissions(Fact),
     /// A request for a producer ID.
     ProducerId(usize),
     /// OffsetCommit of a consumer group.
-    Commit(String, Place, i64),
+    Commit(String, TopicPartition, i64),
     /// OffsetFetch of a consumer group, with the latest offset known to be committed.
-    Committed(String, Place, Option<i64>),
+    Committed(String, TopicPartition, Option<i64>),
     /// A request from the classic consumer group member to its coordinator.
     Member(MemberRequest),
     /// A request from a member of the consumer group that uses the new protocol.
@@ -127,23 +127,23 @@ pub enum Asked {
     /// A request from a member of the share group.
     ShareTestMember(ShareConsumerRequest),
     /// A request from a transactional producer.
-    Mover(TxnProducerRequest),
+    TxnProducer(TxnProducerRequest),
     /// A `read_committed` fetch, with the last stable offset known when it was sent.
     Moved(i32, i64),
     /// OffsetFetch for the offset that a transactional producer has committed.
     MovedOffset(usize),
     /// A request that concerns the mirror topics.
-    Mirror(MirrorAsk),
+    Mirror(MirrorOperation),
     /// A request that checks progress while a fault lasts.
     Liveness,
     /// Fetch during the final read.
-    Read(Place, i64),
+    Read(TopicPartition, i64),
     /// ListOffsets for the earliest and latest offsets during the final read.
-    Ends(Place),
+    Ends(TopicPartition),
     /// Produce of the batch that probes whether a partition accepts writes.
     Probe(Sent),
     /// ListOffsets by timestamp during the final read.
-    Time(Place, i64),
+    Time(TopicPartition, i64),
 }
 
 /// The destination of a request: the node and shard that the client believes to lead a Raft group.
@@ -157,13 +157,13 @@ pub struct Target {
 /// An in-flight request and the deadline for its response.
 #[derive(Clone, Debug)]
 pub struct Pending {
-    pub(super) asked: Asked,
+    pub(super) request: PendingRequest,
     pub(super) node: usize,
     pub(super) groups: Vec<RaftGroupId>,
-    pub(super) asked_us: u64,
+    pub(super) requested_us: u64,
     pub(super) deadline_us: u64,
     /// Time at which the client abandons the request if the node is paused.
-    patience_us: u64,
+    abandon_at_us: u64,
 }
 
 /// All clients.
@@ -175,7 +175,7 @@ pub struct Clients {
     /// IDs of the requests that clients have abandoned.
     pub(super) gone: BTreeSet<u64>,
     /// Consumer groups and partitions with an offset commit in flight.
-    pub(super) committing: BTreeSet<(String, Place)>,
+    pub(super) committing: BTreeSet<(String, TopicPartition)>,
     pub(super) member: super::groups::Member,
     pub(super) admin: super::admin::Names,
     pub(super) reading: super::finish::Reading,
@@ -190,7 +190,7 @@ impl Clients {
             1 => [600, 4_000, 20_000],
             // Use the slowest pace so that the run lasts long enough, because a revoked permission may remain
             // in effect for several seconds.
-            _ if plan.rights || plan.lasting.is_some() => [50_000; 3],
+            _ if plan.acls || plan.lasting.is_some() => [50_000; 3],
             _ => [6_000, 20_000, 50_000],
         };
         Self {
@@ -212,7 +212,7 @@ impl World {
     /// Runs one step of the clients.
     pub(super) fn clients_step(&mut self) -> Result<(), String> {
         self.check_deadlines()?;
-        self.lose_patience();
+        self.expire_requests();
         self.note_troubles();
         self.probe_authorization()?;
         if self.nodes.iter().any(|node| node.is_up()) {
@@ -263,13 +263,13 @@ impl World {
                 _ => {}
             }
         }
-        if self.plan.rights && self.rng.random_bool(0.06) {
-            return self.change_rights();
+        if self.plan.acls && self.rng.random_bool(0.06) {
+            return self.change_permissions();
         }
         if self.plan.moves && self.rng.random_bool(0.15) {
             return match self.rng.random_range(0..10) {
                 0..4 => self.fetch_nearby(),
-                4..7 => self.ask_epoch_end(),
+                4..7 => self.request_epoch_end(),
                 _ => self.member_step(),
             };
         }
@@ -279,7 +279,7 @@ impl World {
         }
         if self.plan.transacts && self.rng.random_bool(0.3) {
             return match self.rng.random_range(0..30) {
-                0 => self.replace_some_mover(),
+                0 => self.replace_some_txn_producer(),
                 1..7 => self.read_committed_records(),
                 _ => self.move_on(),
             };
@@ -290,7 +290,7 @@ impl World {
             45..50 if self.plan.caching.is_some() => self.produce_burst(),
             45..58 => self.produce_plain(),
             58..75 => self.fetch_something(),
-            75..80 => self.ask_offsets(),
+            75..80 => self.request_offsets(),
             80..83 if self.plan.deletes_records => self.delete_records(),
             83..91 => self.commit_or_read_offset(),
             91..99 => self.administrate(),
@@ -299,12 +299,12 @@ impl World {
     }
 
     /// Sends a request. The target node must be running.
-    pub(super) fn ask(
+    pub(super) fn send_request(
         &mut self,
         to: Target,
         groups: Vec<RaftGroupId>,
         connection: u64,
-        asked: Asked,
+        pending_request: PendingRequest,
         timeout_ms: u64,
         request: Request,
     ) {
@@ -314,15 +314,22 @@ impl World {
             u64::MAX => (u64::MAX, u64::MAX),
             ms => {
                 let timeout_us = self.now_us() + ms * 1_000;
-                (timeout_us + LATE_US_MAX, timeout_us + PATIENCE_US)
+                (timeout_us + LATE_US_MAX, timeout_us + GRACE_US)
             }
         };
-        let asked_us = self.now_us();
-        let pending = Pending { asked, node: to.node, groups, asked_us, deadline_us, patience_us };
+        let requested_us = self.now_us();
+        let pending = Pending {
+            request: pending_request,
+            node: to.node,
+            groups,
+            requested_us,
+            deadline_us,
+            abandon_at_us: patience_us,
+        };
         self.pending.insert(id, pending);
-        if let Some(request) = self.ask_as_user(to.node, connection, to.shard, id, request) {
+        if let Some(request) = self.send_as_user(to.node, connection, to.shard, id, request) {
             let Self { nodes, rng, .. } = self;
-            nodes[to.node].ask(connection, to.shard, id, request, rng);
+            nodes[to.node].send_request(connection, to.shard, id, request, rng);
         }
     }
 
@@ -334,21 +341,21 @@ impl World {
                 && !self.liveness.is_faulty(pending.node)
         };
         match self.pending.values().find(late) {
-            Some(pending) => Err(format!("node {} never responded to {:?}", pending.node, pending.asked)),
+            Some(pending) => Err(format!("node {} never responded to {:?}", pending.node, pending.request)),
             None => Ok(()),
         }
     }
 
     /// Abandons overdue produce requests to a paused node. The node still receives them when it resumes.
-    fn lose_patience(&mut self) {
+    fn expire_requests(&mut self) {
         if !self.network.is_troubled() {
             return;
         }
         let now_us = self.now_us();
         let mut given_up = Vec::new();
         for (id, pending) in &self.pending {
-            let still = self.nodes[pending.node].paused && pending.patience_us < now_us;
-            if still && matches!(pending.asked, Asked::Produce(_)) {
+            let still = self.nodes[pending.node].paused && pending.abandon_at_us < now_us;
+            if still && matches!(pending.request, PendingRequest::Produce(_)) {
                 given_up.push(*id);
             }
         }
@@ -356,7 +363,7 @@ impl World {
             self.count("given up");
             self.clients.gone.insert(id);
             if let Some(pending) = self.pending.remove(&id) {
-                self.outcome_unknown(pending.asked);
+                self.outcome_unknown(pending.request);
             }
         }
     }
@@ -376,15 +383,16 @@ impl World {
     }
 
     /// Returns a random partition to produce to, and its leader according to the client's metadata.
-    pub(super) fn random_partition(&mut self) -> Option<(Place, Target)> {
-        let places = self.places();
-        (!places.is_empty()).then(|| places[self.rng.random_range(0..places.len())])
+    pub(super) fn random_partition(&mut self) -> Option<(TopicPartition, Target)> {
+        let topic_partitions = self.topic_partitions();
+        (!topic_partitions.is_empty())
+            .then(|| topic_partitions[self.rng.random_range(0..topic_partitions.len())])
     }
 
     /// Returns every partition that clients can see and whose leader they can reach.
-    pub(super) fn places(&mut self) -> Vec<(Place, Target)> {
+    pub(super) fn topic_partitions(&mut self) -> Vec<(TopicPartition, Target)> {
         let Some(snapshot) = self.random_snapshot() else { return Vec::new() };
-        let mut places = Vec::new();
+        let mut topic_partitions = Vec::new();
         for topic in snapshot.topics.values().filter(|topic| &*topic.name != CONSUMER_OFFSETS) {
             if !self.model.topics.contains_key(&topic.id) {
                 continue;
@@ -392,11 +400,11 @@ impl World {
             for (number, view) in topic.partitions.iter().enumerate() {
                 let leader = view.leader.map(|leader| node_number(leader.node));
                 if let Some(target) = leader.and_then(|node| self.target(node, view.group)) {
-                    places.push(((topic.id, number as i32), target));
+                    topic_partitions.push(((topic.id, number as i32), target));
                 }
             }
         }
-        places
+        topic_partitions
     }
 
     /// Returns the shard that hosts a Raft group on a node, if the node is running.
@@ -406,7 +414,7 @@ impl World {
     }
 
     /// Handles a response that has reached its client.
-    pub(super) fn answered(
+    pub(super) fn on_response(
         &mut self,
         id: u64,
         reply: Reply,
@@ -422,14 +430,14 @@ impl World {
         };
         if matches!(reply, Reply::Unavailable) {
             self.count("unavailable");
-            if let Asked::Produce(items) = &pending.asked {
+            if let PendingRequest::Produce(items) = &pending.request {
                 for item in items {
                     if let Some(lane) = self.lane(item) {
                         lane.timed_out = true;
                     }
                 }
             }
-            self.outcome_unknown(pending.asked);
+            self.outcome_unknown(pending.request);
             return Ok(());
         }
         // Treat a response that arrives at the timeout as an unknown outcome. If a node's disk was full the
@@ -437,17 +445,17 @@ impl World {
         // applied the change itself. The change is still committed, which is verified at the end of the run.
         // The timeout is reduced by 1 ms because nodes count whole milliseconds.
         let late_us = u64::from(super::admin::TIMEOUT_MS - 1) * 1_000;
-        if matches!(pending.asked, Asked::Admin(_) | Asked::Rights(_))
-            && self.now_us() >= pending.asked_us + late_us
+        if matches!(pending.request, PendingRequest::Admin(_) | PendingRequest::Permissions(_))
+            && self.now_us() >= pending.requested_us + late_us
         {
             self.count("answered late");
-            self.outcome_unknown(pending.asked);
+            self.outcome_unknown(pending.request);
             return Ok(());
         }
         self.check_stale(&pending, &reply, stale)?;
-        let (node, asked) = (pending.node, pending.asked.clone());
-        self.check_response(node, pending.asked_us, pending.asked, reply, stale)
-            .map_err(|why| format!("{why}; response from node {node}, {stale:?}: {asked:?}"))
+        let (node, pending_request) = (pending.node, pending.request.clone());
+        self.check_response(node, pending.requested_us, pending.request, reply, stale)
+            .map_err(|reason| format!("{reason}; response from node {node}, {stale:?}: {pending_request:?}"))
     }
 
     /// Drops the pending requests to a node whose process has exited. Each may or may not have taken effect.
@@ -457,33 +465,36 @@ impl World {
         for id in lost {
             self.clients.gone.insert(id);
             if let Some(pending) = self.pending.remove(&id) {
-                self.outcome_unknown(pending.asked);
+                self.outcome_unknown(pending.request);
             }
         }
     }
 
     /// Handles a request whose outcome is unknown.
-    pub(super) fn outcome_unknown(&mut self, asked: Asked) {
-        match asked {
-            Asked::Produce(items) => {
+    pub(super) fn outcome_unknown(&mut self, pending_request: PendingRequest) {
+        match pending_request {
+            PendingRequest::Produce(items) => {
                 for item in items {
                     self.batch_not_decided(&item);
                 }
             }
-            Asked::Admin(ask) => self.admin_not_decided(&ask),
-            Asked::Rights(fact) => self.rights_not_decided(fact),
-            Asked::ProducerId(producer) => self.clients.producers[producer].asking = false,
-            Asked::Commit(group, place, _) => {
-                self.clients.committing.remove(&(group, place));
+            PendingRequest::Admin(operation) => self.admin_not_decided(&operation),
+            PendingRequest::Permissions(fact) => self.permissions_not_decided(fact),
+            PendingRequest::ProducerId(producer) => self.clients.producers[producer].has_request = false,
+            PendingRequest::Commit(group, topic_partition, _) => {
+                self.clients.committing.remove(&(group, topic_partition));
             }
-            Asked::Member(ask) => self.member_not_decided(ask),
-            Asked::Consumer(ask) => self.consumer_not_decided(ask),
-            Asked::ShareTestMember(ask) => self.sharer_not_decided(&ask),
-            Asked::Mover(ask) => self.mover_not_decided(&ask),
-            Asked::Mirror(ask) => self.mirror_not_decided(&ask),
-            Asked::Moved(partition, _) => self.moved_not_decided(partition),
-            Asked::MovedOffset(mover) => self.moved_offset_told(mover, None),
-            Asked::Probe(_) | Asked::Read(..) | Asked::Ends(_) | Asked::Time(..) => self.reading_failed(),
+            PendingRequest::Member(operation) => self.member_not_decided(operation),
+            PendingRequest::Consumer(operation) => self.consumer_not_decided(operation),
+            PendingRequest::ShareTestMember(operation) => self.sharer_not_decided(&operation),
+            PendingRequest::TxnProducer(operation) => self.txn_producer_not_decided(&operation),
+            PendingRequest::Mirror(operation) => self.mirror_not_decided(&operation),
+            PendingRequest::Moved(partition, _) => self.moved_not_decided(partition),
+            PendingRequest::MovedOffset(txn_producer) => self.on_moved_offset(txn_producer, None),
+            PendingRequest::Probe(_)
+            | PendingRequest::Read(..)
+            | PendingRequest::Ends(_)
+            | PendingRequest::Time(..) => self.reading_failed(),
             _ => {}
         }
     }
@@ -498,7 +509,7 @@ impl World {
     }
 
     pub(super) fn lane(&mut self, item: &InRequest) -> Option<&mut ProducerPartitionState> {
-        self.clients.producers.get_mut(item.producer?)?.lanes.get_mut(&item.sent.place)
+        self.clients.producers.get_mut(item.producer?)?.lanes.get_mut(&item.sent.topic_partition)
     }
 }
 

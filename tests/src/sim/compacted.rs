@@ -9,24 +9,29 @@ use std::collections::BTreeMap;
 use chronik_wal::entry::{EntryKind, LogEntry};
 
 use super::model::Model;
-use super::records::{Place, Seen, is_tombstone, key_of, read};
+use super::records::{Seen, TopicPartition, is_tombstone, key_of, read};
 use super::world::World;
 
 impl World {
     /// Whether the partition belongs to a compacted topic.
-    pub(super) fn is_compacted(&self, place: Place) -> bool {
-        let name = self.model.topics.get(&place.0).map_or("", |topic| &*topic.name);
+    pub(super) fn is_compacted(&self, topic_partition: TopicPartition) -> bool {
+        let name = self.model.topics.get(&topic_partition.0).map_or("", |topic| &*topic.name);
         self.plan.compacts && (name == "c" || name.starts_with("c-"))
     }
 
     /// Compares the records below `end` in a replica's files with the model.
-    pub(super) fn check_replica(&self, place: Place, entries: &[LogEntry], end: i64) -> Result<(), String> {
+    pub(super) fn check_replica(
+        &self,
+        topic_partition: TopicPartition,
+        entries: &[LogEntry],
+        end: i64,
+    ) -> Result<(), String> {
         let batches = entries.iter().filter(|entry| entry.kind == EntryKind::Batch);
         let mut left = Vec::new();
         for batch in batches {
-            left.extend(read(std::slice::from_ref(&batch.data), place, true)?);
+            left.extend(read(std::slice::from_ref(&batch.data), topic_partition, true)?);
         }
-        self.model.check_compacted(place, end, &left)
+        self.model.check_compacted(topic_partition, end, &left)
     }
 }
 
@@ -36,8 +41,14 @@ impl Model {
     /// # Errors
     /// Fails if the latest value of a key is missing, or if an older value remains although its tombstone was
     /// removed.
-    pub(super) fn check_compacted(&self, place: Place, end: i64, left: &[Seen]) -> Result<(), String> {
-        let Some(partition) = self.topics.get(&place.0).and_then(|topic| topic.partitions.get(&place.1))
+    pub(super) fn check_compacted(
+        &self,
+        topic_partition: TopicPartition,
+        end: i64,
+        left: &[Seen],
+    ) -> Result<(), String> {
+        let Some(partition) =
+            self.topics.get(&topic_partition.0).and_then(|topic| topic.partitions.get(&topic_partition.1))
         else {
             return Ok(());
         };
@@ -52,15 +63,15 @@ impl Model {
                 Some(found) if found.offset >= known.offset => {}
                 Some(found) if is_deleted => {
                     return Err(format!(
-                        "{place:?}: {found:?} has reappeared, although the tombstone {known:?} deleted its \
+                        "{topic_partition:?}: {found:?} has reappeared, although the tombstone {known:?} deleted its \
                          key {key}"
                     ));
                 }
                 // An unacknowledged tombstone may have followed the value, and may itself have been removed.
-                _ if is_deleted || self.may_be_deleted(place, key) => {}
+                _ if is_deleted || self.may_be_deleted(topic_partition, key) => {}
                 found => {
                     return Err(format!(
-                        "{place:?}: the latest record {known:?} of key {key} is missing; found {found:?}"
+                        "{topic_partition:?}: the latest record {known:?} of key {key} is missing; found {found:?}"
                     ));
                 }
             }
@@ -68,8 +79,8 @@ impl Model {
         Ok(())
     }
 
-    fn may_be_deleted(&self, place: Place, key: u8) -> bool {
-        let sent = self.tombstones.get(&(place, key));
+    fn may_be_deleted(&self, topic_partition: TopicPartition, key: u8) -> bool {
+        let sent = self.tombstones.get(&(topic_partition, key));
         sent.is_some_and(|sent| sent.iter().any(|record| !self.found.contains_key(record)))
     }
 }

@@ -23,9 +23,9 @@ use chronik_net::codec::modern::{
 use rand::Rng;
 
 use super::asks::group_request;
-use super::clients::Asked;
+use super::clients::PendingRequest;
 use super::migrants::{self, Classic, Word};
-use super::sharers::{ASK_MS, PARTITIONS, TOPIC};
+use super::sharers::{PARTITIONS, REQUEST_TIMEOUT_MS, TOPIC};
 use super::watch::STALE_US_MAX;
 use super::world::{Phase, World};
 use crate::groups::{about, joining};
@@ -38,13 +38,13 @@ const LEASE_US: u64 = 2_000_000;
 pub const SESSION_US: u64 = LEASE_US + STALE_US_MAX;
 /// Time within which the consumer group must be stable after the faults end. It allows for the sessions of
 /// crashed members to expire, and for a few more heartbeats.
-const REST_US_MAX: u64 = SESSION_US + 3_000_000;
+const STABLE_US_MAX: u64 = SESSION_US + 3_000_000;
 /// Extra time for a group with classic members. A classic rebalance may wait one session timeout for a
 /// crashed member to rejoin, and another for a SyncGroup from a member whose JoinGroup was left over.
 const CLASSIC_WAITS_US: u64 = 2 * SESSION_US;
 /// Length of the periods without membership changes. They alternate with periods of changes that are twice as
 /// long, so that some faults happen while the consumer group is stable.
-const CALM_US: u64 = 200_000;
+const IDLE_US: u64 = 200_000;
 
 /// The members.
 #[derive(Debug, Default)]
@@ -53,7 +53,7 @@ pub struct Consumers {
     /// Highest member epoch that any member has received.
     epoch: i32,
     pub(super) troubled_us: u64,
-    has_rested: bool,
+    was_stable: bool,
 }
 
 #[derive(Debug, Default)]
@@ -65,7 +65,7 @@ struct Consumer {
     reads: BTreeSet<i32>,
     lease_ends_us: u64,
     sleeps_until_us: u64,
-    is_asking: bool,
+    has_request: bool,
     /// Whether the last heartbeat was accepted. If so, the next one omits unchanged fields.
     is_known: bool,
     /// Classic protocol state, if the member uses that protocol.
@@ -73,14 +73,14 @@ struct Consumer {
 }
 
 impl Consumer {
-    /// Handles the acceptance of the heartbeat sent at `asked_us`.
-    fn go_on(&mut self, given: Option<BTreeSet<i32>>, asked_us: u64, now_us: u64) {
+    /// Handles the acceptance of the heartbeat sent at `requested_us`.
+    fn go_on(&mut self, given: Option<BTreeSet<i32>>, requested_us: u64, now_us: u64) {
         self.reads.retain(|_| now_us < self.lease_ends_us);
         if let Some(given) = given {
             self.given = given;
         }
         self.reads.extend(&self.given);
-        self.lease_ends_us = asked_us + LEASE_US;
+        self.lease_ends_us = requested_us + LEASE_US;
     }
 }
 
@@ -88,7 +88,7 @@ impl Consumer {
 #[derive(Clone, Copy, Debug)]
 pub enum ConsumerRequest {
     /// The heartbeat of this member.
-    Beat(usize),
+    Heartbeat(usize),
     /// A heartbeat with an epoch that no member has.
     Lie,
     /// A member leaves. The response is ignored.
@@ -101,21 +101,21 @@ impl World {
     /// Runs one action of a random member.
     pub(super) fn consumer_step(&mut self) {
         let Some(topic_id) = self.queue_id() else { return };
-        let (place, now_us) = (self.rng.random_range(0..self.consumers.all.len()), self.now_us());
-        let may_change_membership = self.phase == Phase::Work && now_us / CALM_US % 3 < 2;
+        let (index, now_us) = (self.rng.random_range(0..self.consumers.all.len()), self.now_us());
+        let may_change_membership = self.phase == Phase::Work && now_us / IDLE_US % 3 < 2;
         let action_roll = if may_change_membership { self.rng.random_range(0..30) } else { u32::MAX };
-        let member = &mut self.consumers.all[place];
-        if member.is_asking || (now_us < member.sleeps_until_us && self.phase == Phase::Work) {
+        let member = &mut self.consumers.all[index];
+        if member.has_request || (now_us < member.sleeps_until_us && self.phase == Phase::Work) {
             return;
         }
-        let mut beat = ConsumerHeartbeat {
+        let mut heartbeat = ConsumerHeartbeat {
             member_epoch: member.epoch,
-            ..joining(GROUP, &format!("{place}-{}", member.life), TOPIC)
+            ..joining(GROUP, &format!("{index}-{}", member.life), TOPIC)
         };
         let classic =
             (self.plan.migrates && self.rng.random_ratio(2, 3)).then(|| Classic::new(self.rng.random()));
         let successor = Consumer { life: member.life + 1, classic, ..Consumer::default() };
-        let ask = match action_roll {
+        let operation = match action_roll {
             // Keep this case rare, because a crashed or paused member blocks a classic rebalance for a whole
             // session timeout.
             0 if self.plan.migrates && self.rng.random_ratio(29, 30) => return,
@@ -123,101 +123,122 @@ impl World {
             0 => return member.sleeps_until_us = now_us + self.rng.random_range(0..2 * SESSION_US),
             1..5 => {
                 if let Some(classic) = std::mem::replace(member, successor).classic {
-                    return self.ask_classic(ConsumerRequest::Leave, classic.leave());
+                    return self.send_classic(ConsumerRequest::Leave, classic.leave());
                 }
-                beat.member_epoch = -1;
+                heartbeat.member_epoch = -1;
                 ConsumerRequest::Leave
             }
             5 => {
-                beat.member_epoch += 1_000;
+                heartbeat.member_epoch += 1_000;
                 ConsumerRequest::Lie
             }
             // Skip this check in runs with migrations, because a group that converts to the classic protocol
             // legitimately loses its epoch.
             6..10 if !self.plan.migrates => {
-                let ask = Asked::Consumer(ConsumerRequest::Describe(self.consumers.epoch));
-                return self.ask_modern(ask, ModernRequest::ConsumerGroupDescribe(about(GROUP)));
+                let operation = PendingRequest::Consumer(ConsumerRequest::Describe(self.consumers.epoch));
+                return self
+                    .send_modern_request(operation, ModernRequest::ConsumerGroupDescribe(about(GROUP)));
             }
             _ => {
                 // The member may be slow to revoke a partition.
                 member.reads.retain(|number| {
                     now_us < member.lease_ends_us && (action_roll < 16 || member.given.contains(number))
                 });
-                member.is_asking = true;
+                member.has_request = true;
                 if let Some(classic) = &mut member.classic {
                     let request = classic.request(&mut member.reads);
-                    return self.ask_classic(ConsumerRequest::Beat(place), request);
+                    return self.send_classic(ConsumerRequest::Heartbeat(index), request);
                 }
                 if member.is_known {
-                    (beat.rebalance_timeout_ms, beat.topic_names) = (-1, None);
+                    (heartbeat.rebalance_timeout_ms, heartbeat.topic_names) = (-1, None);
                 }
                 let row = Partitions {
                     of: topic_id,
                     partitions: member.reads.iter().copied().collect(),
                     epochs: None,
                 };
-                beat.owned = Some(Vec::from_iter((member.epoch > 0).then_some(row)));
-                ConsumerRequest::Beat(place)
+                heartbeat.owned = Some(Vec::from_iter((member.epoch > 0).then_some(row)));
+                ConsumerRequest::Heartbeat(index)
             }
         };
-        self.ask_modern(Asked::Consumer(ask), ModernRequest::ConsumerGroupHeartbeat(beat));
+        self.send_modern_request(
+            PendingRequest::Consumer(operation),
+            ModernRequest::ConsumerGroupHeartbeat(heartbeat),
+        );
     }
 
     /// Sends a request to the coordinator of the group that the request names.
-    pub(super) fn ask_modern(&mut self, asked: Asked, request: ModernRequest) {
+    pub(super) fn send_modern_request(&mut self, pending_request: PendingRequest, request: ModernRequest) {
         let request = if self.plan.streams { super::streams::request(request) } else { request };
         let group = request.groups().remove(0);
-        self.ask_coordinator_of(&group, asked, RequestKind::Modern(Arc::new(request), None), 1);
+        self.send_to_coordinator_of(&group, pending_request, RequestKind::Modern(Arc::new(request), None), 1);
     }
 
-    fn ask_classic(&mut self, ask: ConsumerRequest, kind: RequestKind) {
-        self.ask_coordinator_of(GROUP, Asked::Consumer(ask), kind, migrants::VERSION);
+    fn send_classic(&mut self, operation: ConsumerRequest, kind: RequestKind) {
+        self.send_to_coordinator_of(GROUP, PendingRequest::Consumer(operation), kind, migrants::VERSION);
     }
 
-    pub(super) fn ask_coordinator_of(&mut self, group: &str, asked: Asked, kind: RequestKind, version: i16) {
+    pub(super) fn send_to_coordinator_of(
+        &mut self,
+        group: &str,
+        pending_request: PendingRequest,
+        kind: RequestKind,
+        version: i16,
+    ) {
         match self.random_snapshot().and_then(|snapshot| self.coordinator(group, &snapshot)) {
-            Some(to) => {
-                self.ask(to, vec![to.group], 13, asked, ASK_MS, group_request(to.group, kind, version))
-            }
-            None => self.outcome_unknown(asked),
+            Some(to) => self.send_request(
+                to,
+                vec![to.group],
+                13,
+                pending_request,
+                REQUEST_TIMEOUT_MS,
+                group_request(to.group, kind, version),
+            ),
+            None => self.outcome_unknown(pending_request),
         }
     }
 
-    pub(super) fn consumer_not_decided(&mut self, ask: ConsumerRequest) {
-        if let ConsumerRequest::Beat(place) = ask {
-            let member = &mut self.consumers.all[place];
-            (member.is_asking, member.is_known) = (false, false);
+    pub(super) fn consumer_not_decided(&mut self, operation: ConsumerRequest) {
+        if let ConsumerRequest::Heartbeat(index) = operation {
+            let member = &mut self.consumers.all[index];
+            (member.has_request, member.is_known) = (false, false);
         }
     }
 
     /// Checks a response. `is_stale` is true if another coordinator had already taken over.
     pub(super) fn check_consumer_response(
         &mut self,
-        ask: ConsumerRequest,
-        asked_us: u64,
+        operation: ConsumerRequest,
+        requested_us: u64,
         reply: Reply,
         is_stale: bool,
     ) -> Result<(), String> {
         let Reply::Group(response) = reply else { return Err(format!("{reply:?}")) };
-        let response = match (ask, *response) {
+        let response = match (operation, *response) {
             (_, GroupResponse::Modern(response)) => response,
-            (ConsumerRequest::Beat(place), response) => return self.classic_heard(place, asked_us, response),
+            (ConsumerRequest::Heartbeat(index), response) => {
+                return self.on_classic_response(index, requested_us, response);
+            }
             (ConsumerRequest::Leave, GroupResponse::LeaveGroup(_)) => return Ok(()),
             (_, response) => return Err(format!("{response:?}")),
         };
-        match (ask, super::streams::response(response)) {
-            (ConsumerRequest::Beat(place), ModernResponse::ConsumerGroupHeartbeat(answer)) => {
-                self.heard(place, asked_us, answer, is_stale)
+        match (operation, super::streams::response(response)) {
+            (ConsumerRequest::Heartbeat(index), ModernResponse::ConsumerGroupHeartbeat(result)) => {
+                self.on_heartbeat_response(index, requested_us, result, is_stale)
             }
-            (ConsumerRequest::Lie, ModernResponse::ConsumerGroupHeartbeat(answer))
-                if answer.fault.is_none() =>
+            (ConsumerRequest::Lie, ModernResponse::ConsumerGroupHeartbeat(result))
+                if result.fault.is_none() =>
             {
                 Err("a heartbeat with a wrong member epoch was accepted".into())
             }
-            (ConsumerRequest::Describe(told), ModernResponse::ConsumerGroupDescribe(all)) => {
+            (ConsumerRequest::Describe(reported), ModernResponse::ConsumerGroupDescribe(all)) => {
                 match &all.groups[0] {
-                    group if !is_stale && [0, 69].contains(&group.fault.code) && group.group_epoch < told => {
-                        Err(format!("the coordinator has lost epoch {told}: {group:?}"))
+                    group
+                        if !is_stale
+                            && [0, 69].contains(&group.fault.code)
+                            && group.group_epoch < reported =>
+                    {
+                        Err(format!("the coordinator has lost epoch {reported}: {group:?}"))
                     }
                     _ => Ok(()),
                 }
@@ -233,31 +254,31 @@ impl World {
         }
     }
 
-    fn heard(
+    fn on_heartbeat_response(
         &mut self,
-        place: usize,
-        asked_us: u64,
-        answer: GroupHeartbeatResponse,
+        index: usize,
+        requested_us: u64,
+        response: GroupHeartbeatResponse,
         is_stale: bool,
     ) -> Result<(), String> {
         let now_us = self.now_us();
-        self.count(if answer.fault.is_none() { "consumer heard" } else { "consumer refused" });
+        self.count(if response.fault.is_none() { "consumer heard" } else { "consumer refused" });
         let Consumers { all, epoch, .. } = &mut self.consumers;
-        let member = &mut all[place];
-        member.is_asking = false;
-        let has_said_all = !std::mem::replace(&mut member.is_known, answer.fault.is_none());
-        match answer.fault.code {
-            0 if has_said_all && answer.assignment.is_none() && !self.plan.streams => {
+        let member = &mut all[index];
+        member.has_request = false;
+        let has_said_all = !std::mem::replace(&mut member.is_known, response.fault.is_none());
+        match response.fault.code {
+            0 if has_said_all && response.assignment.is_none() && !self.plan.streams => {
                 return Err(format!(
                     "{member:?} may have missed a response, but its assignment was not sent again"
                 ));
             }
             0 => {
-                let given = answer
+                let given = response
                     .assignment
                     .map(|given| given.topics.into_iter().flat_map(|row| row.partitions).collect());
-                member.go_on(given, asked_us, now_us);
-                member.epoch = answer.member_epoch;
+                member.go_on(given, requested_us, now_us);
+                member.epoch = response.member_epoch;
                 *epoch = member.epoch.max(*epoch);
             }
             14..=16 => {}
@@ -270,25 +291,30 @@ impl World {
             _ => {
                 return Err(format!(
                     "the heartbeat got an error that is fatal for a client: {:?}",
-                    answer.fault
+                    response.fault
                 ));
             }
         }
         self.check_owners()
     }
 
-    fn classic_heard(&mut self, place: usize, asked_us: u64, response: GroupResponse) -> Result<(), String> {
+    fn on_classic_response(
+        &mut self,
+        index: usize,
+        requested_us: u64,
+        response: GroupResponse,
+    ) -> Result<(), String> {
         if let GroupResponse::JoinGroup(joined) = &response
             && joined.error_code == 0
         {
             self.count(if joined.leader.is_empty() { "classic among new" } else { "classic among classic" });
         }
         let now_us = self.now_us();
-        let member = &mut self.consumers.all[place];
-        member.is_asking = false;
+        let member = &mut self.consumers.all[index];
+        member.has_request = false;
         let classic = member.classic.as_mut().ok_or("a member of the new protocol got a classic response")?;
-        if let Word::Heard(given) = classic.told(response, &mut member.reads)? {
-            member.go_on(given, asked_us, now_us);
+        if let Word::Heard(given) = classic.on_response(response, &mut member.reads)? {
+            member.go_on(given, requested_us, now_us);
         }
         self.check_owners()
     }
@@ -307,13 +333,13 @@ impl World {
     /// Returns whether every partition has an owner. Called after the faults have ended.
     pub(super) fn consumers_are_stable(&mut self) -> Result<bool, String> {
         let now_us = self.now_us();
-        let Consumers { all, has_rested, troubled_us, .. } = &mut self.consumers;
+        let Consumers { all, was_stable: has_rested, troubled_us, .. } = &mut self.consumers;
         let shares = all.each_ref().map(|one| if now_us < one.lease_ends_us { one.given.len() } else { 0 });
         *has_rested |= shares.iter().sum::<usize>() == PARTITIONS && !shares.contains(&0);
         if *has_rested {
             return Ok(true);
         }
-        if now_us > *troubled_us + REST_US_MAX + if self.plan.migrates { CLASSIC_WAITS_US } else { 0 } {
+        if now_us > *troubled_us + STABLE_US_MAX + if self.plan.migrates { CLASSIC_WAITS_US } else { 0 } {
             return Err(format!("the consumer group does not become stable: {all:?}"));
         }
         self.consumer_step();
@@ -325,8 +351,11 @@ impl World {
 /// call ID and the reply.
 pub(super) fn renew(shard: &mut Shard, event: &Event, now_ms: u64) -> Option<(u64, Reply)> {
     let Event::Request { call, request: Request::Group { partition, request } } = event else { return None };
-    let RequestKind::Modern(beat, _) = &request.kind else { return None };
-    let response =
-        shard.renew(*partition, &Renewal::of(beat, &request.client_id, &request.client_host)?, now_ms)?;
+    let RequestKind::Modern(heartbeat, _) = &request.kind else { return None };
+    let response = shard.renew(
+        *partition,
+        &Renewal::of(heartbeat, &request.client_id, &request.client_host)?,
+        now_ms,
+    )?;
     Some((call.id, Reply::Group(Box::new(GroupResponse::Modern(response)))))
 }

@@ -12,7 +12,7 @@ use chronik_wal::compress::DecompressCaps;
 use chronik_wal::records::Records;
 
 use super::asks::fetch_item;
-use super::clients::Asked;
+use super::clients::PendingRequest;
 use super::finish::whole;
 use super::records::end_of;
 use super::sharers::{ShareConsumerRequest, USED, VALUE};
@@ -37,17 +37,18 @@ impl World {
             return Ok(true);
         }
         let exists = self.newest_snapshot().is_some_and(|snapshot| snapshot.topic(TOPIC).is_some());
-        if exists && !self.sharers.letters.is_read {
+        if exists && !self.share_consumers.letters.is_read {
             if let Some(target) = self.partition_target(TOPIC, 0) {
-                let request = Request::Fetch(whole(fetch_item(target.group, self.sharers.letters.next)));
-                let asked = Asked::ShareTestMember(ShareConsumerRequest::DeadLetters);
-                self.ask(target, vec![target.group], 14, asked, 1_000, request);
+                let request =
+                    Request::Fetch(whole(fetch_item(target.group, self.share_consumers.letters.next)));
+                let pending_request = PendingRequest::ShareTestMember(ShareConsumerRequest::DeadLetters);
+                self.send_request(target, vec![target.group], 14, pending_request, 1_000, request);
             }
             return Ok(false);
         }
         for partition in 0..USED {
-            for (offset, record) in &self.sharers.partitions[partition].records {
-                let why = match self.sharers.letters.found.get(&(partition, *offset)) {
+            for (offset, record) in &self.share_consumers.partitions[partition].records {
+                let reason = match self.share_consumers.letters.found.get(&(partition, *offset)) {
                     None if !record.may_be_accepted => "is missing from",
                     Some(count) if !record.may_be_rejected && *count < self.deliveries_max() => {
                         "has no cause to be in"
@@ -55,7 +56,9 @@ impl World {
                     Some(count) if record.counts.last() > Some(count) => "was delivered after it reached",
                     _ => continue,
                 };
-                return Err(format!("offset {offset} of partition {partition} {why} the dead-letter topic"));
+                return Err(format!(
+                    "offset {offset} of partition {partition} {reason} the dead-letter topic"
+                ));
             }
         }
         Ok(true)
@@ -63,7 +66,8 @@ impl World {
 
     pub(super) fn dead_letters_read(&mut self, outcome: &FetchOutcome) -> Result<(), String> {
         for (_, data) in outcome.records.iter().flat_map(|piece| batches(piece)).flatten() {
-            let records = Records::open(data, &DecompressCaps::default()).map_err(|why| why.to_string())?;
+            let records =
+                Records::open(data, &DecompressCaps::default()).map_err(|reason| reason.to_string())?;
             for record in records.iter().flatten() {
                 let numbers = record.headers.filter_map(|(_, text)| str::from_utf8(text?).ok()?.parse().ok());
                 let [partition, offset, count] = numbers.collect::<Vec<i64>>()[..] else {
@@ -78,12 +82,16 @@ impl World {
                 } else {
                     "dead letters without a value"
                 });
-                let known =
-                    self.sharers.letters.found.entry((partition as usize, offset)).or_insert(i16::MAX);
+                let known = self
+                    .share_consumers
+                    .letters
+                    .found
+                    .entry((partition as usize, offset))
+                    .or_insert(i16::MAX);
                 *known = (*known).min(count as i16);
             }
         }
-        let letters = &mut self.sharers.letters;
+        let letters = &mut self.share_consumers.letters;
         letters.next = end_of(&outcome.records).unwrap_or(letters.next);
         letters.is_read = outcome.error == ErrorCode::None && letters.next >= outcome.high_watermark.0;
         Ok(())

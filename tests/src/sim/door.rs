@@ -33,7 +33,7 @@ const AUTHENTICATE: i16 = 36;
 
 /// A node's authorization decision for a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Verdict {
+pub enum Decision {
     /// The request is served. The value is the sequence number of the password that the client authenticated
     /// with.
     Served(u32),
@@ -42,7 +42,7 @@ pub enum Verdict {
     /// There is no such user.
     Unknown,
     /// The user lacks the permission.
-    Refused,
+    Denied,
     /// The node may have missed metadata changes and serves only super users.
     Outdated,
 }
@@ -66,14 +66,14 @@ pub struct NodeAuth {
 impl NodeAuth {
     /// Creates the state of a process that has just started.
     #[must_use]
-    pub fn new(recency: Arc<Freshness>) -> Self {
+    pub fn new(freshness: Arc<Freshness>) -> Self {
         let rules = AuthorizerRules {
             super_users: vec![format!("User:{SUPER_USER}")],
             allow_everyone_if_no_acl_found: false,
         };
         let mut security =
             NodeSecurity::new(BTreeMap::new(), Some(AuthorizationConfig { rules, enforce: true }), None);
-        security.recency = recency;
+        security.recency = freshness;
         let gate = Gate { protocol: Protocol::SaslPlaintext, mechanisms: vec![MECHANISM], ..Gate::default() };
         Self { security, gate: Arc::new(gate), sessions: BTreeMap::new() }
     }
@@ -86,7 +86,7 @@ impl NodeAuth {
 
     /// Authenticates and authorizes a user's request. `passwords` lists every password that the user has had,
     /// numbered from 1. The client uses whichever one this node accepts, even an old one.
-    pub fn judge(
+    pub fn authorize(
         &mut self,
         user: &'static str,
         passwords: &[Credential],
@@ -94,7 +94,7 @@ impl NodeAuth {
         topic: &str,
         state: &SecurityState,
         now: Now,
-    ) -> Verdict {
+    ) -> Decision {
         if user == SUPER_USER {
             let identity = Identity::of_certificate(Principal::user(user), None);
             return self.authorize_identity(&identity, 0, operation, topic, state, now);
@@ -134,15 +134,15 @@ impl NodeAuth {
         topic: &str,
         state: &SecurityState,
         now: Now,
-    ) -> Verdict {
+    ) -> Decision {
         let from = IpAddr::V4(Ipv4Addr::LOCALHOST);
         let access = Access::at(|| now.mono_ms, &self.security, state, identity, from, "Simulated");
         let may = access.may(operation, ResourceType::Topic, topic);
-        if self.security.turns_away(identity, from, || now.mono_ms) {
+        if self.security.rejects(identity, from, || now.mono_ms) {
             assert!(!may, "a rejected client must have no permissions");
-            return Verdict::Outdated;
+            return Decision::Outdated;
         }
-        if may { Verdict::Served(password) } else { Verdict::Refused }
+        if may { Decision::Served(password) } else { Decision::Denied }
     }
 
     /// Runs the first half of the SASL exchange.
@@ -152,23 +152,23 @@ impl NodeAuth {
         passwords: &[Credential],
         state: &SecurityState,
         wall_ms: u64,
-    ) -> Verdict {
+    ) -> Decision {
         let stored = state.credential(user, MECHANISM);
         let known = passwords.iter().zip(1..).find(|(password, _)| Some(*password) == stored);
-        let Some((_, password)) = known else { return Verdict::Unknown };
+        let Some((_, password)) = known else { return Decision::Unknown };
         let mut client = Client::new(Some(self.gate.clone()));
         let mut exchange = ClientExchange::new(MECHANISM, user, &password_text(user, password));
         assert_eq!(client.admit(Some(HANDSHAKE), state, wall_ms), Admission::Handshake);
         client.choose(MECHANISM.name(), 1, wall_ms);
         assert_eq!(client.admit(Some(AUTHENTICATE), state, wall_ms), Admission::Authenticate);
-        let Some(Progress::More(answer)) =
+        let Some(Progress::More(response)) =
             client.take_token(&exchange.first(), &Known { security: &self.security, state }, state, wall_ms)
         else {
             panic!("authentication ended after its first token");
         };
-        let token = exchange.step(&answer).expect("the node follows the protocol");
+        let token = exchange.step(&response).expect("the node follows the protocol");
         self.sessions.insert(user, Session { client, password, exchange: token });
-        Verdict::LogsIn
+        Decision::LogsIn
     }
 }
 

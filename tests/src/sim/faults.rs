@@ -24,7 +24,7 @@ pub const WALL_OFF_MS_MAX: i64 = 1_500_000;
 const LOSSES_MAX: u32 = 3;
 
 /// Maximum time after which a sent request can still take effect.
-pub(super) const ASKED_US_MAX: u64 = 12_000_000;
+pub(super) const REQUEST_US_MAX: u64 = 12_000_000;
 
 /// Time after a disk loss by which every peer connection to that node has detected the loss.
 const NOTICED_US: u64 = 2_000_000;
@@ -170,7 +170,7 @@ impl World {
         self.pause(node);
         let for_us = [100_000, 700_000, 3_000_000][self.rng.random_range(0..3)];
         let mut for_us = self.rng.random_range(10_000..for_us);
-        if self.plan.rights && self.rng.random_bool(0.2) {
+        if self.plan.acls && self.rng.random_bool(0.2) {
             for_us += STALENESS_MAX_MS * 1_000;
         }
         self.queue.after(for_us, WorldEvent::Resume(node));
@@ -208,7 +208,7 @@ impl World {
         // Compaction must cope with a replica that lags for longer than tombstones are retained.
         let times = if self.plan.compacts { 4 } else { 1 };
         let mut for_us = self.rng.random_range(10_000..for_us) * times;
-        if self.plan.rights && self.rng.random_bool(0.3) {
+        if self.plan.acls && self.rng.random_bool(0.3) {
             // Longer than a node may authorize clients with stale ACLs.
             for_us += STALENESS_MAX_MS * 1_500;
         }
@@ -229,11 +229,11 @@ impl World {
             self.nodes[node].delay_us_max = self.rng.random_range(5_000..300_000);
         } else {
             self.count("full disk");
-            let room = self.rng.random_range(0..40_000);
-            let capacity = Some(self.nodes[node].disk.used_bytes() + room);
-            // Derived from `room` instead of a new random number, so that known seeds run the same up to this
+            let free_bytes = self.rng.random_range(0..40_000);
+            let capacity = Some(self.nodes[node].disk.used_bytes() + free_bytes);
+            // Derived from `free_bytes` instead of a new random number, so that known seeds run the same up to this
             // point.
-            let copy_on_write = room % 2 == 1;
+            let copy_on_write = free_bytes % 2 == 1;
             if copy_on_write {
                 self.count("full disk that copies on write");
             }
@@ -298,19 +298,20 @@ impl World {
     }
 
     /// Handles the unplanned exit of a process. Its machine may lose power as well.
-    pub(super) fn node_died(&mut self, node: usize, why: &str) -> Result<(), String> {
+    pub(super) fn node_died(&mut self, node: usize, reason: &str) -> Result<(), String> {
         // A node exits if it cannot store the cluster ID in its data directory. It is restarted once there is
         // free space.
-        let is_full = why.starts_with(CLUSTER_ID_STORE_FAILED) && self.active_faults.nodes[node].disk_fault;
+        let is_full =
+            reason.starts_with(CLUSTER_ID_STORE_FAILED) && self.active_faults.nodes[node].disk_fault;
         if is_full {
             self.active_faults.nodes[node].disk_fault = false;
             self.clear_disk_faults(node);
         }
         let full = is_full.then_some("ended by a full disk");
-        let outdated = (why.starts_with(OUTDATED) && self.was_restored(node)).then_some("found outdated");
+        let outdated = (reason.starts_with(OUTDATED) && self.was_restored(node)).then_some("found outdated");
         let Some(crash_cause) = self.active_faults.nodes[node].crash_cause.take().or(full).or(outdated)
         else {
-            return Err(format!("node {node} exited without an injected fault: {why}"));
+            return Err(format!("node {node} exited without an injected fault: {reason}"));
         };
         self.count(crash_cause);
         self.trace(self.nodes[node].disk.steps());
@@ -448,7 +449,7 @@ impl World {
 
     /// Whether a request for fewer replicas can still take effect.
     fn is_reducing_replicas(&self) -> bool {
-        self.active_faults.replicas_reduced_us.is_some_and(|at_us| self.now_us() < at_us + ASKED_US_MAX)
+        self.active_faults.replicas_reduced_us.is_some_and(|at_us| self.now_us() < at_us + REQUEST_US_MAX)
     }
 
     fn disk_lost(&mut self) {
@@ -488,9 +489,9 @@ impl World {
         true
     }
 
-    fn replace_disk(&mut self, node: usize, survival: Survival) {
+    fn replace_disk(&mut self, node: usize, crash_policy: Survival) {
         self.report.disk_steps += self.nodes[node].disk.steps();
-        self.nodes[node].disk = self.nodes[node].disk.crash(survival);
+        self.nodes[node].disk = self.nodes[node].disk.crash(crash_policy);
         if self.plan.planted == Some(Planted::ProducersForgotten) {
             forget_producers(&self.nodes[node].disk);
         }
@@ -523,12 +524,12 @@ impl World {
                 self.links_start(node);
                 self.node_started(node)
             }
-            Err(why)
+            Err(reason)
                 if self.active_faults.nodes[node].crash_cause.is_some()
                     && self.nodes[node].disk.has_crashed() =>
             {
                 self.count("died while starting");
-                self.node_died(node, &why)
+                self.node_died(node, &reason)
             }
             Err(_) if self.active_faults.nodes[node].has_bit_flip || is_outdated => {
                 // The node cannot start because its metadata or its own state is unusable. Replace the disk,
@@ -541,7 +542,7 @@ impl World {
                 self.count("start refused");
                 self.check_destroyed(node)
             }
-            Err(why) => Err(format!("node {node} does not start: {why}")),
+            Err(reason) => Err(format!("node {node} does not start: {reason}")),
         }
     }
 

@@ -15,11 +15,11 @@ use chronik_wal::partition::{FileDone, FilesError};
 use chronik_wal::types::RaftGroupId;
 
 use super::asks::{fetch_item, offset_query};
-use super::clients::{Asked, InRequest};
+use super::clients::{InRequest, PendingRequest};
 use super::faults::WALL_OFF_MS_MAX;
 use super::model::Bounds;
 use super::node::Host;
-use super::records::{Place, Seen, end_of, read};
+use super::records::{Seen, TopicPartition, end_of, read};
 use super::setup::{WALL_START_MS, node_number};
 use super::world::{Phase, World};
 
@@ -33,9 +33,9 @@ const LIVE_US_MAX: u64 = 10_000_000;
 const COMPARE_BYTES: usize = 1 << 20;
 
 /// Time without requests after which every Raft group must be quiescent.
-const CALM_US: u64 = 3_000_000;
+const IDLE_US: u64 = 3_000_000;
 
-/// Length of the period after `CALM_US` in which no Raft group may send a message.
+/// Length of the period after `IDLE_US` in which no Raft group may send a message.
 const QUIET_US: u64 = 3_000_000;
 
 /// Progress of the final read.
@@ -43,19 +43,19 @@ const QUIET_US: u64 = 3_000_000;
 pub struct Reading {
     since_us: u64,
     /// Remaining tasks. The first is in progress.
-    tasks: VecDeque<Asked>,
-    under_way: bool,
+    tasks: VecDeque<PendingRequest>,
+    in_progress: bool,
     planned: bool,
     sent_by_raft: u64,
     /// Time at which a Raft log last grew, and the sum of the last indexes of all Raft logs.
     still: (u64, u64),
     /// The bounds and records read from each partition.
-    read: BTreeMap<Place, (Bounds, Vec<Seen>)>,
+    read: BTreeMap<TopicPartition, (Bounds, Vec<Seen>)>,
 }
 
 /// Maximum number of probe batches that a node may reject because its disk was recently full. A probe tests
 /// whether a partition accepts writes. The number corresponds to one or two seconds of virtual time.
-const PROBES_REFUSED_MAX: u64 = 100_000;
+const PROBES_REJECTED_MAX: u64 = 100_000;
 
 impl World {
     /// Runs one step of the final phases.
@@ -65,7 +65,7 @@ impl World {
         }
         if self.now_us() > self.clients.reading.since_us + SETTLE_US_MAX {
             let waiting: Vec<_> = self.pending.values().take(3).collect();
-            self.tells_all = true;
+            self.lists_all = true;
             let unsettled = self.unsettled();
             return Err(format!(
                 "the cluster did not settle: {unsettled:?}, {} requests in flight: {waiting:?}",
@@ -93,10 +93,10 @@ impl World {
         }
         let quiet_us = self.now_us() - self.clients.reading.still.0;
         let sent = self.network.sent_by_raft;
-        if quiet_us < CALM_US {
+        if quiet_us < IDLE_US {
             self.clients.reading.sent_by_raft = sent;
-        } else if quiet_us > CALM_US + QUIET_US {
-            if self.rights_are_known()? {
+        } else if quiet_us > IDLE_US + QUIET_US {
+            if self.permissions_are_known()? {
                 self.phase = Phase::Done;
             }
         } else if sent > self.clients.reading.sent_by_raft {
@@ -105,9 +105,10 @@ impl World {
                 host.shard.partitions().keys().filter(awake)
             });
             let awake: BTreeSet<RaftGroupId> = awake.copied().collect();
-            self.tells_all = true;
-            let told: Vec<String> = awake.into_iter().take(2).map(|group| self.replicas_of(group)).collect();
-            return Err(format!("Raft sends messages although the cluster is idle: {told:?}"));
+            self.lists_all = true;
+            let reported: Vec<String> =
+                awake.into_iter().take(2).map(|group| self.replicas_of(group)).collect();
+            return Err(format!("Raft sends messages although the cluster is idle: {reported:?}"));
         }
         Ok(())
     }
@@ -123,25 +124,25 @@ impl World {
 
     fn settle(&mut self) -> Result<(), String> {
         let mut waiting = !self.pending.is_empty() || self.unsettled().is_some();
-        waiting |= !self.movers_are_done();
+        waiting |= !self.txn_producers_are_done();
         if self.plan.groups {
             if self.unsettled().is_some() {
                 self.consumers.troubled_us = self.now_us();
             }
-            waiting |= !(self.consumers_are_stable()? && self.sharers_are_done());
+            waiting |= !(self.consumers_are_stable()? && self.share_consumers_are_done());
         }
-        for (place, target) in self.places() {
+        for (topic_partition, target) in self.topic_partitions() {
             for number in 0..self.clients.producers.len() {
-                let lane = self.clients.producers[number].lanes.get(&place);
+                let lane = self.clients.producers[number].lanes.get(&topic_partition);
                 if lane.is_some_and(|lane| lane.wants_resend()) {
-                    self.resend(number, place, target);
+                    self.resend(number, topic_partition, target);
                     waiting = true;
                 }
             }
         }
         if waiting
             || !self.moved_is_checked()?
-            || !self.rights_are_known()?
+            || !self.permissions_are_known()?
             || !self.mirrors_are_checked()?
             || !self.dead_letters_are_checked()?
         {
@@ -152,10 +153,13 @@ impl World {
             self.check_metadata(&snapshot)?;
         }
         for producer in &self.clients.producers {
-            for (place, lane) in &producer.lanes {
-                let gone = self.model.topics.get(&place.0).is_some_and(|topic| topic.deleted);
+            for (topic_partition, lane) in &producer.lanes {
+                let gone = self.model.topics.get(&topic_partition.0).is_some_and(|topic| topic.deleted);
                 if !lane.dead && !gone && !lane.unacknowledged.is_empty() {
-                    return Err(format!("{place:?}: never acknowledged: {:?}", lane.unacknowledged));
+                    return Err(format!(
+                        "{topic_partition:?}: never acknowledged: {:?}",
+                        lane.unacknowledged
+                    ));
                 }
             }
         }
@@ -190,8 +194,8 @@ impl World {
                 ));
             }
             let lags = |host: &Host| self.watch.lags(node.number, &host.shard);
-            if let Some((group, why)) = node.hosts.iter().find_map(lags) {
-                return Some(format!("{why}: {}", self.replicas_of(group)));
+            if let Some((group, reason)) = node.hosts.iter().find_map(lags) {
+                return Some(format!("{reason}: {}", self.replicas_of(group)));
             }
         }
         self.incomplete_membership()
@@ -200,7 +204,7 @@ impl World {
     /// Describes every replica of a Raft group, for the message of a failed run.
     pub(super) fn replicas_of(&self, group: RaftGroupId) -> String {
         let mut text = String::new();
-        if !self.tells_all {
+        if !self.lists_all {
             return text;
         }
         for node in &self.nodes {
@@ -223,8 +227,10 @@ impl World {
     }
 
     fn has_reported_leader(&self, view: &PartitionView) -> bool {
-        let (Some(told), Some(leads)) = (view.leader, self.watch.leader(view.group)) else { return false };
-        let same = node_number(told.node) == leads.node && told.epoch == leads.term.leader_epoch();
+        let (Some(reported), Some(leads)) = (view.leader, self.watch.leader(view.group)) else {
+            return false;
+        };
+        let same = node_number(reported.node) == leads.node && reported.epoch == leads.term.leader_epoch();
         let serves = self.nodes[leads.node].hosts.iter().any(|host| {
             host.shard.driver().leadership(view.group) == Some(Leadership::Leader { term: leads.term })
         });
@@ -238,33 +244,40 @@ impl World {
 
     /// Starts the next task of the phase, or the next phase.
     fn next_task(&mut self) -> Result<(), String> {
-        if self.clients.reading.under_way || self.unsettled().is_some() {
+        if self.clients.reading.in_progress || self.unsettled().is_some() {
             return Ok(());
         }
         if !std::mem::replace(&mut self.clients.reading.planned, true) {
             return self.plan_tasks();
         }
         let Some(task) = self.clients.reading.tasks.front().cloned() else { return self.phase_done() };
-        self.clients.reading.under_way = true;
+        self.clients.reading.in_progress = true;
         self.start_task(task)
     }
 
     fn plan_tasks(&mut self) -> Result<(), String> {
-        let places: Vec<Place> = self.places().into_iter().map(|(place, ..)| place).collect();
+        let topic_partitions: Vec<TopicPartition> =
+            self.topic_partitions().into_iter().map(|(topic_partition, ..)| topic_partition).collect();
         let mut tasks = VecDeque::new();
-        for place in places {
+        for topic_partition in topic_partitions {
             match self.phase {
-                Phase::Probe => tasks.push_back(Asked::Probe(self.new_batch(place, None))),
-                _ => tasks.push_back(Asked::Ends(place)),
+                Phase::Probe => tasks.push_back(PendingRequest::Probe(self.new_batch(topic_partition, None))),
+                _ => tasks.push_back(PendingRequest::Ends(topic_partition)),
             }
         }
         // Committed offsets are deleted with their topics.
-        let stays = |place: &Place| self.model.topics.get(&place.0).is_some_and(|topic| !topic.delete_asked);
-        let commits = self.model.commits.keys().filter(|(_, place)| stays(place));
-        let commits: Vec<(String, Place)> = commits.cloned().collect();
+        let stays = |topic_partition: &TopicPartition| {
+            self.model.topics.get(&topic_partition.0).is_some_and(|topic| !topic.delete_requested)
+        };
+        let commits = self.model.commits.keys().filter(|(_, topic_partition)| stays(topic_partition));
+        let commits: Vec<(String, TopicPartition)> = commits.cloned().collect();
         if self.phase != Phase::Probe {
             self.repeat_newest();
-            tasks.extend(commits.into_iter().map(|(group, place)| Asked::Committed(group, place, None)));
+            tasks.extend(
+                commits
+                    .into_iter()
+                    .map(|(group, topic_partition)| PendingRequest::Committed(group, topic_partition, None)),
+            );
         }
         self.clients.reading.tasks = tasks;
         Ok(())
@@ -273,9 +286,9 @@ impl World {
     /// Resends each producer's last batch. The broker must return the original offset as long as the batch is
     /// in the partition log. As in Kafka, a restart may make the broker forget a batch that has been deleted.
     fn repeat_newest(&mut self) {
-        for (place, target) in self.places() {
+        for (topic_partition, target) in self.topic_partitions() {
             for number in 0..self.clients.producers.len() {
-                let lane = self.clients.producers[number].lanes.get(&place);
+                let lane = self.clients.producers[number].lanes.get(&topic_partition);
                 if let Some((sent, base)) = lane.filter(|lane| !lane.dead).and_then(|lane| lane.last.clone())
                 {
                     let item = InRequest { sent, producer: Some(number), again: Some(base) };
@@ -285,22 +298,26 @@ impl World {
         }
     }
 
-    fn start_task(&mut self, task: Asked) -> Result<(), String> {
-        let place = match &task {
-            Asked::Probe(sent) => sent.place,
-            Asked::Ends(place) | Asked::Read(place, _) | Asked::Time(place, _) => *place,
-            Asked::Committed(group, place, _) => {
+    fn start_task(&mut self, task: PendingRequest) -> Result<(), String> {
+        let topic_partition = match &task {
+            PendingRequest::Probe(sent) => sent.topic_partition,
+            PendingRequest::Ends(topic_partition)
+            | PendingRequest::Read(topic_partition, _)
+            | PendingRequest::Time(topic_partition, _) => *topic_partition,
+            PendingRequest::Committed(group, topic_partition, _) => {
                 self.clients.reading.tasks.pop_front();
-                self.clients.reading.under_way = false;
-                return self.read_offset(group.clone(), *place);
+                self.clients.reading.in_progress = false;
+                return self.read_offset(group.clone(), *topic_partition);
             }
             task => return Err(format!("{task:?} is not a task of the final phases")),
         };
-        let Some((_, target)) = self.places().into_iter().find(|(other, _)| *other == place) else {
-            return Err(format!("{place:?} no longer exists"));
+        let Some((_, target)) =
+            self.topic_partitions().into_iter().find(|(other, _)| *other == topic_partition)
+        else {
+            return Err(format!("{topic_partition:?} no longer exists"));
         };
         let (timeout_ms, request) = match &task {
-            Asked::Probe(sent) => {
+            PendingRequest::Probe(sent) => {
                 let items = vec![ProduceItem {
                     group: target.group,
                     records: sent.encode(),
@@ -309,59 +326,70 @@ impl World {
                 }];
                 (30_000, Request::Produce(ProduceSlice { acks: Acks::All, timeout_ms: 30_000, items }))
             }
-            Asked::Ends(_) => {
+            PendingRequest::Ends(_) => {
                 let queries = vec![offset_query(target.group, -2), offset_query(target.group, -1)];
                 (1_000, Request::ListOffsets(queries))
             }
-            Asked::Time(_, timestamp) => {
+            PendingRequest::Time(_, timestamp) => {
                 (1_000, Request::ListOffsets(vec![offset_query(target.group, *timestamp)]))
             }
-            Asked::Read(_, offset) => (1_000, Request::Fetch(whole(fetch_item(target.group, *offset)))),
+            PendingRequest::Read(_, offset) => {
+                (1_000, Request::Fetch(whole(fetch_item(target.group, *offset))))
+            }
             task => return Err(format!("{task:?} is not a task of the final phases")),
         };
-        self.ask(target, vec![target.group], 1, task, timeout_ms, request);
+        self.send_request(target, vec![target.group], 1, task, timeout_ms, request);
         Ok(())
     }
 
-    fn read_offset(&mut self, group: String, place: Place) -> Result<(), String> {
+    fn read_offset(&mut self, group: String, topic_partition: TopicPartition) -> Result<(), String> {
         let Some(snapshot) = self.random_snapshot() else { return Ok(()) };
         match self.coordinator(&group, &snapshot) {
-            Some(target) => self.read_committed(group, place, target),
-            None => self.read_offset_again(&group, place),
+            Some(target) => self.read_committed(group, topic_partition, target),
+            None => self.read_offset_again(&group, topic_partition),
         }
         Ok(())
     }
 
     /// Retries an offset fetch during the final read, in which every committed offset must eventually be
     /// returned.
-    pub(super) fn read_offset_again(&mut self, group: &str, place: Place) {
+    pub(super) fn read_offset_again(&mut self, group: &str, topic_partition: TopicPartition) {
         if let Phase::Read(_) = self.phase {
-            self.clients.reading.tasks.push_back(Asked::Committed(group.to_owned(), place, None));
+            self.clients.reading.tasks.push_back(PendingRequest::Committed(
+                group.to_owned(),
+                topic_partition,
+                None,
+            ));
         }
     }
 
     /// Handles a task that got no response because the node went down.
     pub(super) fn reading_failed(&mut self) {
-        self.clients.reading.under_way = false;
+        self.clients.reading.in_progress = false;
     }
 
     /// Checks the response to a request of the final phases.
-    pub(super) fn finish_answer(&mut self, asked: Asked, reply: Reply) -> Result<(), String> {
-        self.clients.reading.under_way = false;
-        match (asked, reply) {
-            (Asked::Probe(sent), Reply::Produce(outcomes)) => {
+    pub(super) fn check_final_response(
+        &mut self,
+        pending_request: PendingRequest,
+        reply: Reply,
+    ) -> Result<(), String> {
+        self.clients.reading.in_progress = false;
+        match (pending_request, reply) {
+            (PendingRequest::Probe(sent), Reply::Produce(outcomes)) => {
                 let code = outcomes[0].error;
                 if code == ErrorCode::KafkaStorageError
                     && ["full disk", "hung disk"].iter().any(|fault| self.report.counts.contains_key(fault))
                 {
                     // The fault has ended, but the node checks only once per second. Retry up to a limit.
                     self.count("probe refused");
-                    let refused = self.report.counts.get("probe refused").copied().unwrap_or(0);
-                    return match refused < PROBES_REFUSED_MAX {
+                    let rejected = self.report.counts.get("probe refused").copied().unwrap_or(0);
+                    return match rejected < PROBES_REJECTED_MAX {
                         true => Ok(()),
-                        false => {
-                            Err(format!("{:?} rejects records although the disk has free space", sent.place))
-                        }
+                        false => Err(format!(
+                            "{:?} rejects records although the disk has free space",
+                            sent.topic_partition
+                        )),
                     };
                 }
                 let moved = [ErrorCode::NotLeaderOrFollower, ErrorCode::NotEnoughReplicas].contains(&code);
@@ -370,49 +398,54 @@ impl World {
                     return Ok(());
                 }
                 if code != ErrorCode::None {
-                    return Err(format!("{:?} rejects records: {:?}", sent.place, outcomes[0]));
+                    return Err(format!("{:?} rejects records: {:?}", sent.topic_partition, outcomes[0]));
                 }
                 self.model.acknowledged(&sent, outcomes[0].base_offset.0)?;
                 self.clients.reading.tasks.pop_front();
                 Ok(())
             }
-            (Asked::Ends(place), Reply::Offsets(answers)) => {
-                if answers.iter().any(|answer| answer.error == ErrorCode::NotLeaderOrFollower)
+            (PendingRequest::Ends(topic_partition), Reply::Offsets(responses)) => {
+                if responses.iter().any(|response| response.error == ErrorCode::NotLeaderOrFollower)
                     && !self.is_late()
                 {
                     return Ok(());
                 }
-                let (log_start, high_watermark) = (answers[0].offset.0, answers[1].offset.0);
-                let told = Bounds { log_start, high_watermark, ..Bounds::default() };
-                let floor = self.model.floor(place);
-                self.model.bounds(place, floor, told)?;
-                self.clients.reading.read.insert(place, (told, Vec::new()));
+                let (log_start, high_watermark) = (responses[0].offset.0, responses[1].offset.0);
+                let reported = Bounds { log_start, high_watermark, ..Bounds::default() };
+                let floor = self.model.floor(topic_partition);
+                self.model.bounds(topic_partition, floor, reported)?;
+                self.clients.reading.read.insert(topic_partition, (reported, Vec::new()));
                 self.clients.reading.tasks.pop_front();
-                if told.log_start < told.high_watermark {
-                    self.clients.reading.tasks.push_front(Asked::Read(place, told.log_start));
+                if reported.log_start < reported.high_watermark {
+                    self.clients
+                        .reading
+                        .tasks
+                        .push_front(PendingRequest::Read(topic_partition, reported.log_start));
                 }
                 Ok(())
             }
-            (Asked::Read(place, offset), Reply::Fetch(outcomes)) => self.read_on(place, offset, outcomes),
-            (Asked::Time(place, timestamp), Reply::Offsets(answers)) => {
+            (PendingRequest::Read(topic_partition, offset), Reply::Fetch(outcomes)) => {
+                self.read_on(topic_partition, offset, outcomes)
+            }
+            (PendingRequest::Time(topic_partition, timestamp), Reply::Offsets(responses)) => {
                 // Leadership may be returning to the preferred replica.
-                if answers[0].error == ErrorCode::NotLeaderOrFollower && self.plan.balances {
+                if responses[0].error == ErrorCode::NotLeaderOrFollower && self.plan.balances {
                     return Ok(());
                 }
                 // A request that failed just before the store's faults ended is remembered briefly.
-                if answers[0].error != ErrorCode::None && self.plan.tiers {
-                    return self.may_fail(place, answers[0].error);
+                if responses[0].error != ErrorCode::None && self.plan.tiers {
+                    return self.may_fail(topic_partition, responses[0].error);
                 }
                 self.clients.reading.tasks.pop_front();
-                self.check_time(place, timestamp, answers[0].offset.0)
+                self.check_time(topic_partition, timestamp, responses[0].offset.0)
             }
-            (asked, reply) => Err(format!("unexpected response to {asked:?}: {reply:?}")),
+            (pending_request, reply) => Err(format!("unexpected response to {pending_request:?}: {reply:?}")),
         }
     }
 
     fn read_on(
         &mut self,
-        place: Place,
+        topic_partition: TopicPartition,
         offset: i64,
         mut outcomes: Vec<chronik_core::shard::message::FetchOutcome>,
     ) -> Result<(), String> {
@@ -420,24 +453,24 @@ impl World {
         let log_start = outcome.log_start_offset.0;
         if outcome.error == ErrorCode::OffsetOutOfRange && log_start > offset {
             // Retention keeps running during the read.
-            self.clients.reading.tasks[0] = Asked::Ends(place);
+            self.clients.reading.tasks[0] = PendingRequest::Ends(topic_partition);
             return Ok(());
         }
-        let seen = read(&outcome.records, place, self.is_compacted(place))
-            .map_err(|why| format!("{place:?} from {offset}: {why}"))?;
-        let end = end_of(&outcome.records).filter(|_| self.is_compacted(place));
-        let floor = self.model.floor(place);
-        self.fetched(place, offset, floor, outcome, true)?;
-        let Some((bounds, read)) = self.clients.reading.read.get_mut(&place) else { return Ok(()) };
+        let seen = read(&outcome.records, topic_partition, self.is_compacted(topic_partition))
+            .map_err(|reason| format!("{topic_partition:?} from {offset}: {reason}"))?;
+        let end = end_of(&outcome.records).filter(|_| self.is_compacted(topic_partition));
+        let floor = self.model.floor(topic_partition);
+        self.fetched(topic_partition, offset, floor, outcome, true)?;
+        let Some((bounds, read)) = self.clients.reading.read.get_mut(&topic_partition) else { return Ok(()) };
         let next = end.unwrap_or_else(|| seen.last().map_or(offset, |seen| seen.offset + 1));
         read.extend(seen.into_iter().filter(|seen| seen.offset >= offset));
         self.clients.reading.tasks.pop_front();
         if next < bounds.high_watermark {
-            self.clients.reading.tasks.push_front(Asked::Read(place, next));
+            self.clients.reading.tasks.push_front(PendingRequest::Read(topic_partition, next));
         } else {
             let timestamps: Vec<i64> = read.iter().step_by(7).map(|seen| seen.timestamp).collect();
             for timestamp in timestamps {
-                self.clients.reading.tasks.push_front(Asked::Time(place, timestamp));
+                self.clients.reading.tasks.push_front(PendingRequest::Time(topic_partition, timestamp));
             }
         }
         Ok(())
@@ -445,13 +478,18 @@ impl World {
 
     /// Checks that a lookup by timestamp returned the first record at or after `timestamp`. A record below
     /// the current log start offset may have been the correct result a moment ago.
-    fn check_time(&mut self, place: Place, timestamp: i64, offset: i64) -> Result<(), String> {
-        if self.is_compacted(place) {
+    fn check_time(
+        &mut self,
+        topic_partition: TopicPartition,
+        timestamp: i64,
+        offset: i64,
+    ) -> Result<(), String> {
+        if self.is_compacted(topic_partition) {
             // The records that were read may have been compacted away since.
             return Ok(());
         }
-        let Some((_, read)) = self.clients.reading.read.get(&place) else { return Ok(()) };
-        let log_start = self.model.floor(place).log_start;
+        let Some((_, read)) = self.clients.reading.read.get(&topic_partition) else { return Ok(()) };
+        let log_start = self.model.floor(topic_partition).log_start;
         let mut fitting = read.iter().filter(|seen| seen.timestamp >= timestamp);
         if fitting.any(|seen| seen.offset == offset && seen.offset >= log_start) {
             let earlier = read.iter().find(|seen| seen.offset < offset && seen.timestamp >= timestamp);
@@ -459,26 +497,27 @@ impl World {
                 Some(earlier) if earlier.offset >= log_start => {
                     // The log start offset may have advanced since, so the result is certain only for a
                     // partition without retention.
-                    self.retained(place, format!("the lookup of timestamp {timestamp} returned offset {offset}, but {earlier:?} is \
+                    self.retained(topic_partition, format!("the lookup of timestamp {timestamp} returned offset {offset}, but {earlier:?} is \
                          an earlier match"))
                 }
                 _ => Ok(()),
             };
         }
         let first = read.iter().find(|seen| seen.timestamp >= timestamp && seen.offset >= log_start);
-        let why = format!(
+        let reason = format!(
             "the lookup of timestamp {timestamp} returned offset {offset} instead of {first:?}; the log \
              start offset is {log_start}"
         );
-        self.retained(place, why)
+        self.retained(topic_partition, reason)
     }
 
-    /// Reports the violation `why`, unless retention could explain it.
-    fn retained(&mut self, place: Place, why: String) -> Result<(), String> {
-        let name = self.model.topics.get(&place.0).map(|topic| topic.name.clone()).unwrap_or_default();
+    /// Reports the violation `reason`, unless retention could explain it.
+    fn retained(&mut self, topic_partition: TopicPartition, reason: String) -> Result<(), String> {
+        let name =
+            self.model.topics.get(&topic_partition.0).map(|topic| topic.name.clone()).unwrap_or_default();
         let retention = self.model.retention.get(&name).copied().unwrap_or_default();
         let may_move = retention.ms != i64::MAX || retention.bytes != u64::MAX;
-        if may_move { Ok(()) } else { Err(format!("{place:?}: {why}")) }
+        if may_move { Ok(()) } else { Err(format!("{topic_partition:?}: {reason}")) }
     }
 
     fn phase_done(&mut self) -> Result<(), String> {
@@ -511,8 +550,8 @@ impl World {
         for node in &self.nodes {
             for host in &node.hosts {
                 for (group, partition) in host.shard.partitions() {
-                    let place = (partition.name.topic_id, partition.name.index);
-                    let is_compacted = self.is_compacted(place);
+                    let topic_partition = (partition.name.topic_id, partition.name.index);
+                    let is_compacted = self.is_compacted(topic_partition);
                     let mut held = Vec::new();
                     let mut next = partition.files.start().index.next();
                     while let Some(job) = partition.files.read_entries(next, COMPARE_BYTES) {
@@ -521,9 +560,8 @@ impl World {
                             // Retention is deleting these files. They have been renamed, but the shard does
                             // not know yet.
                             Err(FilesError::Gone { .. }) => break,
-                            read => {
-                                read.map_err(|why| format!("group {group}, node {}: {why}", node.number))?
-                            }
+                            read => read
+                                .map_err(|reason| format!("group {group}, node {}: {reason}", node.number))?,
                         };
                         let Some(last) = read.last() else { break };
                         next = last.index.next();
@@ -534,8 +572,8 @@ impl World {
                     self.watch.check_producers(node.number, partition, &held)?;
                     if is_compacted {
                         let end = held.last().map_or(0, |entry: &LogEntry| entry.next_offset().0);
-                        self.check_replica(place, &held, end)
-                            .map_err(|why| format!("group {group}, node {}: {why}", node.number))?;
+                        self.check_replica(topic_partition, &held, end)
+                            .map_err(|reason| format!("group {group}, node {}: {reason}", node.number))?;
                     }
                 }
             }
@@ -551,29 +589,31 @@ impl World {
     fn check_everything(&mut self) -> Result<(), String> {
         let off_ms = if self.plan.clock_jumps { WALL_OFF_MS_MAX } else { 0 };
         let wall_ms = WALL_START_MS + off_ms + (self.now_us() / 1_000) as i64;
-        for (place, (bounds, read)) in &self.clients.reading.read {
-            if self.is_compacted(*place) {
-                self.model.check_compacted(*place, bounds.high_watermark, read)?;
+        for (topic_partition, (bounds, read)) in &self.clients.reading.read {
+            if self.is_compacted(*topic_partition) {
+                self.model.check_compacted(*topic_partition, bounds.high_watermark, read)?;
                 continue;
             }
             let offsets: Vec<i64> = read.iter().map(|seen| seen.offset).collect();
             let log_start = offsets.first().copied().unwrap_or(bounds.high_watermark);
             let dense = offsets.iter().copied().eq(log_start..bounds.high_watermark);
-            if !dense || log_start > self.model.topics[&place.0].partitions[&place.1].log_start {
-                return Err(format!("{place:?} has a gap within {bounds:?}"));
+            if !dense
+                || log_start > self.model.topics[&topic_partition.0].partitions[&topic_partition.1].log_start
+            {
+                return Err(format!("{topic_partition:?} has a gap within {bounds:?}"));
             }
-            self.model.check_log_start(*place, wall_ms)?;
+            self.model.check_log_start(*topic_partition, wall_ms)?;
         }
-        let live: Vec<Place> = self
+        let live: Vec<TopicPartition> = self
             .model
             .topics
             .iter()
             .filter(|(_, topic)| !topic.deleted)
             .flat_map(|(id, topic)| topic.partitions.keys().map(|number| (*id, *number)))
             .collect();
-        for place in live {
-            if !self.clients.reading.read.contains_key(&place) {
-                return Err(format!("{place:?} could not be read"));
+        for topic_partition in live {
+            if !self.clients.reading.read.contains_key(&topic_partition) {
+                return Err(format!("{topic_partition:?} could not be read"));
             }
         }
         Ok(())

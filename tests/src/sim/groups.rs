@@ -15,7 +15,7 @@ use chronik_net::codec::messages::sync_group_request::{SyncGroupRequest, SyncGro
 use rand::Rng;
 
 use super::asks::group_request;
-use super::clients::{Asked, Target};
+use super::clients::{PendingRequest, Target};
 use super::world::World;
 
 /// The longest session timeout that brokers allow. It exceeds the length of any run.
@@ -26,7 +26,7 @@ const TIMEOUT_MS: u64 = 10_000;
 
 /// Retriable error codes: a rebalance is in progress, the coordinator is loading or has moved, or a commit
 /// was not replicated in time.
-const ASK_AGAIN: [i16; 6] = [7, 14, 15, 16, 19, 27];
+const RETRIABLE: [i16; 6] = [7, 14, 15, 16, 19, 27];
 
 /// The member.
 #[derive(Clone, Debug, Default)]
@@ -39,7 +39,7 @@ pub struct Member {
     pub(super) generation: Option<i32>,
     /// Whether the member has received its assignment. From then on, no coordinator may forget the member.
     settled: bool,
-    asking: bool,
+    has_request: bool,
 }
 
 /// A request from the member.
@@ -68,7 +68,7 @@ impl Member {
 impl World {
     /// Sends the member's next request.
     pub(super) fn member_step(&mut self) {
-        if self.clients.member.asking {
+        if self.clients.member.has_request {
             return;
         }
         let group = self.clients.member.group();
@@ -76,10 +76,10 @@ impl World {
         let Some(target) = self.coordinator(&group, &snapshot) else { return };
         let member = &self.clients.member;
         match (member.generation, member.settled) {
-            (None, _) => self.ask_as_member(target, MemberRequest::Join, join(member), 9),
+            (None, _) => self.send_as_member(target, MemberRequest::Join, join(member), 9),
             (Some(generation), false) => {
                 let request = sync(member, generation);
-                self.ask_as_member(target, MemberRequest::Sync, request, 5);
+                self.send_as_member(target, MemberRequest::Sync, request, 5);
             }
             (Some(generation), true) => {
                 if self.rng.random_bool(0.5) {
@@ -89,22 +89,29 @@ impl World {
                     .with_group_id(StrBytes::from_string(group).into())
                     .with_generation_id(generation)
                     .with_member_id(self.clients.member.id.clone().unwrap_or_default());
-                self.ask_as_member(target, MemberRequest::Heartbeat, RequestKind::Heartbeat(request), 4);
+                self.send_as_member(target, MemberRequest::Heartbeat, RequestKind::Heartbeat(request), 4);
             }
         }
     }
 
-    fn ask_as_member(&mut self, target: Target, ask: MemberRequest, kind: RequestKind, version: i16) {
+    fn send_as_member(&mut self, target: Target, operation: MemberRequest, kind: RequestKind, version: i16) {
         self.count("member asks");
-        self.clients.member.asking = true;
+        self.clients.member.has_request = true;
         let request = group_request(target.group, kind, version);
-        self.ask(target, vec![target.group], 6, Asked::Member(ask), TIMEOUT_MS, request);
+        self.send_request(
+            target,
+            vec![target.group],
+            6,
+            PendingRequest::Member(operation),
+            TIMEOUT_MS,
+            request,
+        );
     }
 
     /// Handles a request of the member whose outcome is unknown.
-    pub(super) fn member_not_decided(&mut self, ask: MemberRequest) {
-        self.clients.member.asking = false;
-        if ask == MemberRequest::Join {
+    pub(super) fn member_not_decided(&mut self, operation: MemberRequest) {
+        self.clients.member.has_request = false;
+        if operation == MemberRequest::Join {
             self.clients.member = Member { groups: self.clients.member.groups + 1, ..Member::default() };
         }
     }
@@ -112,17 +119,17 @@ impl World {
     /// Checks a response to the member.
     pub(super) fn check_member_response(
         &mut self,
-        ask: MemberRequest,
+        operation: MemberRequest,
         response: &GroupResponse,
     ) -> Result<(), String> {
-        self.clients.member.asking = false;
+        self.clients.member.has_request = false;
         let code = match response {
             GroupResponse::JoinGroup(response) => response.error_code,
             GroupResponse::SyncGroup(response) => response.error_code,
             GroupResponse::Heartbeat(response) => response.error_code,
-            response => return Err(format!("unexpected response to {ask:?}: {response:?}")),
+            response => return Err(format!("unexpected response to {operation:?}: {response:?}")),
         };
-        match (ask, code, response) {
+        match (operation, code, response) {
             // MEMBER_ID_REQUIRED.
             (MemberRequest::Join, 79, GroupResponse::JoinGroup(response)) => {
                 self.clients.member.id = Some(response.member_id.clone());
@@ -139,15 +146,15 @@ impl World {
             (MemberRequest::Heartbeat, 0, _) => self.count("member heard"),
             // A member that has not received its assignment exists only in memory, and may be lost with its
             // coordinator.
-            (MemberRequest::Join | MemberRequest::Sync, _, _) if !ASK_AGAIN[..4].contains(&code) => {
+            (MemberRequest::Join | MemberRequest::Sync, _, _) if !RETRIABLE[..4].contains(&code) => {
                 self.count("member starts over");
                 self.member_not_decided(MemberRequest::Join);
             }
-            _ if ASK_AGAIN.contains(&code) => self.count("member to ask again"),
-            (ask, code, _) => {
+            _ if RETRIABLE.contains(&code) => self.count("member to ask again"),
+            (operation, code, _) => {
                 let member = &self.clients.member;
                 return Err(format!(
-                    "{ask:?} from {member:?} in group {} was rejected with error code {code}",
+                    "{operation:?} from {member:?} in group {} was rejected with error code {code}",
                     member.group()
                 ));
             }
@@ -156,8 +163,8 @@ impl World {
     }
 
     /// Checks that a rejected offset commit of the member has a retriable error.
-    pub(super) fn member_commit_refused(&self, code: i16) -> Result<(), String> {
-        match ASK_AGAIN.contains(&code) {
+    pub(super) fn member_commit_rejected(&self, code: i16) -> Result<(), String> {
+        match RETRIABLE.contains(&code) {
             true => Ok(()),
             false => Err(format!(
                 "an offset commit of {:?} was rejected with error code {code}",

@@ -11,7 +11,7 @@ use chronik_wal::disk::sim::{SimFaults, Survival};
 use chronik_wal::types::RaftGroupId;
 use rand::Rng;
 
-use super::records::Place;
+use super::records::TopicPartition;
 use super::world::{World, WorldEvent};
 
 /// The disk reserve of a node in a run whose disks fill up.
@@ -51,7 +51,7 @@ pub struct Progress {
     node: usize,
     backup: Option<SimDisk>,
     /// Target log start offset of each partition.
-    deletions: BTreeMap<Place, (RaftGroupId, i64)>,
+    deletions: BTreeMap<TopicPartition, (RaftGroupId, i64)>,
     /// Times at which the deletions were first and last requested.
     deleting_us: Option<(u64, u64)>,
 }
@@ -108,18 +108,20 @@ impl World {
             return Ok(true);
         }
         let (now_us, (longest_us, every_us)) = (self.now_us(), DELETION_US);
-        let places = self.places();
+        let topic_partitions = self.topic_partitions();
         let (first_us, last_us) = *self.incident.deleting_us.get_or_insert((now_us, 0));
-        for (place, target) in places.into_iter().filter(|_| now_us >= last_us + every_us) {
-            let before = self.model.floor(place).high_watermark / 4 * 3;
-            if !self.is_compacted(place) && before > 0 {
-                let (_, before) = *self.incident.deletions.entry(place).or_insert((target.group, before));
-                self.delete_before(place, target, before);
+        for (topic_partition, target) in topic_partitions.into_iter().filter(|_| now_us >= last_us + every_us)
+        {
+            let before = self.model.floor(topic_partition).high_watermark / 4 * 3;
+            if !self.is_compacted(topic_partition) && before > 0 {
+                let (_, before) =
+                    *self.incident.deletions.entry(topic_partition).or_insert((target.group, before));
+                self.delete_before(topic_partition, target, before);
             }
             self.incident.deleting_us = Some((first_us, now_us));
         }
         match self.replica_with_deleted_records() {
-            Some(why) if now_us > first_us + longest_us => Err(why),
+            Some(reason) if now_us > first_us + longest_us => Err(reason),
             pending => Ok(pending.is_none()),
         }
     }

@@ -20,15 +20,15 @@ impl World {
         let topics = snapshot.topics.values();
         let mut views = topics.flat_map(|topic| topic.partitions.iter().map(move |view| (&topic.name, view)));
         let partition = views.find_map(|(name, view)| {
-            let why = self.replica_missing(view)?;
-            if !self.tells_all {
-                return Some(why);
+            let reason = self.replica_missing(view)?;
+            if !self.lists_all {
+                return Some(reason);
             }
-            Some(format!("{name}: {why}: {view:?}, {}", self.replicas_of(view.group)))
+            Some(format!("{name}: {reason}: {view:?}, {}", self.replicas_of(view.group)))
         });
         partition.or_else(|| {
-            let why = self.metadata_replica_missing()?;
-            Some(format!("the metadata quorum: {why}: {}", self.replicas_of(RaftGroupId::METADATA)))
+            let reason = self.metadata_replica_missing()?;
+            Some(format!("the metadata quorum: {reason}: {}", self.replicas_of(RaftGroupId::METADATA)))
         })
     }
 
@@ -65,8 +65,8 @@ impl World {
         if view.is_reassigning() {
             return Some("a reassignment is in progress".into());
         }
-        let mut placed: Vec<u64> = view.replicas.iter().map(|replica| replica.peer.0).collect();
-        placed.sort_unstable();
+        let mut assigned: Vec<u64> = view.replicas.iter().map(|replica| replica.peer.0).collect();
+        assigned.sort_unstable();
         for replica in view.replicas.iter() {
             let node = node_number(replica.node);
             let Some(driver) = self.replica(node, view.group) else {
@@ -75,34 +75,34 @@ impl World {
             if driver.state(view.group).map(|state| state.peer) != Some(replica.peer) {
                 return Some(format!("node {node} has a different replica than {replica:?}"));
             }
-            if !votes_as(driver, view.group, &placed) {
-                return Some(format!("the Raft configuration on node {node} differs from {placed:?}"));
+            if !votes_as(driver, view.group, &assigned) {
+                return Some(format!("the Raft configuration on node {node} differs from {assigned:?}"));
             }
         }
         None
     }
 
     fn metadata_replica_missing(&self) -> Option<String> {
-        let mut placed = Vec::new();
+        let mut assigned = Vec::new();
         for node in &self.nodes {
             let peer = self
                 .replica(node.number, RaftGroupId::METADATA)
                 .and_then(|driver| driver.state(RaftGroupId::METADATA));
             let Some(state) = peer else { return Some(format!("node {} has no replica", node.number)) };
-            placed.push(state.peer.0);
+            assigned.push(state.peer.0);
         }
-        placed.sort_unstable();
+        assigned.sort_unstable();
         let other = self.nodes.iter().find(|node| {
             self.replica(node.number, RaftGroupId::METADATA)
-                .is_none_or(|driver| !votes_as(driver, RaftGroupId::METADATA, &placed))
+                .is_none_or(|driver| !votes_as(driver, RaftGroupId::METADATA, &assigned))
         })?;
-        Some(format!("the Raft configuration on node {} differs from {placed:?}", other.number))
+        Some(format!("the Raft configuration on node {} differs from {assigned:?}", other.number))
     }
 }
 
-/// Whether the configuration that `driver` has applied has exactly the voters `placed`, and no replica is
+/// Whether the configuration that `driver` has applied has exactly the voters `assigned`, and no replica is
 /// being added or removed.
-fn votes_as(driver: &Driver, group: RaftGroupId, placed: &[u64]) -> bool {
+fn votes_as(driver: &Driver, group: RaftGroupId, assigned: &[u64]) -> bool {
     driver.configuration(group).is_some_and(|configuration| {
         let mut voters = configuration.get_voters().to_vec();
         voters.sort_unstable();
@@ -111,6 +111,6 @@ fn votes_as(driver: &Driver, group: RaftGroupId, placed: &[u64]) -> bool {
             configuration.get_learners(),
             configuration.get_learners_next(),
         ];
-        voters == placed && changing.iter().all(|list| list.is_empty())
+        voters == assigned && changing.iter().all(|list| list.is_empty())
     })
 }

@@ -106,24 +106,28 @@ impl Classic {
 
     /// Handles the response to the member's request. A member that was removed from the consumer group loses
     /// its partitions.
-    pub fn told(&mut self, response: GroupResponse, reads: &mut BTreeSet<i32>) -> Result<Word, String> {
+    pub fn on_response(
+        &mut self,
+        response: GroupResponse,
+        reads: &mut BTreeSet<i32>,
+    ) -> Result<Word, String> {
         let code = match response {
-            GroupResponse::JoinGroup(answer) if [0, 79].contains(&answer.error_code) => {
-                (self.id, self.generation) = (answer.member_id, answer.generation_id);
-                if answer.error_code == 0 {
-                    self.next = Next::Sync(assign(answer.members));
+            GroupResponse::JoinGroup(reply) if [0, 79].contains(&reply.error_code) => {
+                (self.id, self.generation) = (reply.member_id, reply.generation_id);
+                if reply.error_code == 0 {
+                    self.next = Next::Sync(assign(reply.members));
                 }
                 return Ok(Word::Nothing);
             }
-            GroupResponse::SyncGroup(answer) if answer.error_code == 0 => {
-                let rows = read::<ConsumerProtocolAssignment>(&answer.assignment).assigned_partitions;
+            GroupResponse::SyncGroup(reply) if reply.error_code == 0 => {
+                let rows = read::<ConsumerProtocolAssignment>(&reply.assignment).assigned_partitions;
                 let given: BTreeSet<i32> = rows.into_iter().flat_map(|row| row.partitions).collect();
                 self.next = if self.claimed.is_subset(&given) { Next::Heartbeat } else { Next::Join };
                 return Ok(Word::Heard(Some(given)));
             }
-            GroupResponse::JoinGroup(answer) => answer.error_code,
-            GroupResponse::SyncGroup(answer) => answer.error_code,
-            GroupResponse::Heartbeat(answer) => answer.error_code,
+            GroupResponse::JoinGroup(reply) => reply.error_code,
+            GroupResponse::SyncGroup(reply) => reply.error_code,
+            GroupResponse::Heartbeat(reply) => reply.error_code,
             other => return Err(format!("{other:?}")),
         };
         match code {
@@ -146,12 +150,12 @@ fn assign(mut members: Vec<JoinGroupResponseMember>) -> Vec<SyncGroupRequestAssi
         let rows = read::<ConsumerProtocolSubscription>(&member.metadata).owned_partitions;
         rows.iter().any(|row| row.partitions.contains(number))
     };
-    let share = |(place, member): (usize, &JoinGroupResponseMember)| {
+    let share = |(index, member): (usize, &JoinGroupResponseMember)| {
         let is_free = |number: &i32| !members.iter().any(|other| other != member && claims(other, number));
         let row = consumer_protocol_assignment::TopicPartition::default()
             .with_topic(text(TOPIC).into())
             .with_partitions(
-                (0..PARTITIONS as i32).skip(place).step_by(members.len()).filter(is_free).collect(),
+                (0..PARTITIONS as i32).skip(index).step_by(members.len()).filter(is_free).collect(),
             );
         SyncGroupRequestAssignment::default().with_member_id(member.member_id.clone()).with_assignment(
             written(&ConsumerProtocolAssignment::default().with_assigned_partitions(vec![row])),

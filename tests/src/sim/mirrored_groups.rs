@@ -13,8 +13,8 @@ use chronik_net::codec::messages::{OffsetCommitRequest, OffsetFetchRequest};
 use rand::Rng;
 
 use super::asks::group_request;
-use super::clients::Asked;
-use super::mirrors::{MirrorAsk, TOPICS};
+use super::clients::PendingRequest;
+use super::mirrors::{MirrorOperation, TOPICS};
 use super::source_log::SOURCE_EPOCH;
 use super::world::World;
 use crate::topics::text;
@@ -26,7 +26,7 @@ const OWN_OFFSET: i64 = 1_000_000;
 
 #[derive(Default)]
 pub(super) struct MirroredGroup {
-    pub(super) is_asking: bool,
+    pub(super) has_request: bool,
     /// Whether the group's own commit has been acknowledged.
     has_run: bool,
 }
@@ -34,7 +34,9 @@ pub(super) struct MirroredGroup {
 impl World {
     /// Copies, commits or fetches the group's offset.
     pub(super) fn step_mirrored_group(&mut self) {
-        let Some(snapshot) = self.random_snapshot().filter(|_| !self.mirrors.group.is_asking) else { return };
+        let Some(snapshot) = self.random_snapshot().filter(|_| !self.mirrors.group.has_request) else {
+            return;
+        };
         let Some(target) = self.coordinator(GROUP, &snapshot) else { return };
         let (name, has_run) = (text(TOPICS[TOPICS.len() - 1]), self.mirrors.group.has_run);
         let commit = |offset, epoch| {
@@ -45,37 +47,37 @@ impl World {
             let topics = vec![topic.with_partitions(vec![partition])];
             OffsetCommitRequest::default().with_group_id(text(GROUP).into()).with_topics(topics)
         };
-        let (ask, kind) = if self.rng.random_bool(0.5) {
+        let (operation, kind) = if self.rng.random_bool(0.5) {
             let topic =
                 OffsetFetchRequestTopics::default().with_name(name.into()).with_partition_indexes(vec![0]);
             let group = OffsetFetchRequestGroup::default().with_group_id(text(GROUP).into());
             let request =
                 OffsetFetchRequest::default().with_groups(vec![group.with_topics(Some(vec![topic]))]);
-            (MirrorAsk::Committed { has_run }, RequestKind::OffsetFetch(request))
+            (MirrorOperation::Committed { has_run }, RequestKind::OffsetFetch(request))
         } else if !has_run && self.clients.operations * 2 > self.plan.operations {
-            (MirrorAsk::Commit { is_own: true }, RequestKind::OffsetCommit(commit(OWN_OFFSET, -1)))
+            (MirrorOperation::Commit { is_own: true }, RequestKind::OffsetCommit(commit(OWN_OFFSET, -1)))
         } else {
             let request = commit(self.clients.operations as i64, SOURCE_EPOCH);
-            (MirrorAsk::Commit { is_own: false }, RequestKind::MirroredCommit(request))
+            (MirrorOperation::Commit { is_own: false }, RequestKind::MirroredCommit(request))
         };
-        self.mirrors.group.is_asking = true;
+        self.mirrors.group.has_request = true;
         let request = group_request(target.group, kind, 8);
-        self.ask(target, vec![target.group], 34, Asked::Mirror(ask), 10_000, request);
+        self.send_request(target, vec![target.group], 34, PendingRequest::Mirror(operation), 10_000, request);
     }
 
     /// Checks a response. `is_stale` means that it is from a coordinator that had been replaced.
     pub(super) fn check_mirrored_group(
         &mut self,
-        ask: &MirrorAsk,
+        operation: &MirrorOperation,
         response: &GroupResponse,
         is_stale: bool,
     ) -> Result<(), String> {
-        self.mirrors.group.is_asking = false;
-        match (ask, response) {
-            (MirrorAsk::Commit { is_own: true }, GroupResponse::OffsetCommit(response)) => {
+        self.mirrors.group.has_request = false;
+        match (operation, response) {
+            (MirrorOperation::Commit { is_own: true }, GroupResponse::OffsetCommit(response)) => {
                 self.mirrors.group.has_run = response.topics[0].partitions[0].error_code == 0;
             }
-            (MirrorAsk::Committed { has_run }, GroupResponse::OffsetFetch(response)) => {
+            (MirrorOperation::Committed { has_run }, GroupResponse::OffsetFetch(response)) => {
                 let topics =
                     response.groups.iter().filter(|group| group.error_code == 0).flat_map(|one| &one.topics);
                 for row in topics.flat_map(|topic| &topic.partitions).filter(|row| row.error_code == 0) {

@@ -27,10 +27,10 @@ use chronik_wal::types::{KafkaOffset, RaftGroupId, Term};
 use rand::Rng;
 
 use super::asks::fetch_item;
-use super::clients::{Asked, Target};
+use super::clients::{PendingRequest, Target};
 use super::finish::whole;
 use super::mirrored_groups::MirroredGroup;
-use super::movers::ASK_MS;
+use super::movers::REQUEST_TIMEOUT_MS;
 use super::records::end_of;
 use super::setup::WALL_START_MS;
 use super::source_log::{SourceLog, source_value};
@@ -46,7 +46,7 @@ const MISPLACED_MAX: u32 = 50;
 
 /// An in-flight request. The first number is the topic's index, and the second the node's.
 #[derive(Clone, Debug)]
-pub enum MirrorAsk {
+pub enum MirrorOperation {
     /// A change to the metadata. Its effect is read from the snapshots.
     Change,
     /// The position at which a fetcher begins.
@@ -69,7 +69,7 @@ pub enum MirrorAsk {
 #[derive(Default)]
 struct Fetcher {
     open: Option<(Term, Cursor)>,
-    is_asking: bool,
+    has_request: bool,
     saw_old_end: bool,
     /// The process that it belongs to: the number of times that its node had started.
     starts: u64,
@@ -154,9 +154,9 @@ impl World {
         let request = UpdateFeaturesRequest::default().with_unknown_tagged_field(tags::MIRROR, json.into());
         let Some(target) = self.some_shard_0() else { return };
         self.mirrors.is_changing = true;
-        self.ask_controller_for_mirror(
+        self.send_mirror_change(
             target,
-            MirrorAsk::Change,
+            MirrorOperation::Change,
             ControllerRequest::UpdateFeatures(request, 1),
         );
     }
@@ -168,21 +168,37 @@ impl World {
         SourceTopic { name: name.to_owned(), partitions: 1, configs, ..SourceTopic::default() }
     }
 
-    fn ask_controller_for_mirror(&mut self, target: Target, ask: MirrorAsk, request: ControllerRequest) {
-        let request = Request::Controller { request: Box::new(request), timeout_ms: ASK_MS as u32 };
-        self.ask(target, Vec::new(), 30, Asked::Mirror(ask), ASK_MS, request);
+    fn send_mirror_change(&mut self, target: Target, operation: MirrorOperation, request: ControllerRequest) {
+        let request =
+            Request::Controller { request: Box::new(request), timeout_ms: REQUEST_TIMEOUT_MS as u32 };
+        self.send_request(
+            target,
+            Vec::new(),
+            30,
+            PendingRequest::Mirror(operation),
+            REQUEST_TIMEOUT_MS,
+            request,
+        );
     }
 
     fn produce_to_mirror(
         &mut self,
         target: Target,
         connection: u64,
-        ask: MirrorAsk,
+        operation: MirrorOperation,
         items: Vec<ProduceItem>,
     ) {
         let groups = vec![target.group; items.len()];
-        let request = Request::Produce(ProduceSlice { acks: Acks::All, timeout_ms: ASK_MS as u32, items });
-        self.ask(target, groups, connection, Asked::Mirror(ask), ASK_MS, request);
+        let request =
+            Request::Produce(ProduceSlice { acks: Acks::All, timeout_ms: REQUEST_TIMEOUT_MS as u32, items });
+        self.send_request(
+            target,
+            groups,
+            connection,
+            PendingRequest::Mirror(operation),
+            REQUEST_TIMEOUT_MS,
+            request,
+        );
     }
 
     /// Runs one step of a node's fetcher. An open one ignores the metadata, as a slow thread would.
@@ -203,7 +219,7 @@ impl World {
         let (group, start) = (view.group, KafkaOffset(source.start));
         let mut converted = Vec::new();
         let term = match &mut fetcher.open {
-            _ if fetcher.is_asking => return Ok(()),
+            _ if fetcher.has_request => return Ok(()),
             None if view.leader.is_none_or(|leader| leader.node != snapshot.node) => return Ok(()),
             None if phase_of(&snapshot, topic).is_none_or(|(_, phase)| !phase.is_copying()) => return Ok(()),
             None => None,
@@ -217,22 +233,31 @@ impl World {
                 );
                 let fetched =
                     Fetched { records: &response.records, aborted: response.aborted, high_watermark };
-                cursor.convert(fetched, &mut converted).map_err(|why| format!("{}: {why}", TOPICS[topic]))?;
+                cursor
+                    .convert(fetched, &mut converted)
+                    .map_err(|reason| format!("{}: {reason}", TOPICS[topic]))?;
                 Some(*term)
             }
         };
-        fetcher.is_asking = true;
+        fetcher.has_request = true;
         match term.filter(|_| !converted.is_empty()) {
             Some(term) => {
                 let header = HeaderTrust::Mirrored(term);
                 let item = |records| ProduceItem { group, records, header, transaction: None };
                 let items = converted.into_iter().map(item).collect();
-                self.produce_to_mirror(target, 31, MirrorAsk::Append(topic, node), items);
+                self.produce_to_mirror(target, 31, MirrorOperation::Append(topic, node), items);
             }
             None => {
                 let query = MirrorQuery { group, source_start: term.map(|term| (term, start)) };
-                let ask = Asked::Mirror(MirrorAsk::Position(topic, node));
-                self.ask(target, Vec::new(), 31, ask, ASK_MS, Request::MirrorPositions(vec![query]));
+                let operation = PendingRequest::Mirror(MirrorOperation::Position(topic, node));
+                self.send_request(
+                    target,
+                    Vec::new(),
+                    31,
+                    operation,
+                    REQUEST_TIMEOUT_MS,
+                    Request::MirrorPositions(vec![query]),
+                );
             }
         }
         Ok(())
@@ -251,7 +276,7 @@ impl World {
         builder.push(wall_ms, Some(b"key"), Some(&client_value(mirror.written.len())));
         let (records, header) = (builder.build().expect("a small batch"), HeaderTrust::Claimed);
         let item = ProduceItem { group: target.group, records, header, transaction: None };
-        self.produce_to_mirror(target, 32, MirrorAsk::Write(topic), vec![item]);
+        self.produce_to_mirror(target, 32, MirrorOperation::Write(topic), vec![item]);
     }
 
     fn fetcher(&mut self, topic: usize, node: usize) -> &mut Fetcher {
@@ -259,50 +284,52 @@ impl World {
     }
 
     /// Handles a request whose outcome is unknown.
-    pub(super) fn mirror_not_decided(&mut self, ask: &MirrorAsk) {
-        match *ask {
-            MirrorAsk::Change => self.mirrors.is_changing = false,
-            MirrorAsk::Position(topic, node)
-            | MirrorAsk::Confirm(topic, node, _)
-            | MirrorAsk::Append(topic, node) => {
+    pub(super) fn mirror_not_decided(&mut self, operation: &MirrorOperation) {
+        match *operation {
+            MirrorOperation::Change => self.mirrors.is_changing = false,
+            MirrorOperation::Position(topic, node)
+            | MirrorOperation::Confirm(topic, node, _)
+            | MirrorOperation::Append(topic, node) => {
                 let fetcher = self.fetcher(topic, node);
-                (fetcher.open, fetcher.is_asking) = (None, false);
+                (fetcher.open, fetcher.has_request) = (None, false);
             }
-            MirrorAsk::Write(topic) => self.mirrors.topics[topic].is_writing = false,
-            MirrorAsk::Commit { .. } | MirrorAsk::Committed { .. } => self.mirrors.group.is_asking = false,
-            MirrorAsk::Read(..) => {}
+            MirrorOperation::Write(topic) => self.mirrors.topics[topic].is_writing = false,
+            MirrorOperation::Commit { .. } | MirrorOperation::Committed { .. } => {
+                self.mirrors.group.has_request = false
+            }
+            MirrorOperation::Read(..) => {}
         }
     }
 
     pub(super) fn check_mirror_response(
         &mut self,
-        ask: MirrorAsk,
+        operation: MirrorOperation,
         reply: Reply,
         is_stale: bool,
     ) -> Result<(), String> {
-        match (ask, reply) {
-            (MirrorAsk::Position(topic, node), Reply::MirrorPositions(found)) => {
+        match (operation, reply) {
+            (MirrorOperation::Position(topic, node), Reply::MirrorPositions(found)) => {
                 self.position_found(topic, node, found[0]);
             }
-            (MirrorAsk::Confirm(topic, node, at), Reply::Controller(reply)) => {
+            (MirrorOperation::Confirm(topic, node, at), Reply::Controller(reply)) => {
                 let phase = self.nodes[node].snapshot.as_ref().and_then(|known| phase_of(known, topic));
                 let may_copy = matches!(*reply, ControllerReply::AutoCreate(_))
                     && phase.is_some_and(|(_, phase)| phase.is_copying());
                 let fetcher = self.fetcher(topic, node);
                 fetcher.open = may_copy.then(|| (at.term, Cursor::new(at.log_end, None)));
-                fetcher.is_asking = false;
+                fetcher.has_request = false;
             }
-            (MirrorAsk::Append(topic, node), Reply::Produce(outcomes))
+            (MirrorOperation::Append(topic, node), Reply::Produce(outcomes))
                 if outcomes.iter().all(|outcome| outcome.error == ErrorCode::None) =>
             {
                 self.count("mirrored appends");
                 self.mirrors.topics[topic].misplaced = 0;
-                self.fetcher(topic, node).is_asking = false;
+                self.fetcher(topic, node).has_request = false;
             }
-            (MirrorAsk::Append(topic, node), Reply::Produce(outcomes))
+            (MirrorOperation::Append(topic, node), Reply::Produce(outcomes))
                 if outcomes[0].error == ErrorCode::OffsetOutOfRange =>
             {
-                self.mirror_not_decided(&MirrorAsk::Append(topic, node));
+                self.mirror_not_decided(&MirrorOperation::Append(topic, node));
                 self.mirrors.topics[topic].misplaced += 1;
                 if self.mirrors.topics[topic].misplaced > MISPLACED_MAX {
                     return Err(format!(
@@ -311,16 +338,19 @@ impl World {
                     ));
                 }
             }
-            (MirrorAsk::Write(topic), Reply::Produce(outcomes)) => {
+            (MirrorOperation::Write(topic), Reply::Produce(outcomes)) => {
                 return self.mirror_written(topic, &outcomes[0]);
             }
-            (MirrorAsk::Read(topic, offset), Reply::Fetch(outcomes)) => {
+            (MirrorOperation::Read(topic, offset), Reply::Fetch(outcomes)) => {
                 return self.mirror_read(topic, offset, &outcomes[0]);
             }
-            (ask @ (MirrorAsk::Commit { .. } | MirrorAsk::Committed { .. }), Reply::Group(response)) => {
-                return self.check_mirrored_group(&ask, &response, is_stale);
+            (
+                operation @ (MirrorOperation::Commit { .. } | MirrorOperation::Committed { .. }),
+                Reply::Group(response),
+            ) => {
+                return self.check_mirrored_group(&operation, &response, is_stale);
             }
-            (ask, _) => self.mirror_not_decided(&ask),
+            (operation, _) => self.mirror_not_decided(&operation),
         }
         Ok(())
     }
@@ -332,10 +362,10 @@ impl World {
         fetcher.open.take_if(|(term, _)| position.is_none_or(|position| position.term != *term));
         match position.filter(|at| !was_open && at.high_watermark == at.log_end).zip(shard_0) {
             Some((at, shard_0)) => {
-                let ask = MirrorAsk::Confirm(topic, node, at);
-                self.ask_controller_for_mirror(shard_0, ask, ControllerRequest::CATCH_UP);
+                let operation = MirrorOperation::Confirm(topic, node, at);
+                self.send_mirror_change(shard_0, operation, ControllerRequest::CATCH_UP);
             }
-            None => fetcher.is_asking = false,
+            None => fetcher.has_request = false,
         }
     }
 
@@ -373,11 +403,11 @@ impl World {
         } else {
             let offset = mirror.read.1;
             let request = Request::Fetch(whole(fetch_item(target.group, offset)));
-            self.ask(
+            self.send_request(
                 target,
                 vec![target.group],
                 33,
-                Asked::Mirror(MirrorAsk::Read(topic, offset)),
+                PendingRequest::Mirror(MirrorOperation::Read(topic, offset)),
                 1_000,
                 request,
             );
@@ -397,14 +427,15 @@ impl World {
             if info.is_control() && !info.has_producer_id() && info.next_offset() == outcome.high_watermark {
                 continue;
             }
-            let records = Records::open(data, &DecompressCaps::default()).map_err(|why| why.to_string())?;
+            let records =
+                Records::open(data, &DecompressCaps::default()).map_err(|reason| reason.to_string())?;
             let values =
                 records.iter().flatten().map(|one| (one.offset.0, one.value.unwrap_or_default().to_vec()));
             found.extend(values);
         }
         mirror.is_checked = outcome.error == ErrorCode::None && *next >= outcome.high_watermark.0;
         match mirror.is_checked {
-            true => mirror.check().map_err(|why| format!("{name}: {why}")),
+            true => mirror.check().map_err(|reason| format!("{name}: {reason}")),
             false => Ok(()),
         }
     }

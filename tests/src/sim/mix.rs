@@ -71,12 +71,12 @@ impl RunPlan {
             transacts,
             churns: transacts && draw(0.8),
             compacts: draw(0.7),
-            places: draw(0.5),
+            direct_writes: draw(0.5),
             retains: draw(0.7),
             deletes_records: draw(0.7),
             recreates: draw(0.7),
             moves,
-            rights: draw(0.5),
+            acls: draw(0.5),
             groups,
             streams: groups && streams,
             migrates: groups && !streams && draw(0.5),
@@ -109,7 +109,7 @@ impl RunPlan {
     pub fn with_outages(seed: u64) -> Self {
         let mixed = Self::mixed(seed, if seed % 5 == 4 { 1 } else { 3 });
         // Disable groups and ACLs, which would only make the run longer.
-        let plain = Self { groups: false, streams: false, migrates: false, rights: false, ..mixed };
+        let plain = Self { groups: false, streams: false, migrates: false, acls: false, ..mixed };
         Self { caching: Some(Caching::Lossy), power_cuts: true, mirrors: false, operations: 400, ..plain }
     }
 
@@ -124,7 +124,7 @@ impl RunPlan {
             _ => Self::mixed(seed, if seed % 5 < 2 { 1 } else { 3 }),
         };
         // Disable ACLs, which would only make the run longer.
-        Self { tiers: true, store_faults: !seed.is_multiple_of(7), rights: false, ..mixed }
+        Self { tiers: true, store_faults: !seed.is_multiple_of(7), acls: false, ..mixed }
     }
 
     /// Returns a plan with an operator's mistake, on three nodes or on one.
@@ -134,7 +134,7 @@ impl RunPlan {
         let plan = Self {
             nodes,
             operations: 800,
-            rights: false,
+            acls: false,
             clock_jumps: false,
             ..Self::with_incident(seed, incident)
         };
@@ -150,9 +150,9 @@ impl RunPlan {
             incident: None,
             lasting: Some(fault),
             // A direct write to a missing file stops the node.
-            places: plan.places && fault != LastingFault::LostDirectories,
+            direct_writes: plan.direct_writes && fault != LastingFault::LostDirectories,
             operations: 900,
-            rights: false,
+            acls: false,
             clock_jumps: false,
             small_limits: false,
             ..plan

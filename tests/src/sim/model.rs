@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use chronik_wal::types::RaftGroupId;
 use uuid::Uuid;
 
-use super::records::{Place, Seen, Sent};
+use super::records::{Seen, Sent, TopicPartition};
 
 /// The known state of one partition.
 #[derive(Debug, Default)]
@@ -29,7 +29,7 @@ pub struct PartitionModel {
     /// and must report at least these bounds once the cluster has settled.
     pub nearby: Bounds,
     /// The highest offset before which a client asked to delete records.
-    pub delete_asked: i64,
+    pub delete_requested: i64,
 }
 
 /// The lowest retention settings ever requested for a topic name.
@@ -55,7 +55,7 @@ pub struct TopicModel {
     /// The partitions known to exist.
     pub partitions: BTreeMap<i32, PartitionModel>,
     /// Whether a client asked to delete it.
-    pub delete_asked: bool,
+    pub delete_requested: bool,
     /// Whether the deletion was acknowledged.
     pub deleted: bool,
     /// The last acknowledged `segment.ms`, and the values requested since.
@@ -68,49 +68,58 @@ pub struct Model {
     /// Topics by id, deleted ones included.
     pub topics: BTreeMap<Uuid, TopicModel>,
     /// Partition and offset of each record seen, by record number.
-    pub found: BTreeMap<u64, (Place, i64)>,
+    pub found: BTreeMap<u64, (TopicPartition, i64)>,
     /// Raft groups that have ever been assigned to a partition.
     pub groups: BTreeSet<RaftGroupId>,
     /// Producer IDs that have ever been issued.
     pub producer_ids: BTreeSet<i64>,
     /// Committed offsets by consumer group and partition: the latest acknowledged offset, and all requested
     /// offsets. Offsets only increase.
-    pub commits: BTreeMap<(String, Place), (Option<i64>, BTreeSet<i64>)>,
+    pub commits: BTreeMap<(String, TopicPartition), (Option<i64>, BTreeSet<i64>)>,
     /// Retention settings by topic name.
     pub retention: BTreeMap<String, Retention>,
     /// Base offsets of each producer's batches, keyed by the number of their first record and thus in
     /// creation order.
-    pub order: BTreeMap<(usize, Place), BTreeMap<u64, i64>>,
+    pub order: BTreeMap<(usize, TopicPartition), BTreeMap<u64, i64>>,
     /// Tombstones sent to compacted topics, by partition and key.
-    pub tombstones: BTreeMap<(Place, u8), Vec<u64>>,
+    pub tombstones: BTreeMap<(TopicPartition, u8), Vec<u64>>,
     /// The epoch and end offset that OffsetForLeaderEpoch returned, by partition and requested leader epoch.
-    pub epoch_ends: BTreeMap<(Place, i32), (i32, i64)>,
+    pub epoch_ends: BTreeMap<(TopicPartition, i32), (i32, i64)>,
     /// Number of acknowledged records.
     pub acknowledged: u64,
 }
 
 impl Model {
     /// Returns the model of a partition, if the partition is known.
-    pub fn partition(&mut self, place: Place) -> Option<&mut PartitionModel> {
-        self.topics.get_mut(&place.0)?.partitions.get_mut(&place.1)
+    pub fn partition(&mut self, topic_partition: TopicPartition) -> Option<&mut PartitionModel> {
+        self.topics.get_mut(&topic_partition.0)?.partitions.get_mut(&topic_partition.1)
     }
 
     /// Records that a partition exists.
     ///
     /// # Errors
     /// Fails if the partition's Raft group has changed, or belonged to another partition before.
-    pub fn partition_seen(&mut self, place: Place, group: RaftGroupId) -> Result<(), String> {
-        let Some(topic) = self.topics.get_mut(&place.0) else { return Ok(()) };
-        if let Some(known) = topic.partitions.get(&place.1) {
+    pub fn partition_seen(
+        &mut self,
+        topic_partition: TopicPartition,
+        group: RaftGroupId,
+    ) -> Result<(), String> {
+        let Some(topic) = self.topics.get_mut(&topic_partition.0) else { return Ok(()) };
+        if let Some(known) = topic.partitions.get(&topic_partition.1) {
             return match known.group == group {
                 true => Ok(()),
-                false => Err(format!("the Raft group of {place:?} changed from {} to {group}", known.group)),
+                false => Err(format!(
+                    "the Raft group of {topic_partition:?} changed from {} to {group}",
+                    known.group
+                )),
             };
         }
         if !self.groups.insert(group) {
-            return Err(format!("Raft group {group} of {place:?} was used by another partition before"));
+            return Err(format!(
+                "Raft group {group} of {topic_partition:?} was used by another partition before"
+            ));
         }
-        topic.partitions.insert(place.1, PartitionModel { group, ..PartitionModel::default() });
+        topic.partitions.insert(topic_partition.1, PartitionModel { group, ..PartitionModel::default() });
         Ok(())
     }
 
@@ -118,20 +127,22 @@ impl Model {
     ///
     /// # Errors
     /// Fails if that offset holds a different record, or if this record is also stored elsewhere.
-    pub fn record_at(&mut self, place: Place, seen: Seen) -> Result<(), String> {
-        let at = (place, seen.offset);
+    pub fn record_at(&mut self, topic_partition: TopicPartition, seen: Seen) -> Result<(), String> {
+        let at = (topic_partition, seen.offset);
         let before = *self.found.entry(seen.record).or_insert(at);
         if before != at {
             return Err(format!("record {} is stored twice, at {at:?} and at {before:?}", seen.record));
         }
-        let Some(partition) = self.partition(place) else { return Ok(()) };
+        let Some(partition) = self.partition(topic_partition) else { return Ok(()) };
         match partition.log.get_mut(&seen.offset) {
             Some(known) if known.record != seen.record => Err(format!(
-                "{place:?} had record {} at offset {}, now it has {}",
+                "{topic_partition:?} had record {} at offset {}, now it has {}",
                 known.record, seen.offset, seen.record
             )),
             Some(known) if known.epoch.is_some() && seen.epoch.is_some() && known.epoch != seen.epoch => {
-                Err(format!("{place:?}: the leader epoch of a record changed from {known:?} to {seen:?}"))
+                Err(format!(
+                    "{topic_partition:?}: the leader epoch of a record changed from {known:?} to {seen:?}"
+                ))
             }
             Some(known) => {
                 known.epoch = known.epoch.or(seen.epoch);
@@ -151,9 +162,9 @@ impl Model {
     /// # Errors
     /// Fails if this contradicts the model.
     pub fn acknowledged(&mut self, sent: &Sent, base: i64) -> Result<(), String> {
-        let Sent { place, first, count, .. } = *sent;
+        let Sent { topic_partition, first, count, .. } = *sent;
         if base < 0 {
-            return Err(format!("{place:?}: acknowledged at offset {base}"));
+            return Err(format!("{topic_partition:?}: acknowledged at offset {base}"));
         }
         for number in 0..count {
             let offset = base + number as i64;
@@ -161,16 +172,16 @@ impl Model {
             let timestamp = sent.timestamp + number as i64;
             let seen = Seen { offset, record: first + number, timestamp, epoch: None, batch_bytes: 0 };
             if known.is_none() {
-                self.record_at(place, seen)?;
+                self.record_at(topic_partition, seen)?;
                 self.acknowledged += 1;
-            } else if known != Some((place, offset)) {
+            } else if known != Some((topic_partition, offset)) {
                 return Err(format!(
-                    "record {} is at {known:?}, but was acknowledged at {place:?} {offset}",
+                    "record {} is at {known:?}, but was acknowledged at {topic_partition:?} {offset}",
                     first + number
                 ));
             }
         }
-        if let Some(partition) = self.partition(place) {
+        if let Some(partition) = self.partition(topic_partition) {
             partition.high_watermark = partition.high_watermark.max(base + count as i64);
         }
         Ok(())
@@ -182,7 +193,7 @@ impl Model {
     /// Fails if the batch is stored before one that the producer sent earlier, or after one that it sent
     /// later.
     pub fn in_order(&mut self, producer: usize, sent: &Sent, base: i64) -> Result<(), String> {
-        let lane = self.order.entry((producer, sent.place)).or_default();
+        let lane = self.order.entry((producer, sent.topic_partition)).or_default();
         lane.insert(sent.first, base);
         let before = lane.range(..sent.first).next_back();
         let after = lane.range(sent.first + 1..).next();
@@ -191,44 +202,53 @@ impl Model {
         {
             return Err(format!(
                 "producer {producer} of {:?}: {before:?}, {:?}, {after:?} are out of order",
-                sent.place,
+                sent.topic_partition,
                 (sent.first, base)
             ));
         }
         Ok(())
     }
 
-    /// Notes the bounds `told` that a response reported for a partition. `floor` holds the bounds that were
+    /// Notes the bounds `reported` that a response reported for a partition. `floor` holds the bounds that were
     /// known when the request was sent.
     ///
     /// # Errors
     /// Fails if a bound has moved backwards.
-    pub fn bounds(&mut self, place: Place, floor: Bounds, told: Bounds) -> Result<(), String> {
-        if told.high_watermark < floor.high_watermark || told.log_start < floor.log_start {
-            return Err(format!("{place:?}: a response has {told:?}, after an earlier one had {floor:?}"));
+    pub fn bounds(
+        &mut self,
+        topic_partition: TopicPartition,
+        floor: Bounds,
+        reported: Bounds,
+    ) -> Result<(), String> {
+        if reported.high_watermark < floor.high_watermark || reported.log_start < floor.log_start {
+            return Err(format!(
+                "{topic_partition:?}: a response has {reported:?}, after an earlier one had {floor:?}"
+            ));
         }
-        if told.log_start > told.high_watermark {
-            return Err(format!("{place:?}: the log starts beyond its high watermark: {told:?}"));
+        if reported.log_start > reported.high_watermark {
+            return Err(format!(
+                "{topic_partition:?}: the log starts beyond its high watermark: {reported:?}"
+            ));
         }
-        let Some(partition) = self.partition(place) else { return Ok(()) };
-        partition.high_watermark = partition.high_watermark.max(told.high_watermark);
-        partition.log_start = partition.log_start.max(told.log_start);
+        let Some(partition) = self.partition(topic_partition) else { return Ok(()) };
+        partition.high_watermark = partition.high_watermark.max(reported.high_watermark);
+        partition.log_start = partition.log_start.max(reported.log_start);
         Ok(())
     }
 
     /// Whether a record is certain to still be in the partition log: the topic has no retention, and no
     /// requested deletion covers the record.
     #[must_use]
-    pub fn is_kept(&self, place: Place, offset: i64) -> bool {
-        let Some(topic) = self.topics.get(&place.0) else { return false };
-        let Some(partition) = topic.partitions.get(&place.1) else { return false };
+    pub fn is_kept(&self, topic_partition: TopicPartition, offset: i64) -> bool {
+        let Some(topic) = self.topics.get(&topic_partition.0) else { return false };
+        let Some(partition) = topic.partitions.get(&topic_partition.1) else { return false };
         !self.retention.get(&topic.name).is_some_and(|r| r.ms != i64::MAX || r.bytes != u64::MAX)
-            && offset >= partition.delete_asked
+            && offset >= partition.delete_requested
     }
 
     /// Returns the currently known bounds of a partition.
-    pub fn floor(&mut self, place: Place) -> Bounds {
-        self.partition(place).map_or(Bounds::default(), |partition| Bounds {
+    pub fn floor(&mut self, topic_partition: TopicPartition) -> Bounds {
+        self.partition(topic_partition).map_or(Bounds::default(), |partition| Bounds {
             high_watermark: partition.high_watermark,
             log_start: partition.log_start,
             shown: partition.high_watermark.max(partition.nearby.high_watermark),
@@ -236,11 +256,11 @@ impl Model {
     }
 
     /// Notes the bounds reported by a replica that may be a follower.
-    pub fn shown_nearby(&mut self, place: Place, told: Bounds) {
-        let Some(partition) = self.partition(place) else { return };
+    pub fn shown_nearby(&mut self, topic_partition: TopicPartition, reported: Bounds) {
+        let Some(partition) = self.partition(topic_partition) else { return };
         let nearby = &mut partition.nearby;
-        nearby.high_watermark = nearby.high_watermark.max(told.high_watermark);
-        nearby.log_start = nearby.log_start.max(told.log_start);
+        nearby.high_watermark = nearby.high_watermark.max(reported.high_watermark);
+        nearby.log_start = nearby.log_start.max(reported.log_start);
     }
 
     /// Notes that every replica has applied all entries. From now on, leaders must report at least the bounds
@@ -257,22 +277,22 @@ impl Model {
     ///
     /// # Errors
     /// Fails if records are missing that neither a deletion nor retention covers.
-    pub fn check_log_start(&self, place: Place, wall_ms: i64) -> Result<(), String> {
-        let Some(topic) = self.topics.get(&place.0) else { return Ok(()) };
-        let Some(partition) = topic.partitions.get(&place.1) else { return Ok(()) };
-        if partition.log_start <= partition.delete_asked {
+    pub fn check_log_start(&self, topic_partition: TopicPartition, wall_ms: i64) -> Result<(), String> {
+        let Some(topic) = self.topics.get(&topic_partition.0) else { return Ok(()) };
+        let Some(partition) = topic.partitions.get(&topic_partition.1) else { return Ok(()) };
+        if partition.log_start <= partition.delete_requested {
             return Ok(());
         }
         let retention = self.retention.get(&topic.name).copied().unwrap_or_default();
         let Retention { ms, bytes } = retention;
-        let gone = partition.log.range(partition.delete_asked..partition.log_start);
+        let gone = partition.log.range(partition.delete_requested..partition.log_start);
         let young = gone.map(|(_, seen)| seen).find(|seen| seen.timestamp > wall_ms.saturating_sub(ms));
         let kept: u64 = partition.log.range(partition.log_start..).map(|(_, seen)| seen.batch_bytes).sum();
         match young {
             Some(young) if bytes == u64::MAX || kept < bytes => Err(format!(
-                "{place:?}: record {} at offset {} is missing; the log start offset is {}, deletions were \
+                "{topic_partition:?}: record {} at offset {} is missing; the log start offset is {}, deletions were \
                  requested up to {}, {kept} bytes are left and retention is {:?}",
-                young.record, young.offset, partition.log_start, partition.delete_asked, retention
+                young.record, young.offset, partition.log_start, partition.delete_requested, retention
             )),
             _ => Ok(()),
         }

@@ -23,7 +23,7 @@ use chronik_wal::types::RaftGroupId;
 use rand::Rng;
 
 use super::asks::{fetch_item, group_request};
-use super::clients::Asked;
+use super::clients::PendingRequest;
 use super::movers::{PARTITIONS, TOPIC, TxnOutcome, id, origin};
 use super::world::World;
 use crate::topics::text;
@@ -40,7 +40,7 @@ pub(super) struct Reader {
     found: Vec<Moved>,
     /// Highest last stable offset reported.
     stable: i64,
-    is_asking: bool,
+    has_request: bool,
     /// Whether the reader has reached the high watermark, with no open transaction below it.
     is_at_end: bool,
 }
@@ -52,7 +52,7 @@ pub(super) struct Readers {
     /// The records read before the power cut.
     before: Option<Vec<Vec<Moved>>>,
     offsets: BTreeMap<usize, i64>,
-    is_asking: bool,
+    has_request: bool,
     /// Whether all producers have stopped writing.
     are_last: bool,
 }
@@ -70,11 +70,11 @@ impl World {
     fn read_moved_of(&mut self, partition: i32) {
         let reader = &self.readers.all[partition as usize];
         let (next, stable) = (reader.next, reader.stable);
-        if reader.is_asking {
+        if reader.has_request {
             return;
         }
         let Some(target) = self.partition_target(TOPIC, partition) else { return };
-        self.readers.all[partition as usize].is_asking = true;
+        self.readers.all[partition as usize].has_request = true;
         let slice = FetchSlice {
             min_bytes: 1,
             max_bytes: 1 << 20,
@@ -83,12 +83,12 @@ impl World {
             items: vec![fetch_item(target.group, next)],
             elsewhere: None,
         };
-        let asked = Asked::Moved(partition, stable);
-        self.ask(target, vec![target.group], 13, asked, FETCH_MS, Request::Fetch(slice));
+        let pending_request = PendingRequest::Moved(partition, stable);
+        self.send_request(target, vec![target.group], 13, pending_request, FETCH_MS, Request::Fetch(slice));
     }
 
     pub(super) fn moved_not_decided(&mut self, partition: i32) {
-        self.readers.all[partition as usize].is_asking = false;
+        self.readers.all[partition as usize].has_request = false;
     }
 
     /// Checks a reader's fetch response. `stable` is the last stable offset known when the request was sent.
@@ -111,26 +111,27 @@ impl World {
                 error => Err(format!("{TOPIC}-{partition}: {error:?}")),
             };
         }
-        let told = outcome.last_stable_offset.0;
-        if told < stable && stale.is_empty() {
+        let reported = outcome.last_stable_offset.0;
+        if reported < stable && stale.is_empty() {
             return Err(format!(
-                "{TOPIC}-{partition}: the last stable offset went from {stable} back to {told}"
+                "{TOPIC}-{partition}: the last stable offset went from {stable} back to {reported}"
             ));
         }
         let reader = &mut self.readers.all[partition as usize];
-        reader.stable = reader.stable.max(told);
+        reader.stable = reader.stable.max(reported);
         let (next, found) = committed(&outcome, reader.next)?;
-        if next > told.max(reader.next) {
+        if next > reported.max(reader.next) {
             return Err(format!(
-                "{TOPIC}-{partition}: read up to offset {next}, beyond the last stable offset {told}"
+                "{TOPIC}-{partition}: read up to offset {next}, beyond the last stable offset {reported}"
             ));
         }
         reader.next = next;
-        reader.is_at_end = told == outcome.high_watermark.0 && next >= told;
+        reader.is_at_end = reported == outcome.high_watermark.0 && next >= reported;
         reader.found.extend(&found);
         let count = reader.found.len();
-        for moved @ (mover, number, sent_to) in found {
-            let known = self.movers.all.get(mover).and_then(|mover| mover.transactions.get(&number));
+        for moved @ (producer, number, sent_to) in found {
+            let known =
+                self.txn_producers.all.get(producer).and_then(|producer| producer.transactions.get(&number));
             let Some((partitions, fate)) = known else { return Err(format!("{moved:?} was never sent")) };
             if *fate == TxnOutcome::Aborted || sent_to != partition || !partitions.contains(&partition) {
                 return Err(format!(
@@ -141,10 +142,10 @@ impl World {
         }
         let of_producer = |wanted: usize| {
             let found = &self.readers.all[partition as usize].found;
-            found.iter().filter(move |(mover, ..)| *mover == wanted).map(|(_, number, _)| *number)
+            found.iter().filter(move |(producer, ..)| *producer == wanted).map(|(_, number, _)| *number)
         };
-        let in_order =
-            (0..self.movers.all.len()).all(|mover| of_producer(mover).is_sorted_by(|one, next| one < next));
+        let in_order = (0..self.txn_producers.all.len())
+            .all(|producer| of_producer(producer).is_sorted_by(|one, next| one < next));
         match in_order {
             true => Ok(()),
             false => Err(format!(
@@ -155,7 +156,7 @@ impl World {
 
     /// Advances the final read, and checks the result once it is complete. Returns whether it is complete.
     pub(super) fn moved_is_checked(&mut self) -> Result<bool, String> {
-        if !self.plan.transacts || self.movers.all.is_empty() {
+        if !self.plan.transacts || self.txn_producers.all.is_empty() {
             return Ok(true);
         }
         if self.readers.all.is_empty() {
@@ -167,9 +168,10 @@ impl World {
         let behind = (0..PARTITIONS).filter(|partition| !self.readers.all[*partition as usize].is_at_end);
         let behind: Vec<i32> = behind.collect();
         behind.iter().for_each(|partition| self.read_moved_of(*partition));
-        let missing = (0..self.movers.all.len()).find(|mover| !self.readers.offsets.contains_key(mover));
-        if let Some(mover) = missing {
-            self.ask_moved_offset(mover);
+        let missing =
+            (0..self.txn_producers.all.len()).find(|producer| !self.readers.offsets.contains_key(producer));
+        if let Some(producer) = missing {
+            self.request_moved_offset(producer);
         }
         if !behind.is_empty() || missing.is_some() || self.has_open_churn() {
             return Ok(false);
@@ -186,23 +188,30 @@ impl World {
         self.readers.offsets.clear();
     }
 
-    fn ask_moved_offset(&mut self, mover: usize) {
-        let Some(snapshot) = self.random_snapshot().filter(|_| !self.readers.is_asking) else { return };
-        let Some(target) = self.coordinator(&id(mover), &snapshot) else { return };
-        self.readers.is_asking = true;
+    fn request_moved_offset(&mut self, producer: usize) {
+        let Some(snapshot) = self.random_snapshot().filter(|_| !self.readers.has_request) else { return };
+        let Some(target) = self.coordinator(&id(producer), &snapshot) else { return };
+        self.readers.has_request = true;
         let topic =
             OffsetFetchRequestTopics::default().with_name(text(TOPIC).into()).with_partition_indexes(vec![0]);
         let group = OffsetFetchRequestGroup::default()
-            .with_group_id(text(&id(mover)).into())
+            .with_group_id(text(&id(producer)).into())
             .with_topics(Some(vec![topic]));
         let request = OffsetFetchRequest::default().with_groups(vec![group]).with_require_stable(true);
         let request = group_request(target.group, RequestKind::OffsetFetch(request), 9);
-        self.ask(target, vec![target.group], 13, Asked::MovedOffset(mover), FETCH_MS, request);
+        self.send_request(
+            target,
+            vec![target.group],
+            13,
+            PendingRequest::MovedOffset(producer),
+            FETCH_MS,
+            request,
+        );
     }
 
     /// Handles an OffsetFetch response. `reply` is `None` if the response was lost.
-    pub(super) fn moved_offset_told(&mut self, mover: usize, reply: Option<Reply>) {
-        self.readers.is_asking = false;
+    pub(super) fn on_moved_offset(&mut self, producer: usize, reply: Option<Reply>) {
+        self.readers.has_request = false;
         let Some(Reply::Group(response)) = reply else { return };
         let GroupResponse::OffsetFetch(response) = *response else { return };
         let group = &response.groups[0];
@@ -210,7 +219,7 @@ impl World {
         if let Some(partition) =
             partition.filter(|partition| group.error_code == 0 && partition.error_code == 0)
         {
-            self.readers.offsets.insert(mover, partition.committed_offset);
+            self.readers.offsets.insert(producer, partition.committed_offset);
         }
     }
 
@@ -218,19 +227,19 @@ impl World {
         let found: BTreeSet<Moved> =
             self.readers.all.iter().flat_map(|reader| reader.found.iter().copied()).collect();
         let mut committed = 0;
-        for (mover, known) in self.movers.all.iter().enumerate() {
+        for (producer, known) in self.txn_producers.all.iter().enumerate() {
             let mut newest = -1;
-            for (number, (partitions, fate)) in &known.transactions {
+            for (number, (partitions, outcome)) in &known.transactions {
                 let there = partitions
                     .iter()
-                    .filter(|partition| found.contains(&(mover, *number, **partition)))
+                    .filter(|partition| found.contains(&(producer, *number, **partition)))
                     .count();
                 let is_whole = there == partitions.len();
-                if !is_whole && (there > 0 || *fate == TxnOutcome::Committed) {
+                if !is_whole && (there > 0 || *outcome == TxnOutcome::Committed) {
                     return Err(format!(
                         "{}: only {there} of the {} records of transaction {number} are visible, and its \
-                         outcome is {fate:?}",
-                        id(mover),
+                         outcome is {outcome:?}",
+                        id(producer),
                         partitions.len()
                     ));
                 }
@@ -239,11 +248,11 @@ impl World {
                     committed += 1;
                 }
             }
-            if self.readers.offsets.get(&mover) != Some(&newest) {
-                let told = self.readers.offsets.get(&mover);
+            if self.readers.offsets.get(&producer) != Some(&newest) {
+                let reported = self.readers.offsets.get(&producer);
                 return Err(format!(
-                    "{}: the group's offset is {told:?}, but the latest committed transaction is {newest}",
-                    id(mover)
+                    "{}: the group's offset is {reported:?}, but the latest committed transaction is {newest}",
+                    id(producer)
                 ));
             }
         }

@@ -31,7 +31,7 @@ use rand::Rng;
 
 use super::asks::group_request;
 use super::churn::CHURN;
-use super::clients::{Asked, Target};
+use super::clients::{PendingRequest, Target};
 use super::setup::{WALL_START_MS, node_number};
 use super::world::{Phase, World};
 use crate::topics::text;
@@ -41,10 +41,10 @@ pub(super) const TOPIC: &str = "moved";
 /// Number of partitions of the topic.
 pub(super) const PARTITIONS: i32 = 3;
 /// Number of producers.
-const MOVERS: usize = 3;
+const TXN_PRODUCERS: usize = 3;
 /// Transaction timeout, longer than any client stays inactive.
 const TIMEOUT_MS: i32 = 20_000;
-pub(super) const ASK_MS: u64 = 5_000;
+pub(super) const REQUEST_TIMEOUT_MS: u64 = 5_000;
 
 /// The outcome of a transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -71,7 +71,7 @@ enum Step {
 /// A request from a transactional producer.
 #[derive(Clone, Debug)]
 pub enum TxnProducerRequest {
-    MakeTopic,
+    CreateTopic,
     /// A DeleteRecords or DeleteTopics request for the topic of the `churn` module.
     Churn,
     ProducerId(usize),
@@ -84,18 +84,18 @@ pub enum TxnProducerRequest {
 
 /// A transactional producer.
 #[derive(Debug, Default)]
-pub(super) struct Mover {
+pub(super) struct TxnProducer {
     version: i16,
     producer: Option<ProducerEpoch>,
     spare: Option<i64>,
-    is_asking: bool,
+    has_request: bool,
     /// Sequential number of the current transaction.
     pub(super) number: u32,
     /// The partitions that each transaction writes to, and its outcome.
     pub(super) transactions: BTreeMap<u32, (Vec<i32>, TxnOutcome)>,
     steps: VecDeque<Step>,
     /// Whether the coordinator has added the partitions of the current transaction (version 1).
-    has_begun: bool,
+    has_started: bool,
     /// The next sequence number of each partition.
     sequences: BTreeMap<(&'static str, i32), i32>,
 }
@@ -103,13 +103,13 @@ pub(super) struct Mover {
 /// All transactional producers.
 #[derive(Debug, Default)]
 pub(super) struct TxnProducers {
-    pub(super) all: Vec<Mover>,
-    is_making: bool,
+    pub(super) all: Vec<TxnProducer>,
+    is_creating: bool,
 }
 
 /// Returns a record value that encodes the producer, the transaction number and the partition.
-pub(super) fn value(mover: usize, number: u32, partition: i32) -> [u8; 8] {
-    ((mover as u64) << 48 | u64::from(number) << 8 | partition as u64).to_be_bytes()
+pub(super) fn value(producer: usize, number: u32, partition: i32) -> [u8; 8] {
+    ((producer as u64) << 48 | u64::from(number) << 8 | partition as u64).to_be_bytes()
 }
 
 /// Decodes a [`value`] into its parts.
@@ -117,8 +117,8 @@ pub(super) fn origin(value: u64) -> (usize, u32, i32) {
     ((value >> 48) as usize, (value >> 8) as u32, (value & 0xff) as i32)
 }
 
-pub(super) fn id(mover: usize) -> String {
-    format!("mover-{mover}")
+pub(super) fn id(producer: usize) -> String {
+    format!("mover-{producer}")
 }
 
 impl World {
@@ -127,12 +127,13 @@ impl World {
         if !self.plan.transacts || !self.has_txn_topics() {
             return;
         }
-        if self.movers.all.is_empty() {
-            let mover = |place: usize| Mover { version: 1 + (place % 2) as i16, ..Mover::default() };
-            self.movers.all = (0..MOVERS).map(mover).collect();
+        if self.txn_producers.all.is_empty() {
+            let producer =
+                |index: usize| TxnProducer { version: 1 + (index % 2) as i16, ..TxnProducer::default() };
+            self.txn_producers.all = (0..TXN_PRODUCERS).map(producer).collect();
         }
-        let mover = self.rng.random_range(0..MOVERS);
-        self.step_mover(mover);
+        let producer = self.rng.random_range(0..TXN_PRODUCERS);
+        self.step_txn_producer(producer);
     }
 
     /// Returns whether the required topics exist, and requests the creation of a missing one.
@@ -143,11 +144,11 @@ impl World {
             .chain(self.plan.churns.then_some(CHURN))
             .find(|name| snapshot.topic(name).is_none());
         let Some(name) = missing else { return true };
-        if std::mem::replace(&mut self.movers.is_making, true) {
+        if std::mem::replace(&mut self.txn_producers.is_creating, true) {
             return false;
         }
         let Some(target) = self.some_shard_0() else {
-            self.movers.is_making = false;
+            self.txn_producers.is_creating = false;
             return false;
         };
         let request = if [TOPIC, CHURN].contains(&name) {
@@ -155,8 +156,16 @@ impl World {
         } else {
             ControllerRequest::AutoCreate(vec![name.to_owned()])
         };
-        let request = Request::Controller { request: Box::new(request), timeout_ms: ASK_MS as u32 };
-        self.ask(target, Vec::new(), 12, Asked::Mover(TxnProducerRequest::MakeTopic), ASK_MS, request);
+        let request =
+            Request::Controller { request: Box::new(request), timeout_ms: REQUEST_TIMEOUT_MS as u32 };
+        self.send_request(
+            target,
+            Vec::new(),
+            12,
+            PendingRequest::TxnProducer(TxnProducerRequest::CreateTopic),
+            REQUEST_TIMEOUT_MS,
+            request,
+        );
         false
     }
 
@@ -186,73 +195,87 @@ impl World {
     }
 
     /// Returns whether every transaction has ended, and advances those that have not.
-    pub(super) fn movers_are_done(&mut self) -> bool {
+    pub(super) fn txn_producers_are_done(&mut self) -> bool {
         let mut are_done = true;
-        for mover in 0..self.movers.all.len() {
-            let is_idle = self.movers.all[mover].steps.is_empty() && !self.movers.all[mover].is_asking;
+        for producer in 0..self.txn_producers.all.len() {
+            let is_idle = self.txn_producers.all[producer].steps.is_empty()
+                && !self.txn_producers.all[producer].has_request;
             are_done &= is_idle;
             if !is_idle && (!self.plan.churns || self.has_txn_topics()) {
-                self.step_mover(mover);
+                self.step_txn_producer(producer);
             }
         }
         are_done
     }
 
-    fn step_mover(&mut self, mover: usize) {
-        if self.movers.all[mover].is_asking {
+    fn step_txn_producer(&mut self, txn_producer: usize) {
+        if self.txn_producers.all[txn_producer].has_request {
             return;
         }
-        let Some(producer) = self.movers.all[mover].producer else { return self.begin_mover(mover) };
-        let Some(step) = self.movers.all[mover].steps.front().cloned() else {
-            return self.plan_transaction(mover);
+        let Some(producer) = self.txn_producers.all[txn_producer].producer else {
+            return self.begin_txn_producer(txn_producer);
         };
-        let version = self.movers.all[mover].version;
+        let Some(step) = self.txn_producers.all[txn_producer].steps.front().cloned() else {
+            return self.plan_transaction(txn_producer);
+        };
+        let version = self.txn_producers.all[txn_producer].version;
         match step {
             Step::Add(partitions) => {
                 let partitions =
                     partitions.iter().map(|(topic, partition)| (topic.as_str().into(), *partition));
                 let partitions = partitions.collect();
-                self.ask_transaction(mover, TransactionOperation::Add { producer, partitions, version });
+                self.send_transaction(
+                    txn_producer,
+                    TransactionOperation::Add { producer, partitions, version },
+                );
             }
             Step::Write(topic, partition) => {
-                let number = self.movers.all[mover].number;
-                let sequence =
-                    self.movers.all[mover].sequences.get(&(topic, partition)).copied().unwrap_or(0);
+                let number = self.txn_producers.all[txn_producer].number;
+                let sequence = self.txn_producers.all[txn_producer]
+                    .sequences
+                    .get(&(topic, partition))
+                    .copied()
+                    .unwrap_or(0);
                 self.write(
-                    mover,
-                    TxnProducerRequest::Write(mover),
+                    txn_producer,
+                    TxnProducerRequest::Write(txn_producer),
                     producer,
                     (topic, partition),
                     sequence,
                     number,
                 );
             }
-            Step::CommitOffset => self.commit_with(mover, producer),
+            Step::CommitOffset => self.commit_with(txn_producer, producer),
             Step::End(commits) => {
-                let number = self.movers.all[mover].number;
-                if commits && let Some((_, fate)) = self.movers.all[mover].transactions.get_mut(&number) {
-                    *fate = TxnOutcome::Unknown;
+                let number = self.txn_producers.all[txn_producer].number;
+                if commits
+                    && let Some((_, outcome)) =
+                        self.txn_producers.all[txn_producer].transactions.get_mut(&number)
+                {
+                    *outcome = TxnOutcome::Unknown;
                 }
-                let spare = self.movers.all[mover].spare;
-                self.ask_transaction(mover, TransactionOperation::End { producer, commits, version, spare });
+                let spare = self.txn_producers.all[txn_producer].spare;
+                self.send_transaction(
+                    txn_producer,
+                    TransactionOperation::End { producer, commits, version, spare },
+                );
             }
         }
     }
 
-    fn begin_mover(&mut self, mover: usize) {
-        let Some(spare) = self.movers.all[mover].spare else {
+    fn begin_txn_producer(&mut self, producer: usize) {
+        let Some(spare) = self.txn_producers.all[producer].spare else {
             let Some(target) = self.some_shard_0() else { return };
-            self.movers.all[mover].is_asking = true;
-            let asked = Asked::Mover(TxnProducerRequest::ProducerId(mover));
-            return self.ask(target, Vec::new(), 12, asked, u64::MAX, Request::ProducerId);
+            self.txn_producers.all[producer].has_request = true;
+            let pending_request = PendingRequest::TxnProducer(TxnProducerRequest::ProducerId(producer));
+            return self.send_request(target, Vec::new(), 12, pending_request, u64::MAX, Request::ProducerId);
         };
-        let question =
-            TransactionOperation::Init { timeout_ms: TIMEOUT_MS, former: None, spare: Some(spare) };
-        self.ask_transaction(mover, question);
+        let request = TransactionOperation::Init { timeout_ms: TIMEOUT_MS, former: None, spare: Some(spare) };
+        self.send_transaction(producer, request);
     }
 
     /// Plans the next transaction. No transaction starts after the workload phase.
-    fn plan_transaction(&mut self, mover: usize) {
+    fn plan_transaction(&mut self, producer: usize) {
         if self.phase != Phase::Work {
             return;
         }
@@ -261,38 +284,38 @@ impl World {
         let commits = self.rng.random_bool(0.7);
         let offsets = self
             .random_snapshot()
-            .and_then(|snapshot| Some(snapshot.coordinator_partition(CONSUMER_OFFSETS, &id(mover))?.0));
+            .and_then(|snapshot| Some(snapshot.coordinator_partition(CONSUMER_OFFSETS, &id(producer))?.0));
         let Some(offsets) = offsets else { return };
-        let this = &mut self.movers.all[mover];
+        let this = &mut self.txn_producers.all[producer];
         this.number += 1;
         this.transactions.insert(this.number, (partitions.clone(), TxnOutcome::Aborted));
         let churn = self.plan.churns.then_some((CHURN, 0));
-        let places =
+        let topic_partitions =
             churn.into_iter().chain(partitions.iter().map(|partition| (TOPIC, *partition))).chain(churn);
         if this.version == 1 {
             let offsets = (CONSUMER_OFFSETS.to_owned(), offsets);
-            let written = places.clone().skip(usize::from(self.plan.churns));
+            let written = topic_partitions.clone().skip(usize::from(self.plan.churns));
             let written = written.map(|(topic, partition)| (topic.to_owned(), partition));
             this.steps.push_back(Step::Add(written.chain([offsets]).collect()));
         }
-        this.steps.extend(places.map(|(topic, partition)| Step::Write(topic, partition)));
+        this.steps.extend(topic_partitions.map(|(topic, partition)| Step::Write(topic, partition)));
         this.steps.extend([Step::CommitOffset, Step::End(commits)]);
         self.count("transactions");
     }
 
-    fn ask_transaction(&mut self, mover: usize, question: TransactionOperation) {
+    fn send_transaction(&mut self, producer: usize, query: TransactionOperation) {
         let Some(snapshot) = self.random_snapshot() else { return };
-        let partition = snapshot.coordinator_partition(TRANSACTION_STATE, &id(mover));
+        let partition = snapshot.coordinator_partition(TRANSACTION_STATE, &id(producer));
         let Some(target) =
             partition.and_then(|(_, view)| self.target(node_number(view.leader?.node), view.group))
         else {
             return;
         };
-        self.movers.all[mover].is_asking = true;
-        let request = Box::new(TransactionRequest { id: id(mover).as_str().into(), question });
+        self.txn_producers.all[producer].has_request = true;
+        let request = Box::new(TransactionRequest { id: id(producer).as_str().into(), question: query });
         let request = Request::Transaction { partition: target.group, request };
-        let asked = Asked::Mover(TxnProducerRequest::Coordinator(mover));
-        self.ask(target, vec![target.group], 12, asked, ASK_MS, request);
+        let pending_request = PendingRequest::TxnProducer(TxnProducerRequest::Coordinator(producer));
+        self.send_request(target, vec![target.group], 12, pending_request, REQUEST_TIMEOUT_MS, request);
     }
 
     /// Returns the leader of a partition according to the client's metadata.
@@ -304,144 +327,167 @@ impl World {
 
     fn write(
         &mut self,
-        mover: usize,
-        ask: TxnProducerRequest,
+        txn_producer: usize,
+        operation: TxnProducerRequest,
         producer: ProducerEpoch,
         (topic, partition): (&str, i32),
         sequence: i32,
         number: u32,
     ) {
         let Some(target) = self.partition_target(topic, partition) else { return };
-        let value = value(mover, number, partition);
+        let value = value(txn_producer, number, partition);
         let mut builder = BatchBuilder::new().producer(producer.id, producer.epoch, sequence).transactional();
         builder.push(WALL_START_MS + (self.now_us() / 1_000) as i64, Some(&value), Some(&value));
         let Ok(records) = builder.build() else { return };
-        let adds = self.movers.all[mover].version == 2;
-        let transaction = ProduceTransaction { id: id(mover).as_str().into(), adds, knows_abortable: adds };
+        let adds = self.txn_producers.all[txn_producer].version == 2;
+        let transaction =
+            ProduceTransaction { id: id(txn_producer).as_str().into(), adds, knows_abortable: adds };
         let item = ProduceItem {
             group: target.group,
             records,
             header: HeaderTrust::Claimed,
             transaction: Some(transaction.into()),
         };
-        if matches!(ask, TxnProducerRequest::Write(_)) {
-            self.movers.all[mover].is_asking = true;
+        if matches!(operation, TxnProducerRequest::Write(_)) {
+            self.txn_producers.all[txn_producer].has_request = true;
         }
-        let slice = ProduceSlice { acks: Acks::All, timeout_ms: ASK_MS as u32, items: vec![item] };
-        self.ask(target, vec![target.group], 12, Asked::Mover(ask), ASK_MS, Request::Produce(slice));
+        let slice =
+            ProduceSlice { acks: Acks::All, timeout_ms: REQUEST_TIMEOUT_MS as u32, items: vec![item] };
+        self.send_request(
+            target,
+            vec![target.group],
+            12,
+            PendingRequest::TxnProducer(operation),
+            REQUEST_TIMEOUT_MS,
+            Request::Produce(slice),
+        );
     }
 
-    fn commit_with(&mut self, mover: usize, producer: ProducerEpoch) {
+    fn commit_with(&mut self, txn_producer: usize, producer: ProducerEpoch) {
         let Some(snapshot) = self.random_snapshot() else { return };
-        let Some(target) = self.coordinator(&id(mover), &snapshot) else { return };
+        let Some(target) = self.coordinator(&id(txn_producer), &snapshot) else { return };
         let partition = TxnOffsetCommitRequestPartition::default()
-            .with_committed_offset(i64::from(self.movers.all[mover].number))
+            .with_committed_offset(i64::from(self.txn_producers.all[txn_producer].number))
             .with_committed_metadata(None);
         let topic = TxnOffsetCommitRequestTopic::default()
             .with_name(text(TOPIC).into())
             .with_partitions(vec![partition]);
         let request = TxnOffsetCommitRequest::default()
-            .with_transactional_id(text(&id(mover)).into())
-            .with_group_id(text(&id(mover)).into())
+            .with_transactional_id(text(&id(txn_producer)).into())
+            .with_group_id(text(&id(txn_producer)).into())
             .with_producer_id(producer.id.into())
             .with_producer_epoch(producer.epoch)
             .with_generation_id(-1)
             .with_topics(vec![topic]);
-        self.movers.all[mover].is_asking = true;
-        let version = if self.movers.all[mover].version == 2 { 5 } else { 3 };
+        self.txn_producers.all[txn_producer].has_request = true;
+        let version = if self.txn_producers.all[txn_producer].version == 2 { 5 } else { 3 };
         let request = group_request(target.group, RequestKind::TxnOffsetCommit(request), version);
-        let asked = Asked::Mover(TxnProducerRequest::CommitOffset(mover));
-        self.ask(target, vec![target.group], 12, asked, ASK_MS, request);
+        let pending_request = PendingRequest::TxnProducer(TxnProducerRequest::CommitOffset(txn_producer));
+        self.send_request(target, vec![target.group], 12, pending_request, REQUEST_TIMEOUT_MS, request);
     }
 
     /// Handles a producer's request whose outcome is unknown. The producer will retry it.
-    pub(super) fn mover_not_decided(&mut self, ask: &TxnProducerRequest) {
-        match ask {
-            TxnProducerRequest::MakeTopic => self.movers.is_making = false,
+    pub(super) fn txn_producer_not_decided(&mut self, operation: &TxnProducerRequest) {
+        match operation {
+            TxnProducerRequest::CreateTopic => self.txn_producers.is_creating = false,
             TxnProducerRequest::ZombieWrites | TxnProducerRequest::Churn => {}
-            TxnProducerRequest::ProducerId(mover)
-            | TxnProducerRequest::Coordinator(mover)
-            | TxnProducerRequest::Write(mover)
-            | TxnProducerRequest::CommitOffset(mover) => self.movers.all[*mover].is_asking = false,
+            TxnProducerRequest::ProducerId(producer)
+            | TxnProducerRequest::Coordinator(producer)
+            | TxnProducerRequest::Write(producer)
+            | TxnProducerRequest::CommitOffset(producer) => {
+                self.txn_producers.all[*producer].has_request = false
+            }
         }
     }
 
     /// Checks a response to a producer.
-    pub(super) fn check_txn_response(&mut self, ask: TxnProducerRequest, reply: Reply) -> Result<(), String> {
-        self.mover_not_decided(&ask);
-        match (ask, reply) {
+    pub(super) fn check_txn_response(
+        &mut self,
+        operation: TxnProducerRequest,
+        reply: Reply,
+    ) -> Result<(), String> {
+        self.txn_producer_not_decided(&operation);
+        match (operation, reply) {
             (
-                TxnProducerRequest::MakeTopic | TxnProducerRequest::ZombieWrites | TxnProducerRequest::Churn,
+                TxnProducerRequest::CreateTopic
+                | TxnProducerRequest::ZombieWrites
+                | TxnProducerRequest::Churn,
                 _,
             ) => Ok(()),
-            (TxnProducerRequest::ProducerId(mover), Reply::ProducerId(given)) => {
-                self.movers.all[mover].spare = given.ok();
+            (TxnProducerRequest::ProducerId(producer), Reply::ProducerId(given)) => {
+                self.txn_producers.all[producer].spare = given.ok();
                 Ok(())
             }
-            (TxnProducerRequest::Coordinator(mover), Reply::Transaction(answer)) => {
-                self.coordinator_told(mover, *answer)
+            (TxnProducerRequest::Coordinator(producer), Reply::Transaction(result)) => {
+                self.on_coordinator_response(producer, *result)
             }
-            (TxnProducerRequest::Write(mover), Reply::Produce(outcomes)) => {
+            (TxnProducerRequest::Write(producer), Reply::Produce(outcomes)) => {
                 let error = outcomes[0].error;
                 if error == ErrorCode::None {
-                    let this = &mut self.movers.all[mover];
+                    let this = &mut self.txn_producers.all[producer];
                     if let Some(Step::Write(topic, partition)) = this.steps.pop_front() {
                         *this.sequences.entry((topic, partition)).or_insert(0) += 1;
                     }
                     self.count("transactional writes");
                     return Ok(());
                 }
-                self.mover_refused(mover, error)
+                self.txn_producer_rejected(producer, error)
             }
-            (TxnProducerRequest::CommitOffset(mover), Reply::Group(response)) => {
+            (TxnProducerRequest::CommitOffset(producer), Reply::Group(response)) => {
                 let GroupResponse::TxnOffsetCommit(response) = *response else {
                     return Err(format!("unexpected response to TxnOffsetCommit: {response:?}"));
                 };
                 let error = ErrorCode::from_wire(response.topics[0].partitions[0].error_code);
                 if error == ErrorCode::None {
-                    self.movers.all[mover].steps.pop_front();
+                    self.txn_producers.all[producer].steps.pop_front();
                     return Ok(());
                 }
-                self.mover_refused(mover, error)
+                self.txn_producer_rejected(producer, error)
             }
-            (ask, reply) => Err(format!("unexpected response to {ask:?}: {reply:?}")),
+            (operation, reply) => Err(format!("unexpected response to {operation:?}: {reply:?}")),
         }
     }
 
-    fn coordinator_told(&mut self, mover: usize, answer: TransactionResponse) -> Result<(), String> {
-        let this = &mut self.movers.all[mover];
-        match (answer, this.steps.front()) {
+    fn on_coordinator_response(
+        &mut self,
+        txn_producer: usize,
+        response: TransactionResponse,
+    ) -> Result<(), String> {
+        let this = &mut self.txn_producers.all[txn_producer];
+        match (response, this.steps.front()) {
             (TransactionResponse::Producer(producer), None) => {
-                (this.producer, this.spare, this.has_begun) = (Some(producer), None, false);
+                (this.producer, this.spare, this.has_started) = (Some(producer), None, false);
                 this.sequences.clear();
             }
             (TransactionResponse::Added, Some(Step::Add(_))) => {
                 this.steps.pop_front();
-                this.has_begun = true;
+                this.has_started = true;
             }
             (TransactionResponse::Producer(next), Some(Step::End(commits))) => {
-                let fate = if *commits { TxnOutcome::Committed } else { TxnOutcome::Aborted };
+                let outcome = if *commits { TxnOutcome::Committed } else { TxnOutcome::Aborted };
                 if let Some((_, known)) = this.transactions.get_mut(&this.number) {
-                    *known = fate;
+                    *known = outcome;
                 }
                 this.steps.clear();
-                this.has_begun = false;
+                this.has_started = false;
                 if this.version == 2 {
                     this.producer = Some(next);
                     this.sequences.clear();
                 }
-                self.count(if fate == TxnOutcome::Committed { "commits" } else { "aborts" });
+                self.count(if outcome == TxnOutcome::Committed { "commits" } else { "aborts" });
             }
-            (TransactionResponse::Refused(error), _) => return self.mover_refused(mover, error),
-            (answer, step) => {
-                return Err(format!("unexpected response to {step:?} of {}: {answer:?}", id(mover)));
+            (TransactionResponse::Refused(error), _) => {
+                return self.txn_producer_rejected(txn_producer, error);
+            }
+            (response, step) => {
+                return Err(format!("unexpected response to {step:?} of {}: {response:?}", id(txn_producer)));
             }
         }
         Ok(())
     }
 
     /// Handles an error response: the producer retries, aborts its transaction or is replaced.
-    fn mover_refused(&mut self, mover: usize, error: ErrorCode) -> Result<(), String> {
+    fn txn_producer_rejected(&mut self, producer: usize, error: ErrorCode) -> Result<(), String> {
         match error {
             ErrorCode::NotLeaderOrFollower
             | ErrorCode::RequestTimedOut
@@ -458,7 +504,7 @@ impl World {
             }
             ErrorCode::ThrottlingQuotaExceeded if self.plan.small_limits => {
                 self.count("refused at a limit");
-                self.movers.all[mover].steps = [Step::End(false)].into();
+                self.txn_producers.all[producer].steps = [Step::End(false)].into();
                 Ok(())
             }
             ErrorCode::ProducerFenced
@@ -467,30 +513,32 @@ impl World {
             | ErrorCode::TransactionAbortable
             | ErrorCode::OutOfOrderSequenceNumber => {
                 self.count("transactional producers that ended");
-                self.replace_mover(mover);
+                self.replace_txn_producer(producer);
                 Ok(())
             }
-            error => {
-                Err(format!("{} got the unexpected error {error:?}: {:?}", id(mover), self.movers.all[mover]))
-            }
+            error => Err(format!(
+                "{} got the unexpected error {error:?}: {:?}",
+                id(producer),
+                self.txn_producers.all[producer]
+            )),
         }
     }
 
     /// Simulates a restart of the application behind a random producer.
-    pub(super) fn replace_some_mover(&mut self) {
-        if self.movers.all.is_empty() {
+    pub(super) fn replace_some_txn_producer(&mut self) {
+        if self.txn_producers.all.is_empty() {
             return;
         }
-        let mover = self.rng.random_range(0..MOVERS);
-        if !self.movers.all[mover].is_asking {
-            self.replace_mover(mover);
+        let producer = self.rng.random_range(0..TXN_PRODUCERS);
+        if !self.txn_producers.all[producer].has_request {
+            self.replace_txn_producer(producer);
         }
     }
 
     /// Hands the transactional ID to a new producer. The old producer may write once more, and no consumer
     /// may see that record.
-    fn replace_mover(&mut self, mover: usize) {
-        let this = &mut self.movers.all[mover];
+    fn replace_txn_producer(&mut self, producer: usize) {
+        let this = &mut self.txn_producers.all[producer];
         this.steps.clear();
         let Some(old) = this.producer.take() else { return };
         let sequences = std::mem::take(&mut this.sequences);
@@ -499,17 +547,19 @@ impl World {
         // learns of its commit before the partitions do, and keeps its epoch. Anything that it writes before
         // it begins the next transaction therefore becomes part of the committed one.
         let is_unknown =
-            this.transactions.get(&this.number).is_some_and(|(_, fate)| *fate == TxnOutcome::Unknown);
-        let may_commit = is_unknown || (this.version == 1 && !this.has_begun);
+            this.transactions.get(&this.number).is_some_and(|(_, outcome)| *outcome == TxnOutcome::Unknown);
+        let may_commit = is_unknown || (this.version == 1 && !this.has_started);
         if self.phase == Phase::Work && !may_commit && self.rng.random_bool(0.5) {
             self.count("zombies");
-            let this = &mut self.movers.all[mover];
+            let this = &mut self.txn_producers.all[producer];
             this.number += 1;
             let number = this.number;
             let partition = self.rng.random_range(0..PARTITIONS);
-            self.movers.all[mover].transactions.insert(number, (vec![partition], TxnOutcome::Aborted));
+            self.txn_producers.all[producer]
+                .transactions
+                .insert(number, (vec![partition], TxnOutcome::Aborted));
             let sequence = sequences.get(&(TOPIC, partition)).copied().unwrap_or(0);
-            self.write(mover, TxnProducerRequest::ZombieWrites, old, (TOPIC, partition), sequence, number);
+            self.write(producer, TxnProducerRequest::ZombieWrites, old, (TOPIC, partition), sequence, number);
         }
     }
 }

@@ -45,7 +45,7 @@ struct Link {
     /// identifies that node's process.
     run: u64,
     fails: u32,
-    refused_told: bool,
+    is_refusal_reported: bool,
     newest_us: u64,
     /// Messages queued until the network partition heals.
     held: VecDeque<PeerMessage>,
@@ -187,7 +187,7 @@ impl World {
         let links: Vec<LinkId> = self.network.links.keys().copied().collect();
         for id in links.into_iter().filter(|id| cuts.contains_key(&(id.from, id.to))) {
             let held = self.network.links.get_mut(&id).map(|link| std::mem::take(&mut link.held));
-            held.into_iter().flatten().for_each(|message| self.carry(id, message));
+            held.into_iter().flatten().for_each(|message| self.transmit(id, message));
         }
     }
 
@@ -234,10 +234,10 @@ impl World {
         if matches!(out.message, PeerMessage::Raft { .. } | PeerMessage::Heartbeats(_)) {
             self.network.sent_by_raft += 1;
         }
-        self.carry(id, out.message);
+        self.transmit(id, out.message);
     }
 
-    fn carry(&mut self, id: LinkId, message: PeerMessage) {
+    fn transmit(&mut self, id: LinkId, message: PeerMessage) {
         let is_cut = self.network.is_cut(id.from, id.to);
         let delay_us = self.rng.random_range(20..self.network.delay_us_max);
         let of_raft = matches!(message, PeerMessage::Raft { .. } | PeerMessage::Heartbeats(_));
@@ -271,7 +271,7 @@ impl World {
                 }
                 let number = id.from * 64 + id.shard;
                 let Self { nodes, rng, .. } = self;
-                nodes[id.to].peer_says(number, node_id(id.from), message, rng);
+                nodes[id.to].on_peer_message(number, node_id(id.from), message, rng);
             }
             NetEvent::Dial(id, epoch) => self.dial(id, epoch),
             NetEvent::Silent(id, epoch) => {
@@ -283,24 +283,24 @@ impl World {
             NetEvent::Break(id, epoch) => {
                 // The node may learn only at the next connection attempt whether the other process has exited
                 // or just the connection broke.
-                let refused = !self.network.off.contains_key(&id.to) && self.rng.random_bool(0.5);
-                self.break_link(id, epoch, refused && !self.nodes[id.to].is_up());
+                let rejected = !self.network.off.contains_key(&id.to) && self.rng.random_bool(0.5);
+                self.break_link(id, epoch, rejected && !self.nodes[id.to].is_up());
             }
         }
     }
 
-    fn break_link(&mut self, id: LinkId, epoch: u64, refused: bool) {
+    fn break_link(&mut self, id: LinkId, epoch: u64, rejected: bool) {
         let Some(link) = self.network.links.get_mut(&id) else { return };
         if link.epoch != epoch || !link.up {
             return;
         }
-        *link = Link { epoch: epoch + 1, refused_told: refused, ..Link::default() };
+        *link = Link { epoch: epoch + 1, is_refusal_reported: rejected, ..Link::default() };
         self.count("links broken");
-        self.tell_link(id, Event::NodeDown { node: node_id(id.to), refused });
+        self.report_link(id, Event::NodeDown { node: node_id(id.to), refused: rejected });
         let (node, source, shard_count) =
             (node_id(id.from), ShardId(id.shard as u16), self.nodes[id.from].hosts.len() as u16);
         for shard in 0..self.nodes[id.to].hosts.len() {
-            self.nodes[id.to].link_says(
+            self.nodes[id.to].on_link_event(
                 shard,
                 id.from * 64 + id.shard,
                 Event::IncomingDown { node, source, shard_count },
@@ -311,9 +311,9 @@ impl World {
         self.queue.after(delay_us, WorldEvent::Network(NetEvent::Dial(id, epoch + 1)));
     }
 
-    fn tell_link(&mut self, id: LinkId, event: Event) {
+    fn report_link(&mut self, id: LinkId, event: Event) {
         let Self { nodes, rng, .. } = self;
-        nodes[id.from].link_says(id.shard, 4_096 + id.to * 64 + id.shard, event, rng);
+        nodes[id.from].on_link_event(id.shard, 4_096 + id.to * 64 + id.shard, event, rng);
     }
 
     fn dial(&mut self, id: LinkId, epoch: u64) {
@@ -328,19 +328,19 @@ impl World {
         if from.paused || to.paused || cut || !to.is_up() {
             link.fails = (link.fails + 1).min(10);
             let full_us = (20_000u64 << link.fails.min(6)).min(BACKOFF_US_MAX);
-            let refused = !cut && !to.is_up() && !self.network.off.contains_key(&id.to) && !from.paused;
-            let news = refused && !link.refused_told;
-            link.refused_told |= refused;
+            let rejected = !cut && !to.is_up() && !self.network.off.contains_key(&id.to) && !from.paused;
+            let news = rejected && !link.is_refusal_reported;
+            link.is_refusal_reported |= rejected;
             let delay_us = self.rng.random_range(full_us / 2..full_us);
             self.queue.after(delay_us, WorldEvent::Network(NetEvent::Dial(id, epoch)));
             if news {
-                self.tell_link(id, Event::NodeDown { node: node_id(id.to), refused: true });
+                self.report_link(id, Event::NodeDown { node: node_id(id.to), refused: true });
             }
             return;
         }
         *link = Link { epoch: epoch + 1, up: true, run: to.starts, ..Link::default() };
         let shards = self.nodes[id.to].hosts.len() as u16;
-        self.tell_link(id, Event::NodeShards(node_id(id.to), shards));
-        self.tell_link(id, Event::NodeUp(node_id(id.to)));
+        self.report_link(id, Event::NodeShards(node_id(id.to), shards));
+        self.report_link(id, Event::NodeUp(node_id(id.to)));
     }
 }

@@ -47,7 +47,7 @@ pub const CLUSTER_ID_STORE_FAILED: &str = "noting the cluster's id";
 pub const OUTDATED: &str = "outdated data directory";
 
 /// Delay before retrying a WAL write that the disk rejected, as in the pump.
-const TURN_RETRY_US: u64 = 50_000;
+const WRITE_RETRY_US: u64 = 50_000;
 
 /// Interval at which an operation checks whether its disk still hangs.
 const HUNG_RETRY_US: u64 = 500_000;
@@ -63,9 +63,9 @@ pub enum Step {
     /// A message or completion reaches a shard's inbox.
     Arrive(usize, Event),
     /// A shard handles the events in its inbox and runs one shard step.
-    Turn(usize, u64),
+    ShardStep(usize, u64),
     /// The device performs one WAL write.
-    WriteTurn(usize, TurnWrite),
+    WalWrite(usize, TurnWrite),
     /// A helper thread runs a job.
     RunJob(usize, JobId, Job),
     /// A helper thread is free again.
@@ -75,7 +75,7 @@ pub enum Step {
 }
 
 /// An output of a node to the rest of the simulation.
-pub enum Told {
+pub enum NodeOutput {
     /// A response to a client.
     Reply(u64, Reply),
     /// A message from this shard to another node.
@@ -130,7 +130,7 @@ pub struct Node {
     /// Number of times the node has been started.
     pub starts: u64,
     /// Number of batches written directly to their partition files.
-    pub placed: u64,
+    pub direct_writes: u64,
     /// Number of times that a fetch summary was compared with its partition.
     pub summaries_compared: u64,
     watches: bool,
@@ -161,15 +161,15 @@ pub struct Node {
     /// Number of nodes that initially form the cluster.
     founders: usize,
     /// Whether the node authenticates and authorizes its clients.
-    judges: bool,
+    authorizes: bool,
     has_groups: bool,
     balances: bool,
     /// Authentication and authorization state of the running process.
-    pub door: Option<NodeAuth>,
+    pub auth: Option<NodeAuth>,
     identity: Option<Identity>,
     /// Arrival time of the latest message per sender and receiving shard, which keeps messages in order.
-    arrivals: BTreeMap<(usize, usize), u64>,
-    turns: u64,
+    arrival_us: BTreeMap<(usize, usize), u64>,
+    steps: u64,
 }
 
 impl Node {
@@ -187,7 +187,7 @@ impl Node {
             disks: 0,
             snapshot: None,
             starts: 0,
-            placed: 0,
+            direct_writes: 0,
             summaries_compared: 0,
             watches: plan.watches,
             delay_us_max: 400,
@@ -213,13 +213,13 @@ impl Node {
             planted: plan.planted,
             hosts: Vec::new(),
             founders: plan.founders(),
-            judges: plan.rights,
+            authorizes: plan.acls,
             has_groups: plan.groups,
             balances: plan.balances,
-            door: None,
+            auth: None,
             identity: None,
-            arrivals: BTreeMap::new(),
-            turns: 0,
+            arrival_us: BTreeMap::new(),
+            steps: 0,
         }
     }
 
@@ -270,10 +270,10 @@ impl Node {
         };
         let wall_ms = self.now(self.queue.now_us()).wall_ms;
         let nodes = self.founders;
-        let recency = Arc::new(Freshness::new(self.judges));
-        self.door = Some(NodeAuth::new(recency.clone()));
+        let freshness = Arc::new(Freshness::new(self.authorizes));
+        self.auth = Some(NodeAuth::new(freshness.clone()));
         let setup = data_setup(self.number, nodes, &self.wal, &self.limits, shards, rng.next_u64(), wall_ms);
-        let mut setup = DataSetup { recency, ..setup };
+        let mut setup = DataSetup { recency: freshness, ..setup };
         setup.configs.extend(super::sharers::configs().filter(|_| self.has_groups));
         setup.configs.insert("auto.leader.rebalance.enable".to_owned(), self.balances.to_string());
         let scrub_rate = if self.scrubs { "3000000" } else { "0" };
@@ -314,7 +314,7 @@ impl Node {
                 running: BTreeMap::new(),
                 consumer,
             });
-            self.plan_turn(number, self.queue.now_us());
+            self.plan_step(number, self.queue.now_us());
         }
         Ok(())
     }
@@ -322,14 +322,21 @@ impl Node {
     /// Terminates the process and discards all its in-memory state.
     pub fn die(&mut self) {
         self.hosts.clear();
-        self.door = None;
-        self.arrivals.clear();
+        self.auth = None;
+        self.arrival_us.clear();
         self.queue.clear();
         self.paused = false;
     }
 
     /// Sends a client's request to its target shard. Requests on one connection stay in order.
-    pub fn ask(&mut self, connection: u64, to: ShardId, id: u64, request: Request, rng: &mut SmallRng) {
+    pub fn send_request(
+        &mut self,
+        connection: u64,
+        to: ShardId,
+        id: u64,
+        request: Request,
+        rng: &mut SmallRng,
+    ) {
         let origin = (connection % self.hosts.len() as u64) as usize;
         let call = Call { origin: ShardId(origin as u16), id };
         self.send(origin, usize::from(to.0), Event::Request { call, request }, rng);
@@ -341,7 +348,7 @@ impl Node {
     }
 
     /// Routes a message from another node, received on peer connection `link`, to its target shards.
-    pub fn peer_says(&mut self, link: usize, from: NodeId, message: PeerMessage, rng: &mut SmallRng) {
+    pub fn on_peer_message(&mut self, link: usize, from: NodeId, message: PeerMessage, rng: &mut SmallRng) {
         let shards = self.hosts.len() as u16;
         if shards == 0 {
             return;
@@ -388,14 +395,14 @@ impl Node {
     }
 
     /// Notifies a shard of an event on one of its own peer connections.
-    pub fn link_says(&mut self, shard: usize, link: usize, event: Event, rng: &mut SmallRng) {
+    pub fn on_link_event(&mut self, shard: usize, link: usize, event: Event, rng: &mut SmallRng) {
         if shard < self.hosts.len() {
             self.send(LINKS + link, shard, event, rng);
         }
     }
 
     /// Runs one step.
-    pub fn step(&mut self, step: Step, rng: &mut SmallRng, told: &mut Vec<Told>) {
+    pub fn step(&mut self, step: Step, rng: &mut SmallRng, node_outputs: &mut Vec<NodeOutput>) {
         match step {
             Step::Arrive(shard, event) => {
                 let now_ms = self.now(self.queue.now_us()).mono_ms;
@@ -403,7 +410,7 @@ impl Node {
                 if host.inbox.is_empty()
                     && let Some((id, reply)) = renew(&mut host.shard, &event, now_ms)
                 {
-                    return told.push(Told::Reply(id, reply));
+                    return node_outputs.push(NodeOutput::Reply(id, reply));
                 }
                 match self.step_us > 0
                     && event.is_urgent()
@@ -413,29 +420,30 @@ impl Node {
                     false => host.inbox.push_back(event),
                 }
                 let at_us = self.queue.now_us() + rng.random_range(0..60);
-                self.plan_turn(shard, at_us);
+                self.plan_step(shard, at_us);
             }
-            Step::Turn(shard, number) => self.turn(shard, number, rng, told),
-            Step::WriteTurn(..) if self.is_wal_hung => _ = self.queue.after(HUNG_RETRY_US, step),
+            Step::ShardStep(shard, number) => self.step_shard(shard, number, rng, node_outputs),
+            Step::WalWrite(..) if self.is_wal_hung => _ = self.queue.after(HUNG_RETRY_US, step),
             Step::RunJob(_, _, Job::File(_) | Job::Block(_) | Job::Integrity(_)) if self.are_files_hung => {
                 _ = self.queue.after(HUNG_RETRY_US, step)
             }
-            Step::WriteTurn(..) if self.queue.now_us() < self.stalled_until_us => {
+            Step::WalWrite(..) if self.queue.now_us() < self.stalled_until_us => {
                 self.queue.at(self.stalled_until_us, step);
             }
-            Step::WriteTurn(shard, turn) => self.write_turn(shard, turn, rng, told),
+            Step::WalWrite(shard, wal_write) => self.write_wal(shard, wal_write, rng, node_outputs),
             Step::RunJob(shard, id, job) => {
                 let disk = self.node_disk();
                 let (class, done) = (job.class(), job.run(&disk));
                 if self.disk.has_crashed() {
-                    return told
-                        .push(Told::Died("the machine crashed during a helper thread's job".to_owned()));
+                    return node_outputs.push(NodeOutput::Died(
+                        "the machine crashed during a helper thread's job".to_owned(),
+                    ));
                 }
                 let delay_us = self.delay(rng);
                 self.queue.after(delay_us, Step::Arrive(shard, Event::JobDone(id, done)));
                 self.queue.after(delay_us, Step::HelperFree(shard, class));
             }
-            Step::Come(coming) => told.push(Told::Came(coming)),
+            Step::Come(coming) => node_outputs.push(NodeOutput::Came(coming)),
             Step::HelperFree(shard, class) => {
                 if let Some(host) = self.hosts.get_mut(shard) {
                     *host.running.entry(class).or_default() -= 1;
@@ -485,18 +493,24 @@ impl Node {
         rng.random_range(20..=if slow { self.delay_us_max } else { 20 + self.delay_us_max / 10 })
     }
 
-    fn plan_turn(&mut self, shard: usize, at_us: u64) {
+    fn plan_step(&mut self, shard: usize, at_us: u64) {
         let Some(host) = self.hosts.get_mut(shard) else { return };
         let at_us = at_us.max(host.busy_until_us);
         if host.planned.is_some_and(|(planned_us, _)| planned_us <= at_us) {
             return;
         }
-        self.turns += 1;
-        let at_us = self.queue.at(at_us, Step::Turn(shard, self.turns));
-        host.planned = Some((at_us, self.turns));
+        self.steps += 1;
+        let at_us = self.queue.at(at_us, Step::ShardStep(shard, self.steps));
+        host.planned = Some((at_us, self.steps));
     }
 
-    fn turn(&mut self, shard: usize, number: u64, rng: &mut SmallRng, told: &mut Vec<Told>) {
+    fn step_shard(
+        &mut self,
+        shard: usize,
+        number: u64,
+        rng: &mut SmallRng,
+        node_outputs: &mut Vec<NodeOutput>,
+    ) {
         let now = self.now(self.queue.now_us());
         let Some(host) = self.hosts.get_mut(shard) else { return };
         if host.planned.is_none_or(|(_, planned)| planned != number) {
@@ -513,7 +527,7 @@ impl Node {
         if let Some(consumer) = &mut host.consumer {
             consumer.fetch(&mut host.shard, ShardId(shard as u16), now);
         }
-        let more = host.shard.turn(now);
+        let more = host.shard.step(now);
         if self.reports_inbox {
             host.shard.report_inbox(queued - host.inbox.len(), host.inbox.len());
         }
@@ -524,41 +538,49 @@ impl Node {
         let again = more || !host.inbox.is_empty();
         let due_ms = host.shard.next_deadline_ms().unwrap_or(u64::MAX).min(now.mono_ms + IDLE_WAIT_MS);
         let wait_us = if again { 5 } else { due_ms.saturating_sub(now.mono_ms).max(1) * 1_000 };
-        self.carry_out(shard, outputs, rng, told);
-        self.plan_turn(shard, self.queue.now_us() + wait_us);
+        self.execute(shard, outputs, rng, node_outputs);
+        self.plan_step(shard, self.queue.now_us() + wait_us);
     }
 
-    fn carry_out(&mut self, shard: usize, outputs: Outputs, rng: &mut SmallRng, told: &mut Vec<Told>) {
+    fn execute(
+        &mut self,
+        shard: usize,
+        outputs: Outputs,
+        rng: &mut SmallRng,
+        node_outputs: &mut Vec<NodeOutput>,
+    ) {
         if let Some(evidence) = outputs.outdated {
             let marked = outdated::mark(&self.disk, Path::new(DATA));
-            return told.push(Told::Died(format!("{OUTDATED}: {evidence}; marked: {marked:?}")));
+            return node_outputs
+                .push(NodeOutput::Died(format!("{OUTDATED}: {evidence}; marked: {marked:?}")));
         }
-        if let Some(why) = outputs.fatal {
-            return told.push(Told::Died(why));
+        if let Some(reason) = outputs.fatal {
+            return node_outputs.push(NodeOutput::Died(reason));
         }
-        if let Some(turn) = outputs.turn {
+        if let Some(wal_write) = outputs.turn {
             if self.planted == Some(Planted::DurableBeforeWrite) {
                 let delay_us = self.delay(rng);
-                self.queue.after(delay_us / 2, Step::Arrive(shard, Event::TurnDurable(turn.turn)));
-                self.queue.after(delay_us, Step::WriteTurn(shard, turn));
+                self.queue.after(delay_us / 2, Step::Arrive(shard, Event::TurnDurable(wal_write.turn)));
+                self.queue.after(delay_us, Step::WalWrite(shard, wal_write));
             } else {
                 let delay_us = self.delay(rng) + if self.caches { rng.random_range(0..3_000) } else { 0 };
-                self.queue.after(delay_us + self.slow_write_us, Step::WriteTurn(shard, turn));
+                self.queue.after(delay_us + self.slow_write_us, Step::WalWrite(shard, wal_write));
             }
         }
         for out in outputs.peer {
-            told.push(Told::Peer(shard, out));
+            node_outputs.push(NodeOutput::Peer(shard, out));
         }
-        told.extend(outputs.store.into_iter().map(|(id, request)| Told::Store(shard, id, request)));
+        node_outputs
+            .extend(outputs.store.into_iter().map(|(id, request)| NodeOutput::Store(shard, id, request)));
         if let Some((snapshot, changes)) = outputs.publish {
-            self.publish(shard, &snapshot, &changes, rng, told);
+            self.publish(shard, &snapshot, &changes, rng, node_outputs);
         }
         for (to, event) in outputs.messages {
             self.send(shard, usize::from(to.0), event, rng);
         }
         for (call, reply) in outputs.replies {
             if call.id != 0 {
-                told.push(Told::Reply(call.id, reply));
+                node_outputs.push(NodeOutput::Reply(call.id, reply));
             }
         }
         if let Some(host) = self.hosts.get_mut(shard) {
@@ -575,7 +597,7 @@ impl Node {
         snapshot: &Arc<Snapshot>,
         changes: &Arc<[Change]>,
         rng: &mut SmallRng,
-        told: &mut Vec<Told>,
+        node_outputs: &mut Vec<NodeOutput>,
     ) {
         self.snapshot = Some(snapshot.clone());
         for to in 0..self.hosts.len() {
@@ -585,7 +607,7 @@ impl Node {
         if identity.cluster_id.as_deref() != Some(id) {
             identity.cluster_id = Some(id.to_string());
             if let Err(error) = identity.store(&self.disk, Path::new(DATA)) {
-                told.push(Told::Died(format!("{CLUSTER_ID_STORE_FAILED}: {error}")));
+                node_outputs.push(NodeOutput::Died(format!("{CLUSTER_ID_STORE_FAILED}: {error}")));
             }
         }
     }
@@ -593,7 +615,7 @@ impl Node {
     /// Puts an event into a shard's mailbox. Events from one sender to one shard stay in order.
     fn send(&mut self, from: usize, to: usize, event: Event, rng: &mut SmallRng) {
         let at_us = self.queue.now_us() + rng.random_range(1..200);
-        let newest = self.arrivals.entry((from, to)).or_insert(0);
+        let newest = self.arrival_us.entry((from, to)).or_insert(0);
         let at_us = at_us.max(*newest);
         *newest = at_us;
         self.queue.at(at_us, Step::Arrive(to, event));
@@ -610,47 +632,53 @@ impl Node {
         }
     }
 
-    fn write_turn(&mut self, shard: usize, turn: TurnWrite, rng: &mut SmallRng, told: &mut Vec<Told>) {
-        self.placed += turn.placed.len() as u64;
+    fn write_wal(
+        &mut self,
+        shard: usize,
+        wal_write: TurnWrite,
+        rng: &mut SmallRng,
+        node_outputs: &mut Vec<NodeOutput>,
+    ) {
+        self.direct_writes += wal_write.placed.len() as u64;
         let written = match self.planted {
-            Some(Planted::TurnCutShort) => write_short(&self.disk, &turn),
+            Some(Planted::TurnCutShort) => write_short(&self.disk, &wal_write),
             _ => {
                 let disk = self.node_disk();
-                write_turn_blocking(&disk, &turn)
+                write_turn_blocking(&disk, &wal_write)
             }
         };
         if self.disk.has_crashed() {
-            return told.push(Told::Died("the machine crashed during a WAL write".to_owned()));
+            return node_outputs.push(NodeOutput::Died("the machine crashed during a WAL write".to_owned()));
         }
         match written {
             Err(error) if error.is_passing() && self.planted != Some(Planted::RefusedTurnPassedOver) => {
                 self.queue.after(rng.random_range(1..80), Step::Arrive(shard, Event::TurnRefused));
-                self.queue.after(TURN_RETRY_US, Step::WriteTurn(shard, turn));
+                self.queue.after(WRITE_RETRY_US, Step::WalWrite(shard, wal_write));
             }
             // The planted bug treats the rejected write as durable.
-            Err(error) if error.is_passing() => self.turn_durable(shard, turn.turn, rng),
+            Err(error) if error.is_passing() => self.on_wal_durable(shard, wal_write.turn, rng),
             Err(error) if self.planted != Some(Planted::WriteErrorIgnored) => {
-                told.push(Told::Died(error.to_string()));
+                node_outputs.push(NodeOutput::Died(error.to_string()));
             }
             _ if self.planted == Some(Planted::DurableBeforeWrite) => {}
-            _ => self.turn_durable(shard, turn.turn, rng),
+            _ => self.on_wal_durable(shard, wal_write.turn, rng),
         }
     }
 
-    fn turn_durable(&mut self, shard: usize, turn: WalWriteNumber, rng: &mut SmallRng) {
-        self.queue.after(rng.random_range(1..80), Step::Arrive(shard, Event::TurnDurable(turn)));
+    fn on_wal_durable(&mut self, shard: usize, wal_write: WalWriteNumber, rng: &mut SmallRng) {
+        self.queue.after(rng.random_range(1..80), Step::Arrive(shard, Event::TurnDurable(wal_write)));
     }
 }
 
 /// Performs a WAL write without its last sector, for [`Planted::TurnCutShort`].
-fn write_short(disk: &SimDisk, turn: &TurnWrite) -> Result<(), WalError> {
+fn write_short(disk: &SimDisk, wal_write: &TurnWrite) -> Result<(), WalError> {
     use chronik_wal::disk::Disk;
-    let bytes = turn.encode();
-    let kept = (128 + turn.body_len()).saturating_sub(512).next_multiple_of(512).min(bytes.len());
-    let written = disk
-        .open(&turn.path, OpenMode::ReadWrite)
-        .and_then(|file| file.write_all_at(&bytes[..kept], turn.position).and_then(|()| file.fdatasync()));
-    written.map_err(|source| WalError::Io { what: "write", path: turn.path.clone(), source })
+    let bytes = wal_write.encode();
+    let kept = (128 + wal_write.body_len()).saturating_sub(512).next_multiple_of(512).min(bytes.len());
+    let written = disk.open(&wal_write.path, OpenMode::ReadWrite).and_then(|file| {
+        file.write_all_at(&bytes[..kept], wal_write.position).and_then(|()| file.fdatasync())
+    });
+    written.map_err(|source| WalError::Io { what: "write", path: wal_write.path.clone(), source })
 }
 
 fn registration(identity: &Identity, start: u64) -> Broker {

@@ -8,7 +8,7 @@ use chronik_wal::records::{BatchBuilder, Records};
 use uuid::Uuid;
 
 /// A topic ID and a partition index.
-pub type Place = (Uuid, i32);
+pub type TopicPartition = (Uuid, i32);
 
 /// A record as it was read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -33,7 +33,7 @@ pub struct Sent {
     /// Number of records.
     pub count: u64,
     /// Destination partition.
-    pub place: Place,
+    pub topic_partition: TopicPartition,
     /// Timestamp of the first record. It increases by one per record.
     pub timestamp: i64,
     /// Producer ID and first sequence number, or `None` for a non-idempotent producer. The producer epoch is
@@ -71,7 +71,7 @@ impl Sent {
         builder = builder.compression(self.codec, CompressionLevels::default());
         for number in self.first..self.first + self.count {
             let timestamp = self.timestamp + (number - self.first) as i64;
-            let value = value(number, self.place);
+            let value = value(number, self.topic_partition);
             let number_bytes = number.to_be_bytes();
             if self.compacted {
                 let value = (!is_tombstone(number)).then_some(&value[..]);
@@ -81,22 +81,25 @@ impl Sent {
                 builder.push(timestamp, Some(&number_bytes), Some(&value));
             }
         }
-        let mut made = builder.build().expect("a small batch");
+        let mut created = builder.build().expect("a small batch");
         if self.codec != Compression::None && self.first.is_multiple_of(3) {
             // Some clients leave the maximum timestamp unset. Lookups by timestamp must still find the
             // records.
-            let info = batch::peek(&made).expect("a header");
-            batch::store_max_timestamp(&mut made, &BatchInfo { max_timestamp: batch::NO_TIMESTAMP, ..info });
+            let info = batch::peek(&created).expect("a header");
+            batch::store_max_timestamp(
+                &mut created,
+                &BatchInfo { max_timestamp: batch::NO_TIMESTAMP, ..info },
+            );
         }
-        made
+        created
     }
 }
 
 /// Returns the value of the record with this number.
-fn value(number: u64, place: Place) -> Vec<u8> {
+fn value(number: u64, topic_partition: TopicPartition) -> Vec<u8> {
     let mut bytes = Vec::new();
-    bytes.extend_from_slice(place.0.as_bytes());
-    bytes.extend_from_slice(&place.1.to_be_bytes());
+    bytes.extend_from_slice(topic_partition.0.as_bytes());
+    bytes.extend_from_slice(&topic_partition.1.to_be_bytes());
     let mut state = number.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
     let filler = 8 + state.rotate_left(17) % if number.is_multiple_of(17) { 6_000 } else { 300 };
     let start = bytes.len();
@@ -138,7 +141,11 @@ pub fn check_no_empty_batch(pieces: &[bytes::Bytes]) -> Result<(), String> {
 ///
 /// # Errors
 /// Describes the first invalid batch or record.
-pub fn read(pieces: &[bytes::Bytes], place: Place, is_compacted: bool) -> Result<Vec<Seen>, String> {
+pub fn read(
+    pieces: &[bytes::Bytes],
+    topic_partition: TopicPartition,
+    is_compacted: bool,
+) -> Result<Vec<Seen>, String> {
     let mut seen = Vec::new();
     let mut next = None;
     for piece in pieces {
@@ -152,14 +159,19 @@ pub fn read(pieces: &[bytes::Bytes], place: Place, is_compacted: bool) -> Result
             }
             next = Some(info.next_offset().0);
             batch::check_crc(bytes).map_err(|error| format!("batch {}: {error}", info.base_offset))?;
-            read_batch(bytes, place, info.leader_epoch.0, &mut seen)
+            read_batch(bytes, topic_partition, info.leader_epoch.0, &mut seen)
                 .map_err(|e| format!("batch {}: {e}", info.base_offset))?;
         }
     }
     Ok(seen)
 }
 
-fn read_batch(bytes: &[u8], place: Place, epoch: i32, seen: &mut Vec<Seen>) -> Result<(), String> {
+fn read_batch(
+    bytes: &[u8],
+    topic_partition: TopicPartition,
+    epoch: i32,
+    seen: &mut Vec<Seen>,
+) -> Result<(), String> {
     let text = |error: BatchError| error.to_string();
     let mut batch_bytes = bytes.len() as u64;
     for record in &Records::open(bytes, &DecompressCaps::default()).map_err(text)? {
@@ -170,7 +182,7 @@ fn read_batch(bytes: &[u8], place: Place, epoch: i32, seen: &mut Vec<Seen>) -> R
         let number = number.ok_or("a record without a number")?;
         let is_compacted = record.key == Some(&[key_of(number)]);
         let deletes = is_compacted && is_tombstone(number);
-        if record.value != (!deletes).then(|| value(number, place)).as_deref() {
+        if record.value != (!deletes).then(|| value(number, topic_partition)).as_deref() {
             return Err(format!("record {number} has a wrong value, or was sent to another partition"));
         }
         let offset = record.offset.0;

@@ -104,7 +104,7 @@ impl World {
             return Ok(());
         };
         let directory = replica.directory();
-        self.check_restore(replica).map_err(|why| format!("a restore of {directory} {why}"))?;
+        self.check_restore(replica).map_err(|reason| format!("a restore of {directory} {reason}"))?;
         let unreadable = list.rows().first().map(|row| row.key).filter(|_| hides_footer);
         for orphan in self.store.audit(directory, list, replica.log_start, unreadable).orphans {
             self.count("orphans deleted");
@@ -141,10 +141,12 @@ impl World {
             return Err(format!("{path} belongs to a deleted topic, but was not deleted"));
         }
         for replica in self.listed_replicas() {
-            let failed = |why| format!("a restore of {}-{} {why}", replica.name.topic, replica.name.index);
+            let failed =
+                |reason| format!("a restore of {}-{} {reason}", replica.name.topic, replica.name.index);
             self.check_restore(replica).map_err(failed)?;
             if self.is_compacted((replica.name.topic_id, replica.name.index)) {
-                self.check_replay(replica).map_err(|why| failed(format!("has wrong records: {why}")))?;
+                self.check_replay(replica)
+                    .map_err(|reason| failed(format!("has wrong records: {reason}")))?;
             }
         }
         Ok(())
@@ -152,7 +154,7 @@ impl World {
 
     /// Checks that the log which a restore builds from a backup has the latest value of each key.
     fn check_replay(&self, replica: &Partition) -> Result<(), String> {
-        let (directory, place) = (replica.directory(), (replica.name.topic_id, replica.name.index));
+        let (directory, topic_partition) = (replica.directory(), (replica.name.topic_id, replica.name.index));
         let ((point, audit), mut log) = (self.store.restore_point(directory, true), Vec::new());
         for row in audit.present {
             let footer = self.store.footer(directory, &row.key).ok_or("a footer is corrupt")?;
@@ -160,9 +162,13 @@ impl World {
             let offsets = row.from.max(point.log_start)..row.next();
             log.extend(
                 batches_to_replay(body, offsets, &footer.aborted, LeaderEpoch(0))
-                    .map_err(|why| why.to_string())?,
+                    .map_err(|reason| reason.to_string())?,
             );
         }
-        self.model.check_compacted(place, replica.last_stable_offset().0, &read(&log, place, false)?)
+        self.model.check_compacted(
+            topic_partition,
+            replica.last_stable_offset().0,
+            &read(&log, topic_partition, false)?,
+        )
     }
 }

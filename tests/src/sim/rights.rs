@@ -19,9 +19,9 @@ use chronik_wal::types::ShardId;
 use rand::Rng;
 
 use super::admin::TIMEOUT_MS;
-use super::clients::Asked;
-use super::door::{MECHANISM, SUPER_USER, Verdict, password_text};
-use super::faults::ASKED_US_MAX;
+use super::clients::PendingRequest;
+use super::door::{Decision, MECHANISM, SUPER_USER, password_text};
+use super::faults::REQUEST_US_MAX;
 use super::world::{Phase, World, WorldEvent};
 use crate::topics::text;
 
@@ -52,7 +52,7 @@ pub enum Fact {
 #[derive(Clone, Copy, Debug)]
 struct Change {
     to: u32,
-    asked_us: u64,
+    requested_us: u64,
     /// Time of the acknowledgement. `None` while the outcome is unknown.
     acknowledged_us: Option<u64>,
 }
@@ -86,15 +86,15 @@ impl History {
 
 /// The known state of the users and their permissions.
 #[derive(Debug, Default)]
-pub struct Rights {
+pub struct Permissions {
     facts: BTreeMap<Fact, History>,
     /// Every password that each user has had.
     passwords: BTreeMap<&'static str, Vec<Credential>>,
     /// Time of the last response to a change.
-    told_us: u64,
+    responded_us: u64,
 }
 
-impl Rights {
+impl Permissions {
     fn possible(&self, fact: Fact, from_us: u64) -> Vec<u32> {
         self.facts.get(&fact).map_or_else(|| vec![0], |history| history.possible(from_us))
     }
@@ -112,7 +112,7 @@ pub struct UserRequest {
 
 impl World {
     /// Grants or revokes a random permission, or changes a password.
-    pub(super) fn change_rights(&mut self) {
+    pub(super) fn change_permissions(&mut self) {
         let user = USERS[self.rng.random_range(0..USERS.len())];
         let operation = OPERATIONS[self.rng.random_range(0..OPERATIONS.len())];
         let fact = match self.rng.random_range(0..5) {
@@ -121,7 +121,7 @@ impl World {
             _ => Fact::Binding(user, operation, Permission::Deny),
         };
         let now_us = self.now_us();
-        let history = self.rights.facts.entry(fact).or_default();
+        let history = self.permissions.facts.entry(fact).or_default();
         let newest = history.newest();
         let opens = match fact {
             Fact::Binding(_, _, Permission::Deny) => newest == 1,
@@ -143,17 +143,24 @@ impl World {
         };
         let Some(target) = self.some_shard_0() else { return };
         self.count("rights changed");
-        if let Some(history) = self.rights.facts.get_mut(&fact) {
-            history.changes.push(Change { to, asked_us: now_us, acknowledged_us: None });
+        if let Some(history) = self.permissions.facts.get_mut(&fact) {
+            history.changes.push(Change { to, requested_us: now_us, acknowledged_us: None });
             history.busy_until_us = u64::MAX;
         }
         let request = Request::Controller { request: Box::new(request), timeout_ms: TIMEOUT_MS };
-        self.ask(target, Vec::new(), 2, Asked::Rights(fact), u64::from(TIMEOUT_MS), request);
+        self.send_request(
+            target,
+            Vec::new(),
+            2,
+            PendingRequest::Permissions(fact),
+            u64::from(TIMEOUT_MS),
+            request,
+        );
     }
 
     /// Returns a request that changes or deletes a user's password, with the new password number.
     fn password_change(&mut self, user: &'static str, newest: u32) -> (u32, ControllerRequest) {
-        let passwords = self.rights.passwords.entry(user).or_default();
+        let passwords = self.permissions.passwords.entry(user).or_default();
         let goes = newest > 0 && self.rng.random_bool(0.5);
         let (to, credential) = match goes {
             true => (0, None),
@@ -180,8 +187,8 @@ impl World {
             reply => return Err(format!("unexpected response to a change of {fact:?}: {reply:?}")),
         };
         let now_us = self.now_us();
-        self.rights.told_us = now_us;
-        let Some(history) = self.rights.facts.get_mut(&fact) else { return Ok(()) };
+        self.permissions.responded_us = now_us;
+        let Some(history) = self.permissions.facts.get_mut(&fact) else { return Ok(()) };
         match code {
             // RESOURCE_NOT_FOUND: an earlier attempt that got no response has already removed the password.
             0 | 91 => {
@@ -198,7 +205,7 @@ impl World {
                 history.changes.pop();
             }
             // NOT_CONTROLLER, REQUEST_TIMED_OUT.
-            41 | 7 => self.rights_not_decided(fact),
+            41 | 7 => self.permissions_not_decided(fact),
             code => return Err(format!("a change of {fact:?} was rejected with error code {code}")),
         }
         Ok(())
@@ -206,15 +213,16 @@ impl World {
 
     /// Handles a change with an unknown outcome. The next change waits until this one can no longer take
     /// effect.
-    pub(super) fn rights_not_decided(&mut self, fact: Fact) {
-        if let Some(history) = self.rights.facts.get_mut(&fact) {
-            history.busy_until_us = history.changes.last().map_or(0, |change| change.asked_us + ASKED_US_MAX);
+    pub(super) fn permissions_not_decided(&mut self, fact: Fact) {
+        if let Some(history) = self.permissions.facts.get_mut(&fact) {
+            history.busy_until_us =
+                history.changes.last().map_or(0, |change| change.requested_us + REQUEST_US_MAX);
         }
     }
 
     /// If the request needs a permission, sends it on behalf of a random user and returns `None`. The
     /// receiving node then authorizes it. Returns any other request unchanged, for the caller to send.
-    pub(super) fn ask_as_user(
+    pub(super) fn send_as_user(
         &mut self,
         node: usize,
         connection: u64,
@@ -227,7 +235,7 @@ impl World {
             Request::Fetch(_) | Request::FetchFrom { .. } => Operation::Read,
             _ => return Some(request),
         };
-        if !self.plan.rights || self.phase != Phase::Work {
+        if !self.plan.acls || self.phase != Phase::Work {
             return Some(request);
         }
         // Send most requests as the super user, so that the run makes progress.
@@ -240,11 +248,11 @@ impl World {
     /// Authorizes a request that has arrived at a node, and then forwards or rejects it.
     pub(super) fn authorize_request(&mut self, node: usize, coming: UserRequest) -> Result<(), String> {
         let UserRequest { id, connection, to, request, user, operation } = coming;
-        let verdict = self.judge(node, user, operation)?;
-        self.trace(id << 3 ^ verdict_number(verdict));
-        if let Verdict::Served(_) = verdict {
+        let decision = self.decide(node, user, operation)?;
+        self.trace(id << 3 ^ decision_number(decision));
+        if let Decision::Served(_) = decision {
             let Self { nodes, rng, .. } = self;
-            nodes[node].ask(connection, to, id, request, rng);
+            nodes[node].send_request(connection, to, id, request, rng);
             return Ok(());
         }
         let delay_us = self.rng.random_range(10..400);
@@ -255,87 +263,87 @@ impl World {
     /// Checks whether a random node authorizes a random user. This is cheaper than a full request, so revoked
     /// permissions are tested often.
     pub(super) fn probe_authorization(&mut self) -> Result<(), String> {
-        if !self.plan.rights || self.phase != Phase::Work {
+        if !self.plan.acls || self.phase != Phase::Work {
             return Ok(());
         }
         let node = self.rng.random_range(0..self.plan.nodes);
         let user = USERS[self.rng.random_range(0..USERS.len())];
         let operation = OPERATIONS[self.rng.random_range(0..OPERATIONS.len())];
         if self.nodes[node].is_up() && !self.nodes[node].paused {
-            self.judge(node, user, operation)?;
+            self.decide(node, user, operation)?;
         }
         Ok(())
     }
 
     /// Returns a node's authorization decision for a user, after checking it against the known permissions.
-    fn judge(&mut self, node: usize, user: &'static str, operation: Operation) -> Result<Verdict, String> {
+    fn decide(&mut self, node: usize, user: &'static str, operation: Operation) -> Result<Decision, String> {
         let now = self.nodes[node].now(self.now_us());
-        let passwords = self.rights.passwords.get(user).map_or(&[][..], Vec::as_slice);
+        let passwords = self.permissions.passwords.get(user).map_or(&[][..], Vec::as_slice);
         let host = &mut self.nodes[node];
-        let Some((door, snapshot)) = host.door.as_mut().zip(host.snapshot.as_ref()) else {
+        let Some((auth, snapshot)) = host.auth.as_mut().zip(host.snapshot.as_ref()) else {
             return Err(format!("node {node} got a request but is not running"));
         };
-        let verdict = door.judge(user, passwords, operation, "any", &snapshot.security, now);
-        self.count(match verdict {
-            Verdict::Served(_) => "served",
-            Verdict::LogsIn => "logins",
-            Verdict::Unknown | Verdict::Refused => "refused",
-            Verdict::Outdated => "refused for want of news",
+        let decision = auth.authorize(user, passwords, operation, "any", &snapshot.security, now);
+        self.count(match decision {
+            Decision::Served(_) => "served",
+            Decision::LogsIn => "logins",
+            Decision::Unknown | Decision::Denied => "refused",
+            Decision::Outdated => "refused for want of news",
         });
         if self.must_be_recent(node) {
             self.count("judged without trouble");
         }
-        self.check_verdict(node, user, operation, verdict)?;
-        Ok(verdict)
+        self.check_decision(node, user, operation, decision)?;
+        Ok(decision)
     }
 
-    fn check_verdict(
+    fn check_decision(
         &mut self,
         node: usize,
         user: &'static str,
         operation: Operation,
-        verdict: Verdict,
+        decision: Decision,
     ) -> Result<(), String> {
         let from_us = self.now_us().saturating_sub(HOLD_US);
-        let may_be = |fact, value: u32| self.rights.possible(fact, from_us).contains(&value);
+        let may_be = |fact, value: u32| self.permissions.possible(fact, from_us).contains(&value);
         let (allow, deny) = (
             Fact::Binding(user, operation, Permission::Allow),
             Fact::Binding(user, operation, Permission::Deny),
         );
-        let is_right = match verdict {
-            _ if user == SUPER_USER => matches!(verdict, Verdict::Served(_)),
-            Verdict::Served(password) => {
+        let is_right = match decision {
+            _ if user == SUPER_USER => matches!(decision, Decision::Served(_)),
+            Decision::Served(password) => {
                 may_be(Fact::Password(user), password) && may_be(allow, 1) && may_be(deny, 0)
             }
-            Verdict::Refused => may_be(allow, 0) || may_be(deny, 1),
+            Decision::Denied => may_be(allow, 0) || may_be(deny, 1),
             // A node that has no fresh metadata yet may report an existing user as unknown.
-            Verdict::Unknown => may_be(Fact::Password(user), 0) || !self.is_recent(node),
-            Verdict::LogsIn => true,
-            Verdict::Outdated => !self.must_be_recent(node),
+            Decision::Unknown => may_be(Fact::Password(user), 0) || !self.is_recent(node),
+            Decision::LogsIn => true,
+            Decision::Outdated => !self.must_be_recent(node),
         };
         if is_right {
             return Ok(());
         }
         let known: Vec<_> = [Fact::Password(user), allow, deny]
             .into_iter()
-            .map(|fact| (fact, self.rights.facts.get(&fact).map(|history| &history.changes)))
+            .map(|fact| (fact, self.permissions.facts.get(&fact).map(|history| &history.changes)))
             .collect();
-        Err(format!("node {node} decided {verdict:?} for {user} and operation {operation}: {known:?}"))
+        Err(format!("node {node} decided {decision:?} for {user} and operation {operation}: {known:?}"))
     }
 
     /// Whether a node's metadata is fresh enough to authorize clients.
     fn is_recent(&self, node: usize) -> bool {
         let now = self.nodes[node].now(self.now_us());
-        self.nodes[node].door.as_ref().is_some_and(|door| door.is_recent(now))
+        self.nodes[node].auth.as_ref().is_some_and(|auth| auth.is_recent(now))
     }
 
     /// Checks that every node has every user's current permissions after the faults have ended. Returns false
     /// while a node may still be catching up.
-    pub(super) fn rights_are_known(&mut self) -> Result<bool, String> {
-        if !self.plan.rights {
+    pub(super) fn permissions_are_known(&mut self) -> Result<bool, String> {
+        if !self.plan.acls {
             return Ok(true);
         }
-        if self.now_us() < self.rights.told_us + PUBLISHED_US {
+        if self.now_us() < self.permissions.responded_us + PUBLISHED_US {
             return Ok(false);
         }
         for node in 0..self.plan.nodes {
@@ -349,7 +357,7 @@ impl World {
             }
         }
         // Every acknowledged change must be visible by now, however recent it is.
-        for history in self.rights.facts.values_mut() {
+        for history in self.permissions.facts.values_mut() {
             history
                 .changes
                 .iter_mut()
@@ -360,8 +368,8 @@ impl World {
             for (user, operation) in
                 USERS.into_iter().flat_map(|user| OPERATIONS.map(|operation| (user, operation)))
             {
-                if self.judge(node, user, operation)? == Verdict::LogsIn {
-                    self.judge(node, user, operation)?;
+                if self.decide(node, user, operation)? == Decision::LogsIn {
+                    self.decide(node, user, operation)?;
                 }
             }
         }
@@ -394,12 +402,12 @@ fn binding_change(
     (0, ControllerRequest::DeleteAcls(request))
 }
 
-fn verdict_number(verdict: Verdict) -> u64 {
-    match verdict {
-        Verdict::Served(_) => 1,
-        Verdict::LogsIn => 2,
-        Verdict::Unknown => 3,
-        Verdict::Refused => 4,
-        Verdict::Outdated => 5,
+fn decision_number(decision: Decision) -> u64 {
+    match decision {
+        Decision::Served(_) => 1,
+        Decision::LogsIn => 2,
+        Decision::Unknown => 3,
+        Decision::Denied => 4,
+        Decision::Outdated => 5,
     }
 }

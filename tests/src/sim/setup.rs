@@ -123,7 +123,7 @@ pub struct RunPlan {
     /// Leadership returns to preferred replicas, and must have done so at the end.
     pub balances: bool,
     /// Some batches are large and are written directly to their partition files.
-    pub places: bool,
+    pub direct_writes: bool,
     /// Partitions with large batches use the segment pool: new segments reuse the files of deleted segments.
     pub pools: bool,
     /// Fetches from files trigger read-ahead.
@@ -147,7 +147,7 @@ pub struct RunPlan {
     /// The fault of a run in the liveness mode.
     pub lasting: Option<super::LastingFault>,
     /// Users need permissions, which are granted and revoked during the run.
-    pub rights: bool,
+    pub acls: bool,
     /// The run has a consumer group that uses the new protocol, and a share group.
     pub groups: bool,
     /// With `groups`: members reject some records, and the share group has a dead-letter topic.
@@ -194,7 +194,7 @@ impl RunPlan {
             recreates: true,
             small_limits: false,
             balances: false,
-            places: false,
+            direct_writes: false,
             pools: false,
             reads_ahead: false,
             watches_space: false,
@@ -205,7 +205,7 @@ impl RunPlan {
             incident: None,
             forges_old_reports: false,
             lasting: None,
-            rights: false,
+            acls: false,
             groups: false,
             dead_letters: false,
             watches: false,

@@ -26,7 +26,7 @@ use kafka_protocol::messages::create_topics_request::{CreatableTopic, CreatableT
 use kafka_protocol::messages::{CreateTopicsRequest, DeleteGroupsRequest};
 use rand::Rng;
 
-use super::clients::{Asked, Target};
+use super::clients::{PendingRequest, Target};
 use super::consumers::SESSION_US;
 use super::dead_letters::{self, DeadLetters};
 use super::setup::{WALL_START_MS, node_number};
@@ -37,7 +37,7 @@ use crate::topics::{GROUP_RESOURCE, alteration, text};
 /// Name of both the topic and the share group.
 pub const TOPIC: &str = "queue";
 pub const PARTITIONS: usize = 4;
-pub const ASK_MS: u64 = 10_000;
+pub const REQUEST_TIMEOUT_MS: u64 = 10_000;
 /// Number of partitions that receive records, starting from partition 0.
 pub(super) const USED: usize = 2;
 /// The value of every record.
@@ -76,7 +76,7 @@ pub struct ShareConsumers {
     hands: BTreeMap<usize, Option<Vec<i64>>>,
     pub(super) partitions: [Partition; USED],
     pub(super) letters: DeadLetters,
-    is_making: bool,
+    is_creating: bool,
     is_assigned: bool,
     is_deleted: bool,
 }
@@ -103,7 +103,7 @@ pub(super) struct Record {
 #[derive(Clone, Debug)]
 pub enum ShareConsumerRequest {
     /// A metadata change that the members need.
-    Make,
+    Create,
     /// A batch for a partition, with the partition's `lost_count`.
     Produce(usize, usize),
     /// A fetch in which a member also accepts these offsets, with the partition's `lost_count`.
@@ -155,24 +155,34 @@ impl World {
             Some(name) => ControllerRequest::AutoCreate(vec![name.to_owned()]),
         };
         self.consumers.troubled_us = self.now_us();
-        let target = self.some_shard_0().filter(|_| !std::mem::replace(&mut self.sharers.is_making, true))?;
-        let request = Request::Controller { request: Box::new(request), timeout_ms: ASK_MS as u32 };
-        self.ask(target, Vec::new(), 14, Asked::ShareTestMember(ShareConsumerRequest::Make), ASK_MS, request);
+        let target = self
+            .some_shard_0()
+            .filter(|_| !std::mem::replace(&mut self.share_consumers.is_creating, true))?;
+        let request =
+            Request::Controller { request: Box::new(request), timeout_ms: REQUEST_TIMEOUT_MS as u32 };
+        self.send_request(
+            target,
+            Vec::new(),
+            14,
+            PendingRequest::ShareTestMember(ShareConsumerRequest::Create),
+            REQUEST_TIMEOUT_MS,
+            request,
+        );
         None
     }
 
     /// Runs one action of a random member.
     pub(super) fn sharer_step(&mut self) {
         let Some(topic_id) = self.queue_id() else { return };
-        let asked = Asked::ShareTestMember(ShareConsumerRequest::Group);
-        if !self.sharers.is_assigned {
-            let beat = ShareHeartbeat {
+        let pending_request = PendingRequest::ShareTestMember(ShareConsumerRequest::Group);
+        if !self.share_consumers.is_assigned {
+            let heartbeat = ShareHeartbeat {
                 group_id: TOPIC.into(),
                 member_id: "first".into(),
                 topic_names: Some(vec![TOPIC.into()]),
                 ..Default::default()
             };
-            return self.ask_modern(asked, ModernRequest::ShareGroupHeartbeat(beat));
+            return self.send_modern_request(pending_request, ModernRequest::ShareGroupHeartbeat(heartbeat));
         }
         let member = self.rng.random_range(0..2 * USED);
         let leader = self.random_snapshot().and_then(|snapshot| {
@@ -184,8 +194,8 @@ impl World {
             (0..9, Some(leader)) => self.fetch_shared(member, leader),
             _ => {
                 let groups = vec![DescribeShareOffsetsGroup { group_id: TOPIC.into(), topics: None }];
-                self.ask_modern(
-                    asked,
+                self.send_modern_request(
+                    pending_request,
                     ModernRequest::DescribeShareGroupOffsets(DescribeShareOffsets { groups }),
                 );
             }
@@ -205,13 +215,23 @@ impl World {
         };
         let request =
             Request::Produce(ProduceSlice { acks: Acks::All, timeout_ms: 5_000, items: vec![item] });
-        let ask = ShareConsumerRequest::Produce(partition, self.sharers.partitions[partition].lost_count);
-        self.ask(to, vec![to.group], 14, Asked::ShareTestMember(ask), ASK_MS, request);
+        let operation =
+            ShareConsumerRequest::Produce(partition, self.share_consumers.partitions[partition].lost_count);
+        self.send_request(
+            to,
+            vec![to.group],
+            14,
+            PendingRequest::ShareTestMember(operation),
+            REQUEST_TIMEOUT_MS,
+            request,
+        );
     }
 
     fn fetch_shared(&mut self, member: usize, to: Target) {
-        let Some(hand) = self.sharers.hands.entry(member).or_insert(Some(Vec::new())).take() else { return };
-        let partition = &mut self.sharers.partitions[member % USED];
+        let Some(hand) = self.share_consumers.hands.entry(member).or_insert(Some(Vec::new())).take() else {
+            return;
+        };
+        let partition = &mut self.share_consumers.partitions[member % USED];
         let (mut acknowledged, mut accepted) = (Vec::new(), Vec::new());
         for offset in hand {
             let kind = match self.rng.random_range(0..10) {
@@ -232,7 +252,7 @@ impl World {
             });
         }
         let budget = Budget::new(self.rng.random_range(1..8), 1 << 20);
-        let wish = Wish {
+        let fetch_params = Wish {
             only_waits: false,
             min_bytes: 1,
             max_wait_ms: self.rng.random_range(0..100),
@@ -245,26 +265,29 @@ impl World {
             group: TOPIC.into(),
             holder: Holder { member: member.to_string().into(), session: 1 },
             items,
-            wish: Some(wish),
+            wish: Some(fetch_params),
         };
-        let asked =
-            Asked::ShareTestMember(ShareConsumerRequest::Fetch(member, accepted, partition.lost_count));
-        self.ask(
+        let pending_request = PendingRequest::ShareTestMember(ShareConsumerRequest::Fetch(
+            member,
+            accepted,
+            partition.lost_count,
+        ));
+        self.send_request(
             to,
             vec![to.group],
             member as u64,
-            asked,
-            ASK_MS,
+            pending_request,
+            REQUEST_TIMEOUT_MS,
             Request::Share(Box::new(ShareRequest::Serve(slice))),
         );
     }
 
-    pub(super) fn sharer_not_decided(&mut self, ask: &ShareConsumerRequest) {
-        match ask {
-            ShareConsumerRequest::Make => self.sharers.is_making = false,
+    pub(super) fn sharer_not_decided(&mut self, operation: &ShareConsumerRequest) {
+        match operation {
+            ShareConsumerRequest::Create => self.share_consumers.is_creating = false,
             ShareConsumerRequest::Fetch(member, ..) => {
-                self.sharers.hands.remove(member);
-                self.sharers.partitions[member % USED].lost_count += 1;
+                self.share_consumers.hands.remove(member);
+                self.share_consumers.partitions[member % USED].lost_count += 1;
             }
             ShareConsumerRequest::Produce(..)
             | ShareConsumerRequest::Group
@@ -275,37 +298,38 @@ impl World {
     /// Checks a response to a member.
     pub(super) fn check_share_response(
         &mut self,
-        ask: ShareConsumerRequest,
-        asked_us: u64,
+        operation: ShareConsumerRequest,
+        requested_us: u64,
         reply: Reply,
     ) -> Result<(), String> {
-        match (ask, reply) {
+        match (operation, reply) {
             (ShareConsumerRequest::Produce(partition, lost_before), Reply::Produce(outcomes))
                 if outcomes[0].error == ErrorCode::None =>
             {
                 let (first, records) =
-                    (outcomes[0].base_offset.0, &mut self.sharers.partitions[partition].records);
+                    (outcomes[0].base_offset.0, &mut self.share_consumers.partitions[partition].records);
                 for offset in first..first + BATCH_RECORDS {
                     records.entry(offset).or_insert(Record { lost_before, ..Record::default() });
                 }
             }
             (ShareConsumerRequest::Fetch(member, accepted, lost_before), Reply::Share(rows)) => {
                 let now_us = self.now_us();
-                let partition = &mut self.sharers.partitions[member % USED];
-                partition.lost_count +=
-                    usize::from(!rows[0].fault.is_none() || now_us + 1_000 >= asked_us + WRITE_TIMEOUT_US);
+                let partition = &mut self.share_consumers.partitions[member % USED];
+                partition.lost_count += usize::from(
+                    !rows[0].fault.is_none() || now_us + 1_000 >= requested_us + WRITE_TIMEOUT_US,
+                );
                 for offset in accepted.into_iter().filter(|_| rows[0].acknowledge_fault.is_none()) {
                     partition.records.entry(offset).or_default().accepted_us.get_or_insert(now_us);
                 }
-                self.delivered(member, asked_us, lost_before, &rows[0])?;
+                self.delivered(member, requested_us, lost_before, &rows[0])?;
             }
             (ShareConsumerRequest::DeadLetters, Reply::Fetch(outcomes)) => {
                 self.dead_letters_read(&outcomes[0])?
             }
             (_, Reply::Group(response)) => match *response {
-                GroupResponse::Modern(ModernResponse::ShareGroupHeartbeat(answer)) => {
-                    self.sharers.is_assigned |=
-                        answer.assignment.is_some_and(|given| !given.topics.is_empty())
+                GroupResponse::Modern(ModernResponse::ShareGroupHeartbeat(result)) => {
+                    self.share_consumers.is_assigned |=
+                        result.assignment.is_some_and(|given| !given.topics.is_empty())
                 }
                 GroupResponse::Modern(ModernResponse::DescribeShareGroupOffsets(all)) => {
                     all.groups[0]
@@ -315,12 +339,12 @@ impl World {
                         .take(USED)
                         .try_for_each(|row| self.check_start_offset(row))?;
                 }
-                GroupResponse::DeleteGroups(answer) => {
-                    self.sharers.is_deleted |= [0, 69].contains(&answer.results[0].error_code)
+                GroupResponse::DeleteGroups(result) => {
+                    self.share_consumers.is_deleted |= [0, 69].contains(&result.results[0].error_code)
                 }
                 other => return Err(format!("{other:?}")),
             },
-            (ask, _) => self.sharer_not_decided(&ask),
+            (operation, _) => self.sharer_not_decided(&operation),
         }
         Ok(())
     }
@@ -328,7 +352,7 @@ impl World {
     fn delivered(
         &mut self,
         member: usize,
-        asked_us: u64,
+        requested_us: u64,
         lost_before: usize,
         delivery: &Delivery,
     ) -> Result<(), String> {
@@ -341,10 +365,10 @@ impl World {
             (range.first_offset..=range.last_offset).map(|offset| (offset, range.delivery_count))
         }) {
             self.count(if count == limit { "delivered for the last time" } else { "delivered" });
-            let record = self.sharers.partitions[member % USED].records.entry(offset).or_default();
+            let record = self.share_consumers.partitions[member % USED].records.entry(offset).or_default();
             if count > limit
                 || !sent.contains(&offset)
-                || record.accepted_us.is_some_and(|at_us| at_us < asked_us)
+                || record.accepted_us.is_some_and(|at_us| at_us < requested_us)
                 || !record.counts.insert(count)
             {
                 return Err(format!(
@@ -355,25 +379,25 @@ impl World {
             record.lost_before = lost_before;
             hand.push(offset);
         }
-        self.sharers.hands.insert(member, Some(hand));
+        self.share_consumers.hands.insert(member, Some(hand));
         Ok(())
     }
 
     fn check_start_offset(&mut self, row: &Start) -> Result<(), String> {
         let (limit, number) = (self.deliveries_max() as usize, row.partition as usize);
-        let under_way = self
-            .sharers
+        let in_progress = self
+            .share_consumers
             .hands
             .iter()
             .filter(|(member, hand)| *member % USED == number && hand.is_none())
             .count();
-        let partition = &mut self.sharers.partitions[number];
+        let partition = &mut self.share_consumers.partitions[number];
         partition.start = partition.start.max(row.start_offset);
         let is_lost = |record: &Record| {
             let seen = record.counts.last().map_or(0, |count| *count as usize);
             !record.may_be_accepted
                 && !record.may_be_rejected
-                && seen + under_way + partition.lost_count - record.lost_before < limit
+                && seen + in_progress + partition.lost_count - record.lost_before < limit
         };
         let lost = partition.records.range(..partition.start).find(|(_, record)| is_lost(record));
         lost.map_or(Ok(()), |lost| {
@@ -383,20 +407,20 @@ impl World {
 
     /// Returns whether all records have been processed and the share group has been deleted. Called after the
     /// faults have ended.
-    pub(super) fn sharers_are_done(&mut self) -> bool {
+    pub(super) fn share_consumers_are_done(&mut self) -> bool {
         let has_more =
-            self.sharers.partitions.iter().any(|one| one.records.range(one.start..).next().is_some());
+            self.share_consumers.partitions.iter().any(|one| one.records.range(one.start..).next().is_some());
         if has_more {
             self.sharer_step();
-        } else if !self.sharers.is_deleted && self.pending.is_empty() {
+        } else if !self.share_consumers.is_deleted && self.pending.is_empty() {
             let request = DeleteGroupsRequest::default().with_groups_names(vec![text(TOPIC).into()]);
-            self.ask_coordinator_of(
+            self.send_to_coordinator_of(
                 TOPIC,
-                Asked::ShareTestMember(ShareConsumerRequest::Group),
+                PendingRequest::ShareTestMember(ShareConsumerRequest::Group),
                 RequestKind::DeleteGroups(request),
                 1,
             );
         }
-        self.sharers.is_deleted
+        self.share_consumers.is_deleted
     }
 }

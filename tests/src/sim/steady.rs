@@ -21,13 +21,13 @@ impl World {
     pub(super) fn note_troubles(&mut self) {
         let now_us = self.now_us();
         for (number, node) in self.nodes.iter().enumerate() {
-            let is_well = node.is_up()
+            let is_ok = node.is_up()
                 && !node.paused
                 && (node.disks == 0 || votes_on_metadata(node))
                 && !self.network.is_cut_somewhere(number)
                 && !self.active_faults.has_bad_disk(number);
             let steady = &mut self.steady[number];
-            if !is_well || steady.run != node.starts {
+            if !is_ok || steady.run != node.starts {
                 *steady = Steady { since_us: now_us, run: node.starts };
             }
         }

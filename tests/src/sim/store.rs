@@ -130,7 +130,7 @@ impl World {
             self.execute(request)?
         };
         if self.nodes[node].starts == starts {
-            self.nodes[node].link_says(shard, STORE_LINK, Event::StoreDone(id, result), &mut self.rng);
+            self.nodes[node].on_link_event(shard, STORE_LINK, Event::StoreDone(id, result), &mut self.rng);
         }
         Ok(())
     }

@@ -11,24 +11,26 @@ const SUBTOPOLOGY: &str = "0";
 
 /// Converts a consumer group request into the equivalent streams group request.
 pub(super) fn request(of_consumer: ModernRequest) -> ModernRequest {
-    let beat = match of_consumer {
-        ModernRequest::ConsumerGroupHeartbeat(beat) => beat,
-        ModernRequest::ConsumerGroupDescribe(asked) => return ModernRequest::StreamsGroupDescribe(asked),
+    let heartbeat = match of_consumer {
+        ModernRequest::ConsumerGroupHeartbeat(heartbeat) => heartbeat,
+        ModernRequest::ConsumerGroupDescribe(pending_request) => {
+            return ModernRequest::StreamsGroupDescribe(pending_request);
+        }
         other => return other,
     };
     let part = Subtopology {
         id: SUBTOPOLOGY.into(),
-        sources: beat.topic_names.unwrap_or_default(),
+        sources: heartbeat.topic_names.unwrap_or_default(),
         ..Default::default()
     };
     ModernRequest::StreamsGroupHeartbeat(StreamsHeartbeat {
-        group_id: beat.group_id,
-        process_id: Some(beat.member_id.clone()),
-        member_id: beat.member_id,
-        member_epoch: beat.member_epoch,
-        rebalance_timeout_ms: beat.rebalance_timeout_ms,
-        topology: (beat.member_epoch == 0).then(|| Topology { epoch: 0, subtopologies: vec![part] }),
-        active: beat.owned.map(|rows| renamed(rows, SUBTOPOLOGY.into())),
+        group_id: heartbeat.group_id,
+        process_id: Some(heartbeat.member_id.clone()),
+        member_id: heartbeat.member_id,
+        member_epoch: heartbeat.member_epoch,
+        rebalance_timeout_ms: heartbeat.rebalance_timeout_ms,
+        topology: (heartbeat.member_epoch == 0).then(|| Topology { epoch: 0, subtopologies: vec![part] }),
+        active: heartbeat.owned.map(|rows| renamed(rows, SUBTOPOLOGY.into())),
         standby: Some(Vec::new()),
         warmup: Some(Vec::new()),
         ..Default::default()
@@ -38,11 +40,11 @@ pub(super) fn request(of_consumer: ModernRequest) -> ModernRequest {
 /// Converts a streams group response into the equivalent consumer group response.
 pub(super) fn response(to_instance: ModernResponse) -> ModernResponse {
     match to_instance {
-        ModernResponse::StreamsGroupHeartbeat(answer) => {
+        ModernResponse::StreamsGroupHeartbeat(response) => {
             ModernResponse::ConsumerGroupHeartbeat(GroupHeartbeatResponse {
-                fault: answer.fault,
-                member_epoch: answer.member_epoch,
-                assignment: answer.active.map(|rows| Assignment { topics: renamed(rows, Uuid::nil()) }),
+                fault: response.fault,
+                member_epoch: response.member_epoch,
+                assignment: response.active.map(|rows| Assignment { topics: renamed(rows, Uuid::nil()) }),
                 ..Default::default()
             })
         }

@@ -119,7 +119,7 @@ fn object_at(
         let path = directory.object(&row.key);
         let object = store.objects.get(&path).ok_or(format!("{path} is listed, but is not in the store"))?;
         let footer = Footer::decode(&object[row.body_bytes as usize..], &row.key)
-            .map_err(|why| format!("{path}: {why}"))?;
+            .map_err(|reason| format!("{path}: {reason}"))?;
         if offset >= row.key.from {
             return Ok(footer.row);
         }
@@ -159,8 +159,8 @@ impl World {
             let is_deleted = self.deleted_topics.contains_key(&directory.topic_id);
             if !is_deleted && (partition.tiered.is_some() || self.tiered.contains_key(&directory)) {
                 let history = self.tiered.entry(directory).or_default();
-                history.check(partition, &self.store, self.phase == Phase::Work).map_err(|why| {
-                    format!("{}-{} on node {node}: {why}", partition.name.topic, partition.name.index)
+                history.check(partition, &self.store, self.phase == Phase::Work).map_err(|reason| {
+                    format!("{}-{} on node {node}: {reason}", partition.name.topic, partition.name.index)
                 })?;
             }
         }
@@ -205,8 +205,8 @@ impl World {
             self.nodes.iter().flat_map(|node| &node.hosts).flat_map(|host| host.shard.partitions().values())
         {
             let checked = self.check_partition_is_complete(partition);
-            checked.map_err(|why| {
-                format!("{}-{}: {why}; {:?}", partition.name.topic, partition.name.index, partition.tiered)
+            checked.map_err(|reason| {
+                format!("{}-{}: {reason}; {:?}", partition.name.topic, partition.name.index, partition.tiered)
             })?;
             let Some(list) = partition.objects() else { continue };
             counts[0].1 += u64::from(partition.local_start() > partition.log_start);

@@ -136,7 +136,7 @@ impl Watch {
     ///
     /// # Errors
     /// Describes the first violated invariant.
-    pub fn look(&mut self, node: usize, disk: u64, shard: &Shard, now_us: u64) -> Result<(), String> {
+    pub fn observe(&mut self, node: usize, disk: u64, shard: &Shard, now_us: u64) -> Result<(), String> {
         for (group, partition) in shard.partitions() {
             let (group, driver) = (*group, shard.driver());
             let Some(leadership) = driver.leadership(group) else { continue };
@@ -187,7 +187,7 @@ impl Watch {
                      from {before:?} to {now:?}"
                 ));
             }
-            self.look_at_committed(node, shard, group, from, applied)?;
+            self.observe_committed(node, shard, group, from, applied)?;
             // Check the producer state periodically, and also after a node start, a Raft snapshot or a change
             // of the log start offset.
             if before.is_none_or(|before| before.log_start != now.log_start || from / 16 != applied / 16) {
@@ -232,7 +232,7 @@ impl Watch {
         Ok(())
     }
 
-    fn look_at_committed(
+    fn observe_committed(
         &mut self,
         node: usize,
         shard: &Shard,
@@ -330,10 +330,10 @@ impl Watch {
             .check_transactions(partition)
             .and_then(|()| expected.check_listed(partition, entries))
             .and_then(|()| if is_current { expected.check_producers(partition) } else { Ok(()) })
-            .map_err(|why| {
+            .map_err(|reason| {
                 let (name, start, end) = (&partition.name, partition.log_start, partition.high_watermark);
                 format!(
-                    "{}-{} (group {group}) on node {node}, offsets {start}..{end}: {why}",
+                    "{}-{} (group {group}) on node {node}, offsets {start}..{end}: {reason}",
                     name.topic, name.index
                 )
             })
@@ -356,8 +356,8 @@ impl Watch {
         shard.partitions().keys().find_map(|group| {
             let applied = shard.driver().applied(*group).unwrap_or_default().0;
             let committed = self.committed(*group);
-            let why = || format!("group {group}: node {node} has applied {applied} of {committed}");
-            (applied < committed).then(|| (*group, why()))
+            let reason = || format!("group {group}: node {node} has applied {applied} of {committed}");
+            (applied < committed).then(|| (*group, reason()))
         })
     }
 

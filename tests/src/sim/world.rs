@@ -27,10 +27,10 @@ use super::model::Model;
 use super::moved::Readers;
 use super::movers::TxnProducers;
 use super::network::{NetEvent, Network};
-use super::node::{Node, Step, Told};
+use super::node::{Node, NodeOutput, Step};
 use super::queue::Queue;
-use super::records::Place;
-use super::rights::Rights;
+use super::records::TopicPartition;
+use super::rights::Permissions;
 use super::setup::{Planted, RunPlan, sizes, sizes_for_direct_writes, small_limits};
 use super::sharers::ShareConsumers;
 use super::steady::Steady;
@@ -156,11 +156,11 @@ pub struct World {
     pub(super) mistake: super::mistakes::Mistake,
     pub(super) liveness: super::liveness::Liveness,
     pub(super) ledger: Ledger,
-    pub(super) movers: TxnProducers,
+    pub(super) txn_producers: TxnProducers,
     pub(super) readers: Readers,
-    pub(super) rights: Rights,
+    pub(super) permissions: Permissions,
     pub(super) consumers: Consumers,
-    pub(super) sharers: ShareConsumers,
+    pub(super) share_consumers: ShareConsumers,
     pub(super) mirrors: Mirrors,
     pub(super) store: Store,
     pub(super) tiered: BTreeMap<Directory, TieredHistory>,
@@ -173,9 +173,9 @@ pub struct World {
     pub(super) report: Report,
     pub(super) tail_bytes_max: u64,
     /// The offset after the last fetch of each partition.
-    pub(super) fetched_to: BTreeMap<Place, i64>,
+    pub(super) fetched_to: BTreeMap<TopicPartition, i64>,
     /// Whether the description of an unsettled cluster lists every replica, which is slow.
-    pub(super) tells_all: bool,
+    pub(super) lists_all: bool,
 }
 
 /// Runs a plan to its end.
@@ -192,7 +192,7 @@ pub fn run(plan: &RunPlan) -> Result<Report, String> {
     let outcome = catch_unwind(AssertUnwindSafe(|| World::new(plan.clone()).run()));
     plant(None);
     match outcome {
-        Ok(outcome) => outcome.map_err(|why| format!("seed {seed}: {why}")),
+        Ok(outcome) => outcome.map_err(|reason| format!("seed {seed}: {reason}")),
         Err(panic) => Err(format!("seed {seed}: panic: {}", crate::panic_text(&*panic))),
     }
 }
@@ -201,7 +201,7 @@ impl World {
     fn new(plan: RunPlan) -> Self {
         let mut rng = SmallRng::seed_from_u64(plan.seed);
         let (mut wal, mut limits) = sizes(&mut rng);
-        if plan.places {
+        if plan.direct_writes {
             sizes_for_direct_writes(&mut rng, &mut wal, &mut limits);
         }
         if plan.pools {
@@ -238,11 +238,11 @@ impl World {
             mistake: Default::default(),
             liveness: Default::default(),
             ledger: Ledger::default(),
-            movers: TxnProducers::default(),
+            txn_producers: TxnProducers::default(),
             readers: Readers::default(),
-            rights: Rights::default(),
+            permissions: Permissions::default(),
             consumers: Consumers::default(),
-            sharers: ShareConsumers::default(),
+            share_consumers: ShareConsumers::default(),
             mirrors: Mirrors::default(),
             store: Store::default(),
             tiered: BTreeMap::new(),
@@ -261,7 +261,7 @@ impl World {
             rng,
             report,
             tail_bytes_max,
-            tells_all: false,
+            lists_all: false,
         }
     }
 
@@ -281,27 +281,27 @@ impl World {
             if self.report.steps > STEPS_MAX {
                 return Err(self.failure_message("the run exceeded its maximum number of steps"));
             }
-            if let Err(why) = self.step() {
-                return Err(self.failure_message(&why));
+            if let Err(reason) = self.step() {
+                return Err(self.failure_message(&reason));
             }
         }
-        self.resolve_early_acks(true).map_err(|why| self.failure_message(&why))?;
+        self.resolve_early_acks(true).map_err(|reason| self.failure_message(&reason))?;
         self.check_tiering_is_complete()
             .and_then(|()| self.check_final_store())
-            .map_err(|why| self.failure_message(&why))?;
+            .map_err(|reason| self.failure_message(&reason))?;
         self.report.disk_steps += self.nodes.iter().map(|node| node.disk.steps()).sum::<u64>();
-        let placed = self.nodes.iter().map(|node| node.placed).sum();
+        let placed = self.nodes.iter().map(|node| node.direct_writes).sum();
         if placed > 0 {
             self.report.counts.insert("batches placed", placed);
         }
         (0..self.nodes.len())
             .try_for_each(|node| self.check_segments(node))
-            .map_err(|why| self.failure_message(&why))?;
+            .map_err(|reason| self.failure_message(&reason))?;
         let files = self.nodes.iter().flat_map(|node| node.disk.files());
         let snapshots =
             files.filter(|path| path.extension().is_some_and(|extension| extension == "snapshot"));
         let partitions = self.model.topics.values().flat_map(|topic| topic.partitions.values());
-        let shortened = partitions.filter(|partition| partition.log_start > partition.delete_asked);
+        let shortened = partitions.filter(|partition| partition.log_start > partition.delete_requested);
         self.report.counts.extend([
             ("producer snapshot files", snapshots.count() as u64),
             ("partitions shortened by retention", shortened.count() as u64),
@@ -314,9 +314,9 @@ impl World {
         Ok(self.report)
     }
 
-    fn failure_message(&self, why: &str) -> String {
+    fn failure_message(&self, reason: &str) -> String {
         let (ms, steps, phase) = (self.now_us() / 1_000, self.report.steps, self.phase);
-        format!("at {ms} ms, step {steps}, {phase:?}: {why}; {:?}", self.report.counts)
+        format!("at {ms} ms, step {steps}, {phase:?}: {reason}; {:?}", self.report.counts)
     }
 
     /// The virtual time in microseconds.
@@ -344,7 +344,7 @@ impl World {
         self.trace(time_us ^ 0x5555);
         match self.queue.pop() {
             Some(WorldEvent::Clients) => self.clients_step(),
-            Some(WorldEvent::Reply(id, reply, stale)) => self.answered(id, reply, &stale),
+            Some(WorldEvent::Reply(id, reply, stale)) => self.on_response(id, reply, &stale),
             Some(WorldEvent::ActiveFaults) => self.fault_step(),
             Some(WorldEvent::Strike(nodes)) => self.strike(&nodes),
             Some(WorldEvent::Start(node)) => self.start_node(node),
@@ -370,38 +370,38 @@ impl World {
     }
 
     fn node_step(&mut self, node: usize, step: Step) -> Result<(), String> {
-        let mut told = Vec::new();
+        let mut node_outputs = Vec::new();
         let turned = match &step {
-            Step::Turn(shard, _) => Some(*shard),
+            Step::ShardStep(shard, _) => Some(*shard),
             _ => None,
         };
-        self.nodes[node].step(step, &mut self.rng, &mut told);
+        self.nodes[node].step(step, &mut self.rng, &mut node_outputs);
         if let Some(host) = turned.and_then(|shard| self.nodes[node].hosts.get(shard)) {
             let disk = self.nodes[node].disks;
-            self.watch.look(node, disk, &host.shard, self.queue.now_us())?;
+            self.watch.observe(node, disk, &host.shard, self.queue.now_us())?;
             self.resolve_early_acks(false)?;
         }
         turned.map_or(Ok(()), |shard| self.check_tiered(node, shard))?;
         self.check_destroyed(node)?;
-        for item in told {
+        for item in node_outputs {
             match item {
-                Told::Reply(id, reply) => {
+                NodeOutput::Reply(id, reply) => {
                     self.note_early_ack(node, id, &reply)?;
-                    self.send_answer(node, id, reply);
+                    self.send_response(node, id, reply);
                 }
-                Told::Peer(shard, out) => {
+                NodeOutput::Peer(shard, out) => {
                     self.repeat_old_reports(node, &out);
                     self.send_peer(node, shard, out);
                 }
-                Told::Store(shard, id, request) => self.call_store(node, shard, id, request),
-                Told::Came(coming) => self.authorize_request(node, coming)?,
-                Told::Died(why) => return self.node_died(node, &why),
+                NodeOutput::Store(shard, id, request) => self.call_store(node, shard, id, request),
+                NodeOutput::Came(coming) => self.authorize_request(node, coming)?,
+                NodeOutput::Died(reason) => return self.node_died(node, &reason),
             }
         }
         turned.into_iter().for_each(|shard| self.produce_after_changes(node, shard));
         // Allow some slack, for two reasons. The batches of one Produce request may exceed the limit when
         // nothing else is in memory, and the broker's own writes do not reserve memory.
-        let slack = if self.plan.places { 192 << 10 } else { 64 << 10 };
+        let slack = if self.plan.direct_writes { 192 << 10 } else { 64 << 10 };
         let bytes = self.nodes[node].tail_bytes() as u64;
         let bound = self.tail_bytes_max;
         if bytes > bound + slack {
@@ -413,7 +413,7 @@ impl World {
         Ok(())
     }
 
-    fn send_answer(&mut self, node: usize, id: u64, reply: Reply) {
+    fn send_response(&mut self, node: usize, id: u64, reply: Reply) {
         let stale = match self.pending.get(&id) {
             Some(pending) => self.superseded(node, &pending.groups),
             None => Vec::new(),

@@ -1,7 +1,7 @@
 //! Readers and consumer group members that record everything they consume.
 
 use super::{Options, Shared, client_config, value_of};
-use crate::history::{Place, Poll};
+use crate::history::{Poll, TopicPartition};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use rdkafka::config::RDKafkaLogLevel;
@@ -50,7 +50,7 @@ struct Seen {
     polls: Vec<Poll>,
     errors: Vec<String>,
     /// The next offset of each partition.
-    next: BTreeMap<Place, i64>,
+    next: BTreeMap<TopicPartition, i64>,
 }
 
 impl Seen {
@@ -67,17 +67,20 @@ impl Seen {
             Err(error) => return self.error(&error),
         };
         shared.read.fetch_add(1, Ordering::Relaxed);
-        let place = (message.topic().to_string(), message.partition());
+        let topic_partition = (message.topic().to_string(), message.partition());
         let value = message.payload().map(value_of);
         let Some(Ok(value)) = value else {
-            self.errors.push(format!("{place:?} at {}: not a record of this load", message.offset()));
+            self.errors
+                .push(format!("{topic_partition:?} at {}: not a record of this load", message.offset()));
             return;
         };
-        self.next.insert(place.clone(), message.offset() + 1);
+        self.next.insert(topic_partition.clone(), message.offset() + 1);
         let record = (message.offset(), value);
         match self.polls.last_mut() {
-            Some(poll) if poll.place == place && poll.assignment == assignment => poll.records.push(record),
-            _ => self.polls.push(Poll { consumer, assignment, place, records: vec![record] }),
+            Some(poll) if poll.topic_partition == topic_partition && poll.assignment == assignment => {
+                poll.records.push(record)
+            }
+            _ => self.polls.push(Poll { consumer, assignment, topic_partition, records: vec![record] }),
         }
     }
 
@@ -103,7 +106,12 @@ pub(super) struct Reader {
 }
 
 impl Reader {
-    pub(super) fn start(id: u32, options: &Options, places: &[Place], shared: &Arc<Shared>) -> Self {
+    pub(super) fn start(
+        id: u32,
+        options: &Options,
+        topic_partitions: &[TopicPartition],
+        shared: &Arc<Shared>,
+    ) -> Self {
         let mut config = client_config(&options.bootstrap, &format!("reader-{id}"));
         config
             .set("group.id", format!("reader-{id}"))
@@ -113,8 +121,8 @@ impl Reader {
             .set("fetch.wait.max.ms", "100");
         let client: BaseConsumer<Quiet> =
             config.create_with_context(Quiet::default()).expect("a consumer can be created");
-        let (places, shared) = (places.to_vec(), Arc::clone(shared));
-        Self { thread: std::thread::spawn(move || read_and_jump(id, &client, &places, &shared)) }
+        let (topic_partitions, shared) = (topic_partitions.to_vec(), Arc::clone(shared));
+        Self { thread: std::thread::spawn(move || read_and_jump(id, &client, &topic_partitions, &shared)) }
     }
 
     /// Waits for the reader to finish and returns the errors that it received.
@@ -123,11 +131,16 @@ impl Reader {
     }
 }
 
-fn read_and_jump(id: u32, client: &BaseConsumer<Quiet>, places: &[Place], shared: &Shared) -> Vec<String> {
+fn read_and_jump(
+    id: u32,
+    client: &BaseConsumer<Quiet>,
+    topic_partitions: &[TopicPartition],
+    shared: &Shared,
+) -> Vec<String> {
     let mut random = SmallRng::seed_from_u64(u64::from(id));
     let mut seen = Seen::default();
     let mut assignment = 0;
-    client.assign(&offsets(places, |_| 0)).expect("partitions can be assigned");
+    client.assign(&offsets(topic_partitions, |_| 0)).expect("partitions can be assigned");
     let mut jump_at = Instant::now() + JUMP_INTERVAL;
     let mut end = None;
     while end.is_none_or(|end| Instant::now() < end) {
@@ -142,7 +155,9 @@ fn read_and_jump(id: u32, client: &BaseConsumer<Quiet>, places: &[Place], shared
             assignment += 1;
             // Seek back only a little. Otherwise a reader would never reach the end of a long history again.
             let back = random.random_range(0..500);
-            let targets = offsets(places, |place| (seen.next.get(place).copied().unwrap_or(0) - back).max(0));
+            let targets = offsets(topic_partitions, |topic_partition| {
+                (seen.next.get(topic_partition).copied().unwrap_or(0) - back).max(0)
+            });
             // Seek instead of reassigning the partitions. Reassigning stops the partitions, and if the client
             // is closed at that moment, librdkafka stops them twice and aborts
             // (`rd_kafka_assignment_partition_stopped`, as of 2.12.1). After this call returns, records that
@@ -154,11 +169,14 @@ fn read_and_jump(id: u32, client: &BaseConsumer<Quiet>, places: &[Place], shared
     seen.errors
 }
 
-fn offsets(places: &[Place], offset: impl Fn(&Place) -> i64) -> TopicPartitionList {
+fn offsets(
+    topic_partitions: &[TopicPartition],
+    offset: impl Fn(&TopicPartition) -> i64,
+) -> TopicPartitionList {
     let mut list = TopicPartitionList::new();
-    for place in places {
-        let at = Offset::Offset(offset(place));
-        list.add_partition_offset(&place.0, place.1, at).expect("a valid partition");
+    for topic_partition in topic_partitions {
+        let at = Offset::Offset(offset(topic_partition));
+        list.add_partition_offset(&topic_partition.0, topic_partition.1, at).expect("a valid partition");
     }
     list
 }
@@ -169,7 +187,7 @@ pub struct GroupReport {
     /// Number of times the member's assignment changed.
     pub rebalances: u64,
     /// The highest acknowledged offset commit for each partition.
-    pub commits: BTreeMap<Place, i64>,
+    pub commits: BTreeMap<TopicPartition, i64>,
     /// Errors that the member received instead of records.
     pub errors: Vec<String>,
 }
@@ -261,27 +279,31 @@ fn commit(client: &BaseConsumer<Quiet>, report: &mut GroupReport) {
     }
     for element in list.elements() {
         if let Offset::Offset(offset) = element.offset() {
-            let place = (element.topic().to_string(), element.partition());
-            let highest = report.commits.entry(place).or_default();
+            let topic_partition = (element.topic().to_string(), element.partition());
+            let highest = report.commits.entry(topic_partition).or_default();
             *highest = (*highest).max(offset);
         }
     }
 }
 
 /// Fetches a group's committed offsets with a client that was never a member.
-pub(super) fn committed(bootstrap: &str, group: &str, places: &[Place]) -> BTreeMap<Place, i64> {
+pub(super) fn committed(
+    bootstrap: &str,
+    group: &str,
+    topic_partitions: &[TopicPartition],
+) -> BTreeMap<TopicPartition, i64> {
     let mut config = client_config(bootstrap, "committed");
     let client: BaseConsumer = config.set("group.id", group).create().expect("a consumer can be created");
     let mut list = TopicPartitionList::new();
-    for (topic, partition) in places {
+    for (topic, partition) in topic_partitions {
         list.add_partition(topic, *partition);
     }
-    let asked_at = Instant::now();
-    let answer = loop {
+    let requested_at = Instant::now();
+    let response = loop {
         match client.committed_offsets(list.clone(), COMMITTED_TIMEOUT) {
-            Ok(answer) => break answer,
+            Ok(response) => break response,
             // Retry while the coordinator moves or loads, because librdkafka leaves the retry to its caller.
-            Err(_) if asked_at.elapsed() < COMMITTED_TIMEOUT => {}
+            Err(_) if requested_at.elapsed() < COMMITTED_TIMEOUT => {}
             Err(error) => panic!("cannot fetch the committed offsets: {error}"),
         }
         std::thread::sleep(Duration::from_millis(50));
@@ -291,5 +313,5 @@ pub(super) fn committed(bootstrap: &str, group: &str, places: &[Place]) -> BTree
         Offset::Offset(offset) => Some(((element.topic().to_string(), element.partition()), offset)),
         _ => None,
     };
-    answer.elements().iter().filter_map(offset).collect()
+    response.elements().iter().filter_map(offset).collect()
 }

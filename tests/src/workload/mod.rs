@@ -14,7 +14,7 @@ pub mod producer;
 
 use crate::cluster::view::View;
 use crate::history::check::{Findings, check};
-use crate::history::{History, Outcome, Place, Recorder};
+use crate::history::{History, Outcome, Recorder, TopicPartition};
 use crate::records;
 use crate::wire::Connection;
 use anyhow::{Context, Result};
@@ -70,10 +70,10 @@ impl Options {
     }
 
     /// All partitions of all topics.
-    fn places(&self) -> Vec<Place> {
+    fn topic_partitions(&self) -> Vec<TopicPartition> {
         let of_topic = |(topic, count): &(String, i32)| {
             let topic = topic.clone();
-            (0..*count).map(move |partition| (topic.clone(), partition)).collect::<Vec<Place>>()
+            (0..*count).map(move |partition| (topic.clone(), partition)).collect::<Vec<TopicPartition>>()
         };
         self.topics.iter().flat_map(of_topic).collect()
     }
@@ -92,7 +92,7 @@ struct Shared {
 #[derive(Debug)]
 pub struct Load {
     shared: Arc<Shared>,
-    places: Vec<Place>,
+    topic_partitions: Vec<TopicPartition>,
     group_id: String,
     producers: Vec<Producer>,
     readers: Vec<Reader>,
@@ -111,7 +111,7 @@ pub struct Report {
     /// The reports of the consumer group members.
     pub group: Vec<GroupReport>,
     /// The group's committed offsets, fetched by a new client at the end.
-    pub committed: BTreeMap<Place, i64>,
+    pub committed: BTreeMap<TopicPartition, i64>,
 }
 
 impl Load {
@@ -119,16 +119,18 @@ impl Load {
     #[must_use]
     pub fn start(options: &Options) -> Self {
         let shared = Arc::new(Shared::default());
-        let places = options.places();
+        let topic_partitions = options.topic_partitions();
         let group_id = format!("load-{}", uuid::Uuid::new_v4());
-        let producers = (1..=options.producers).map(|id| Producer::start(id, options, &places, &shared));
+        let producers =
+            (1..=options.producers).map(|id| Producer::start(id, options, &topic_partitions, &shared));
         let producers = producers.collect();
-        let readers = (1..=options.readers).map(|id| Reader::start(id, options, &places, &shared)).collect();
+        let readers =
+            (1..=options.readers).map(|id| Reader::start(id, options, &topic_partitions, &shared)).collect();
         let first_member = options.readers + 1;
         let members = (first_member..first_member + options.members)
             .map(|id| Member::start(id, &group_id, options, &shared))
             .collect();
-        Self { shared, places, group_id, producers, readers, members }
+        Self { shared, topic_partitions, group_id, producers, readers, members }
     }
 
     /// Returns the time since the load started. All times in the load's history use this clock.
@@ -195,7 +197,7 @@ impl Load {
     /// Stops the producers, lets the consumers run briefly, and reads every partition to its end through the
     /// nodes at `addresses`.
     pub fn finish(self, addresses: &[String]) -> Report {
-        let Self { shared, places, group_id, producers, readers, members } = self;
+        let Self { shared, topic_partitions, group_id, producers, readers, members } = self;
         shared.stopping.store(true, Ordering::SeqCst);
         let producer_errors = producers.into_iter().flat_map(Producer::join).collect();
         let mut consumer_errors: Vec<String> = readers.into_iter().flat_map(Reader::join).collect();
@@ -203,11 +205,11 @@ impl Load {
         consumer_errors.extend(group.iter().flat_map(|report| report.errors.clone()));
         let committed = match group.is_empty() {
             true => BTreeMap::new(),
-            false => consumer::committed(&addresses.join(","), &group_id, &places),
+            false => consumer::committed(&addresses.join(","), &group_id, &topic_partitions),
         };
-        for place in places {
-            let records = read_partition(addresses, &place);
-            shared.recorder.last_read(place, records);
+        for topic_partition in topic_partitions {
+            let records = read_partition(addresses, &topic_partition);
+            shared.recorder.last_read(topic_partition, records);
         }
         let shared = Arc::try_unwrap(shared).expect("all client threads have finished");
         Report { history: shared.recorder.finish(), producer_errors, consumer_errors, group, committed }
@@ -227,11 +229,11 @@ impl Report {
         findings.assert_clean(least);
         assert_eq!(self.producer_errors, Vec::<String>::new(), "no record may fail");
         assert_eq!(self.consumer_errors, Vec::<String>::new(), "no consumer may receive an error");
-        for (place, offset) in self.group.iter().flat_map(|member| &member.commits) {
-            let now = self.committed.get(place).copied().unwrap_or(-1);
+        for (topic_partition, offset) in self.group.iter().flat_map(|member| &member.commits) {
+            let now = self.committed.get(topic_partition).copied().unwrap_or(-1);
             assert!(
                 now >= *offset,
-                "{place:?}: offset {offset} was committed, but the group's offset is {now}"
+                "{topic_partition:?}: offset {offset} was committed, but the group's offset is {now}"
             );
         }
         findings
@@ -241,19 +243,19 @@ impl Report {
 /// Reads a partition from its leader, found through one of the nodes at `addresses`. Returns the offset and
 /// value of each record.
 #[must_use]
-pub fn read_partition(addresses: &[String], place: &Place) -> Vec<(i64, u64)> {
+pub fn read_partition(addresses: &[String], topic_partition: &TopicPartition) -> Vec<(i64, u64)> {
     let deadline = Instant::now() + LAST_READ_TIMEOUT;
     for address in addresses.iter().cycle() {
-        match try_read_partition(address, place) {
+        match try_read_partition(address, topic_partition) {
             Ok(records) => return records,
-            Err(error) => assert!(Instant::now() < deadline, "{place:?} cannot be read: {error:#}"),
+            Err(error) => assert!(Instant::now() < deadline, "{topic_partition:?} cannot be read: {error:#}"),
         }
         std::thread::sleep(Duration::from_millis(50));
     }
     panic!("no node to read from");
 }
 
-fn try_read_partition(address: &str, (topic, partition): &Place) -> Result<Vec<(i64, u64)>> {
+fn try_read_partition(address: &str, (topic, partition): &TopicPartition) -> Result<Vec<(i64, u64)>> {
     let view = View::of(address)?;
     let leaders = view.leaders(topic).context("the topic has no leaders")?;
     let leader = leaders.get(partition).context("the metadata does not list the partition")?;
@@ -296,11 +298,15 @@ pub struct Gap {
 /// Returns the longest interval without an acknowledgement that begins before `until` and ends after `from`.
 /// If a fault was injected at `from`, this is the outage that the partition's producers experienced.
 #[must_use]
-pub fn longest_gap(history: &History, place: &Place, from: Duration, until: Duration) -> Gap {
-    let acknowledged = history
-        .sends
-        .iter()
-        .filter(|send| send.place == *place && matches!(send.outcome, Outcome::Acknowledged(_)));
+pub fn longest_gap(
+    history: &History,
+    topic_partition: &TopicPartition,
+    from: Duration,
+    until: Duration,
+) -> Gap {
+    let acknowledged = history.sends.iter().filter(|send| {
+        send.topic_partition == *topic_partition && matches!(send.outcome, Outcome::Acknowledged(_))
+    });
     let mut times: Vec<Duration> = acknowledged.map(|send| send.completed).collect();
     times.sort_unstable();
     let around = times.windows(2).filter(|pair| pair[1] > from && pair[0] < until);
@@ -317,7 +323,7 @@ mod tests {
     fn longest_gap_considers_only_the_given_interval_and_partition() {
         let send = |partition, completed, outcome| Send {
             producer: 1,
-            place: ("t".to_string(), partition),
+            topic_partition: ("t".to_string(), partition),
             value: completed,
             invoked: Duration::ZERO,
             completed: Duration::from_secs(completed),

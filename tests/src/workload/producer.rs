@@ -1,7 +1,7 @@
 //! A rate-limited, idempotent producer that records every send and its outcome.
 
 use super::{Options, Shared, client_config};
-use crate::history::{Outcome, Place, Send};
+use crate::history::{Outcome, Send, TopicPartition};
 use rdkafka::ClientContext;
 use rdkafka::bindings::{rd_kafka_message_status, rd_kafka_msg_status_t};
 use rdkafka::config::RDKafkaLogLevel;
@@ -66,7 +66,7 @@ impl ProducerContext for Outcomes {
                 let value = sends.0[index].value;
                 sends.1.push(format!("record {value}: {error} ({status:?})"));
                 match status {
-                    rd_kafka_msg_status_t::RD_KAFKA_MSG_STATUS_NOT_PERSISTED => Outcome::Refused,
+                    rd_kafka_msg_status_t::RD_KAFKA_MSG_STATUS_NOT_PERSISTED => Outcome::Rejected,
                     _ => Outcome::Unknown,
                 }
             }
@@ -77,7 +77,12 @@ impl ProducerContext for Outcomes {
 }
 
 impl Producer {
-    pub(super) fn start(id: u32, options: &Options, places: &[Place], shared: &Arc<Shared>) -> Self {
+    pub(super) fn start(
+        id: u32,
+        options: &Options,
+        topic_partitions: &[TopicPartition],
+        shared: &Arc<Shared>,
+    ) -> Self {
         let mut config = client_config(&options.bootstrap, &format!("producer-{id}"));
         config
             .set("enable.idempotence", "true")
@@ -98,7 +103,7 @@ impl Producer {
         let worker = Worker {
             id,
             client,
-            places: places.to_vec(),
+            topic_partitions: topic_partitions.to_vec(),
             interval: Duration::from_secs(1) / options.records_per_second.max(1),
             value_bytes: options.value_bytes.max(8),
             shared: Arc::clone(shared),
@@ -115,7 +120,7 @@ impl Producer {
 struct Worker {
     id: u32,
     client: BaseProducer<Outcomes>,
-    places: Vec<Place>,
+    topic_partitions: Vec<TopicPartition>,
     interval: Duration,
     value_bytes: usize,
     shared: Arc<Shared>,
@@ -149,13 +154,13 @@ impl Worker {
 
     fn send(&self, count: u64) {
         let value = u64::from(self.id) * VALUES_PER_PRODUCER + count;
-        let turn = usize::try_from(count % self.places.len() as u64).expect("a small number");
-        let place = &self.places[turn];
+        let round = usize::try_from(count % self.topic_partitions.len() as u64).expect("a small number");
+        let topic_partition = &self.topic_partitions[round];
         let index = {
             let mut sends = self.client.context().sends.lock().unwrap_or_else(PoisonError::into_inner);
             sends.0.push(Send {
                 producer: self.id,
-                place: place.clone(),
+                topic_partition: topic_partition.clone(),
                 value,
                 invoked: self.shared.recorder.now(),
                 completed: Duration::MAX,
@@ -165,12 +170,12 @@ impl Worker {
         };
         let mut payload = value.to_be_bytes().to_vec();
         payload.resize(self.value_bytes, b'.');
-        let record = BaseRecord::<(), [u8], usize>::with_opaque_to(&place.0, index)
-            .partition(place.1)
+        let record = BaseRecord::<(), [u8], usize>::with_opaque_to(&topic_partition.0, index)
+            .partition(topic_partition.1)
             .payload(payload.as_slice());
         if let Err((error, _)) = self.client.send(record) {
             let mut sends = self.client.context().sends.lock().unwrap_or_else(PoisonError::into_inner);
-            sends.0[index].outcome = Outcome::Refused;
+            sends.0[index].outcome = Outcome::Rejected;
             sends.1.push(format!("record {value}: {error}"));
         }
     }

@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 /// Maximum memory growth of one broker from all the malformed input that it receives.
 const MEMORY_GROWTH_MAX: u64 = 96 << 20;
 /// Maximum time to wait for the broker's reaction to malformed input.
-const PATIENCE: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A broker, a connection that must keep working throughout, and the broker's initial memory use.
 struct Witness {
@@ -64,7 +64,7 @@ fn garbage_closes_the_connection() {
         let _ = connection.send_raw(input);
         let _ = connection.stream().shutdown(Shutdown::Write);
         assert!(
-            connection.closes_within(PATIENCE),
+            connection.closes_within(TIMEOUT),
             "garbage must close the connection without a response: {:?}",
             &input[..input.len().min(16)]
         );
@@ -95,7 +95,7 @@ fn frames_beyond_the_limit_close_the_connection() {
     for length in [104_857_601, i32::MAX, -1, i32::MIN] {
         let mut connection = witness.connect();
         connection.send_raw(&length.to_be_bytes()).expect("a length can be sent");
-        assert!(connection.closes_within(PATIENCE), "a frame of {length} bytes must be rejected immediately");
+        assert!(connection.closes_within(TIMEOUT), "a frame of {length} bytes must be rejected immediately");
     }
     witness.unharmed();
 }
@@ -127,7 +127,7 @@ fn unknown_apis_and_versions_close_the_connection() {
         frame.extend([0, 0, 0, 7, 0xff, 0xff, 0, 0, 0, 0]);
         connection.send_frame(&frame).expect("a frame can be sent");
         assert!(
-            connection.closes_within(PATIENCE),
+            connection.closes_within(TIMEOUT),
             "API {key} version {version} must close the connection without a response"
         );
     }
@@ -145,8 +145,8 @@ fn apiversions_of_an_unknown_version_is_answered_in_version_0() {
         frame.extend(version.to_be_bytes());
         frame.extend([0, 0, 0, 9, 0xff, 0xff, 0, 1, 1, 0]);
         connection.send_frame(&frame).expect("a frame can be sent");
-        let answer = connection.receive().expect("ApiVersions always gets a response");
-        assert_eq!(answer[..], [0, 0, 0, 9, 0, 35, 0, 0, 0, 1, 0, 18, 0, 0, 0, 5], "version {version}");
+        let response = connection.receive().expect("ApiVersions always gets a response");
+        assert_eq!(response[..], [0, 0, 0, 9, 0, 35, 0, 0, 0, 1, 0, 18, 0, 0, 0, 5], "version {version}");
         connection.metadata_all().expect("the connection still works");
     }
     witness.unharmed();
@@ -166,14 +166,14 @@ fn hostile_lengths_in_every_api() {
         &[0xff, 0xff, 0xff, 0xff, 0x07],             // INT_MAX as a varint
         &[0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x7f], // an unterminated varint
     ];
-    let (mut answered, mut closed) = (0, 0);
+    let (mut responded, mut closed) = (0, 0);
     let started = Instant::now();
     for range in SUPPORTED {
         for version in range.served_min..=range.max {
             for fill in fills {
                 for zeros in [0, 1, 2, 3, 4, 6, 8, 12, 16, 21, 25] {
                     match hostile(&witness, range.api, version, zeros, fill) {
-                        true => answered += 1,
+                        true => responded += 1,
                         false => closed += 1,
                     }
                 }
@@ -182,10 +182,10 @@ fn hostile_lengths_in_every_api() {
         witness.unharmed();
     }
     report(&format!(
-        "{answered} requests got a response and {closed} closed the connection, in {:?}",
+        "{responded} requests got a response and {closed} closed the connection, in {:?}",
         started.elapsed()
     ));
-    assert!(closed > answered, "most of these requests are invalid");
+    assert!(closed > responded, "most of these requests are invalid");
 }
 
 /// Sends a header, `zeros` zero bytes, and then `fill` repeatedly. Returns whether the broker responded.
@@ -200,12 +200,12 @@ fn hostile(witness: &Witness, api: ApiKey, version: i16, zeros: usize, fill: &[u
     }
     connection.send_frame(&frame).expect("a frame can be sent");
     connection.stream().shutdown(Shutdown::Write).expect("a socket can be shut");
-    connection.stream().set_read_timeout(Some(PATIENCE)).expect("a timeout can be set");
-    let mut answer = Vec::new();
+    connection.stream().set_read_timeout(Some(TIMEOUT)).expect("a timeout can be set");
+    let mut response = Vec::new();
     // A request that the broker holds, such as JoinGroup or Fetch, is abandoned by closing the connection.
     // Later connections verify that the broker still works.
-    let _ = connection.stream().read_to_end(&mut answer);
-    !answer.is_empty()
+    let _ = connection.stream().read_to_end(&mut response);
+    !response.is_empty()
 }
 
 /// An empty request body.

@@ -14,9 +14,9 @@ use std::time::Duration;
 
 /// Time limit for a rejection to be logged on a busy machine. Rejections are logged immediately, except that
 /// a duplicate node id is logged only after the conflict has lasted five seconds.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 /// The magic number of a peer frame, followed by a plausible partial header.
-const BEGUN_FRAME: &[u8] = b"CHRK\x00\x01\x02\x03";
+const PARTIAL_FRAME: &[u8] = b"CHRK\x00\x01\x02\x03";
 
 /// Prepares a node outside the cluster, with its own ports and the given id and peer list.
 fn outsider(name: &str, id: i32, peers: &[(i32, String, String)]) -> Broker {
@@ -42,7 +42,7 @@ fn listed(cluster: &Cluster, ids: &[i32]) -> Vec<(i32, String, String)> {
 }
 
 fn wait_for_line(broker: &Broker, text: &str) -> String {
-    eventually(&format!("a line with '{text}'"), PATIENCE, || broker.log().contains(text));
+    eventually(&format!("a line with '{text}'"), TIMEOUT, || broker.log().contains(text));
     let log = broker.log();
     log.lines().find(|line| line.contains(text)).expect("the line is in the server log").to_owned()
 }
@@ -60,7 +60,7 @@ fn nodes_that_do_not_belong_are_refused_with_one_line_each() {
     let mut foreign = Broker::prepare("foreign", outsider_options(4, raft_port, &[]));
     foreign.restart();
     let id_now = || View::of(&foreign.address()).ok().and_then(|view| view.cluster_id);
-    eventually("the foreign node forms its own cluster", PATIENCE, || id_now().is_some());
+    eventually("the foreign node forms its own cluster", TIMEOUT, || id_now().is_some());
     let id = id_now().expect("the foreign node has a cluster id");
     foreign.stop_cleanly();
     let data = foreign.data_dir();
@@ -70,7 +70,7 @@ fn nodes_that_do_not_belong_are_refused_with_one_line_each() {
     let line = wait_for_line(&foreign_again, "belongs to cluster");
     assert!(line.contains(&id) && line.contains("correct the peer list"), "{line}");
     for member in cluster.ids() {
-        eventually("each member rejects the foreign node", PATIENCE, || {
+        eventually("each member rejects the foreign node", TIMEOUT, || {
             cluster.log(member).contains("belongs to cluster")
         });
     }
@@ -116,9 +116,9 @@ fn garbage_on_the_raft_port_does_not_affect_the_cluster() {
     let mut inputs = vec![b"GET / HTTP/1.1\r\n\r\n".to_vec(), vec![0; 64], vec![0xff; 100_000]];
     for length in [1, 63, 64, 65, 4096] {
         random.fill_bytes(&mut noise);
-        let mut begun = BEGUN_FRAME.to_vec();
-        begun.extend_from_slice(&noise[..length]);
-        inputs.push(begun);
+        let mut partial = PARTIAL_FRAME.to_vec();
+        partial.extend_from_slice(&noise[..length]);
+        inputs.push(partial);
         inputs.push(noise[..length].to_vec());
     }
     let mut streams: Vec<TcpStream> = Vec::new();
@@ -130,7 +130,7 @@ fn garbage_on_the_raft_port_does_not_affect_the_cluster() {
     }
     for mut stream in streams {
         // Connections that stall halfway are closed after a timeout.
-        stream.set_read_timeout(Some(PATIENCE)).unwrap();
+        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
         let mut rest = Vec::new();
         if stream.read_to_end(&mut rest).is_ok() {
             assert!(rest.is_empty(), "the node sends nothing to an unidentified peer");
@@ -173,17 +173,17 @@ fn node_does_not_start_with_another_nodes_data_or_port() {
     first.restart();
     let mut same_port = Broker::prepare("same-port", outsider_options(2, raft_port, &[]));
     same_port.spawn();
-    let (status, said) = same_port.wait_for_refusal(PATIENCE);
+    let (status, output) = same_port.wait_for_failed_start(TIMEOUT);
     assert!(!status.success());
     let line = format!("listener raft: 127.0.0.1:{raft_port} is in use by another process");
-    assert_eq!(said.lines().filter(|said| said.contains(&line)).count(), 1, "{said}");
+    assert_eq!(output.lines().filter(|output| output.contains(&line)).count(), 1, "{output}");
     first.stop_cleanly();
     let options = outsider_options(2, free_port(), &[]).data_dir(&first.data_dir());
     let mut thief = Broker::prepare("thief", options);
     thief.spawn();
-    let (status, said) = thief.wait_for_refusal(PATIENCE);
+    let (status, output) = thief.wait_for_failed_start(TIMEOUT);
     assert!(!status.success());
     let line = "belongs to node 1, this is node 2";
-    assert_eq!(said.lines().filter(|said| said.contains(line)).count(), 1, "{said}");
+    assert_eq!(output.lines().filter(|output| output.contains(line)).count(), 1, "{output}");
     first.restart();
 }

@@ -41,35 +41,35 @@ fn put_i32(mut batch: BytesMut, at: usize, value: i32) -> BytesMut {
     batch
 }
 
-fn sound() -> BytesMut {
+fn valid() -> BytesMut {
     batch(&["one", "two", "three"])
 }
 
 /// Returns batches that each have one defect, with the expected error.
 fn wrong_batches() -> Vec<(&'static str, BytesMut, ErrorCode)> {
-    let mut flipped = sound();
+    let mut flipped = valid();
     *flipped.last_mut().expect("a batch has bytes") ^= 1;
-    let length = i32::try_from(sound().len() - 12).expect("a small batch");
-    let mut two = sound();
-    two.extend_from_slice(&sound());
-    let mut old_magic = sound();
+    let length = i32::try_from(valid().len() - 12).expect("a small batch");
+    let mut two = valid();
+    two.extend_from_slice(&valid());
+    let mut old_magic = valid();
     old_magic[MAGIC_AT] = 1;
-    let mut control = sound();
+    let mut control = valid();
     control[ATTRIBUTES_AT + 1] |= 0x20;
     let mut future = BatchBuilder::new();
     future.push(now_ms() + 7_200_000, None, Some(b"two hours ahead"));
     vec![
         ("wrong CRC", flipped, ErrorCode::CorruptMessage),
-        ("size larger than the batch", put_i32(sound(), LENGTH_AT, length + 100), ErrorCode::InvalidRecord),
-        ("size zero", put_i32(sound(), LENGTH_AT, 0), ErrorCode::CorruptMessage),
-        ("negative size", put_i32(sound(), LENGTH_AT, -1), ErrorCode::CorruptMessage),
+        ("size larger than the batch", put_i32(valid(), LENGTH_AT, length + 100), ErrorCode::InvalidRecord),
+        ("size zero", put_i32(valid(), LENGTH_AT, 0), ErrorCode::CorruptMessage),
+        ("negative size", put_i32(valid(), LENGTH_AT, -1), ErrorCode::CorruptMessage),
         ("two batches", two, ErrorCode::InvalidRecord),
         ("magic 1", old_magic, ErrorCode::InvalidRecord),
         ("a control batch", with_crc(control), ErrorCode::InvalidRecord),
-        ("count too large", with_crc(put_i32(sound(), COUNT_AT, 4)), ErrorCode::InvalidRecord),
-        ("count INT_MAX", with_crc(put_i32(sound(), COUNT_AT, i32::MAX)), ErrorCode::InvalidRecord),
-        ("negative count", with_crc(put_i32(sound(), COUNT_AT, -1)), ErrorCode::InvalidRecord),
-        ("last offset too large", with_crc(put_i32(sound(), LAST_DELTA_AT, 9)), ErrorCode::InvalidRecord),
+        ("count too large", with_crc(put_i32(valid(), COUNT_AT, 4)), ErrorCode::InvalidRecord),
+        ("count INT_MAX", with_crc(put_i32(valid(), COUNT_AT, i32::MAX)), ErrorCode::InvalidRecord),
+        ("negative count", with_crc(put_i32(valid(), COUNT_AT, -1)), ErrorCode::InvalidRecord),
+        ("last offset too large", with_crc(put_i32(valid(), LAST_DELTA_AT, 9)), ErrorCode::InvalidRecord),
         ("a timestamp two hours ahead", future.build().expect("a valid batch"), ErrorCode::InvalidTimestamp),
         ("too large", batch(&[vec![7; 1_100_000]]), ErrorCode::MessageTooLarge),
     ]
@@ -87,8 +87,10 @@ fn invalid_batches_are_rejected_and_the_next_is_accepted() {
     let mut differences = Vec::new();
     for (what, batch, expected) in wrong_batches() {
         match connection.produce("wrong", 0, batch) {
-            Ok(answer) if answer.error == expected => {}
-            Ok(answer) => differences.push(format!("{what}: got {:?}, expected {expected:?}", answer.error)),
+            Ok(response) if response.error == expected => {}
+            Ok(response) => {
+                differences.push(format!("{what}: got {:?}, expected {expected:?}", response.error))
+            }
             Err(error) => {
                 differences.push(format!("{what}: got {error}, expected {expected:?}"));
                 connection = Connection::open(&subject.address());
@@ -96,8 +98,8 @@ fn invalid_batches_are_rejected_and_the_next_is_accepted() {
         }
     }
     assert!(differences.is_empty(), "{}", differences.join("\n"));
-    let answer = produce(&mut connection, "wrong", sound());
-    assert_eq!((answer.error, answer.base_offset), (ErrorCode::None, 0), "no invalid batch was appended");
+    let response = produce(&mut connection, "wrong", valid());
+    assert_eq!((response.error, response.base_offset), (ErrorCode::None, 0), "no invalid batch was appended");
 }
 
 const CODECS: [Compression; 5] =
@@ -107,9 +109,9 @@ const CODECS: [Compression; 5] =
 fn wrongly_headed(codec: Compression, now: i64, max_timestamp: i64) -> BytesMut {
     let mut builder = BatchBuilder::new().compression(codec, CompressionLevels::default());
     builder.push(now, None, Some(b"new")).push(now - HOUR_MS, None, Some(b"late"));
-    let mut made = builder.build().expect("a valid batch");
-    made[MAX_TIMESTAMP_AT..MAX_TIMESTAMP_AT + 8].copy_from_slice(&max_timestamp.to_be_bytes());
-    with_crc(made)
+    let mut created = builder.build().expect("a valid batch");
+    created[MAX_TIMESTAMP_AT..MAX_TIMESTAMP_AT + 8].copy_from_slice(&max_timestamp.to_be_bytes());
+    with_crc(created)
 }
 
 /// Returns the first offset whose timestamp is at or after `timestamp`.
@@ -118,8 +120,9 @@ fn offset_by_time(connection: &mut Connection, topic: &str, timestamp: i64) -> i
     let topic =
         ListOffsetsTopic::default().with_name(TopicName(text(topic))).with_partitions(vec![partition]);
     let request = ListOffsetsRequest::default().with_replica_id((-1).into()).with_topics(vec![topic]);
-    let answer: ListOffsetsResponse = connection.ask(ApiKey::ListOffsets, 7, &request).expect("a response");
-    answer.topics[0].partitions[0].offset
+    let response: ListOffsetsResponse =
+        connection.request(ApiKey::ListOffsets, 7, &request).expect("a response");
+    response.topics[0].partitions[0].offset
 }
 
 /// Some clients send a wrong maximum timestamp in the batch header. kafkajs uses the last record's timestamp,
@@ -133,8 +136,8 @@ fn wrong_max_timestamp_is_corrected() {
         for (what, wrong) in [("last", now - HOUR_MS), ("none", -1), ("later", now + HOUR_MS / 2)] {
             let topic = format!("{codec:?}-{what}");
             connection.ensure_topic(&topic);
-            let answer = produce(&mut connection, &topic, wrongly_headed(codec, now, wrong));
-            assert_eq!((answer.error, answer.base_offset), (ErrorCode::None, 0), "{topic}");
+            let response = produce(&mut connection, &topic, wrongly_headed(codec, now, wrong));
+            assert_eq!((response.error, response.base_offset), (ErrorCode::None, 0), "{topic}");
             assert_eq!(offset_by_time(&mut connection, &topic, now - 60_000), 0, "{topic}");
             assert_eq!(offset_by_time(&mut connection, &topic, now + 1), -1, "{topic}");
             assert_eq!(
@@ -145,9 +148,9 @@ fn wrong_max_timestamp_is_corrected() {
         }
         let topic = format!("{codec:?}-bounded");
         create(&mut connection, &topic, 1, &[("message.timestamp.before.max.ms", "60000")]);
-        let answer = produce(&mut connection, &topic, wrongly_headed(codec, now, now));
-        let indexes: Vec<i32> = answer.record_errors.iter().map(|error| error.batch_index).collect();
-        assert_eq!((answer.error, indexes), (ErrorCode::InvalidTimestamp, vec![1]), "{topic}");
+        let response = produce(&mut connection, &topic, wrongly_headed(codec, now, now));
+        let indexes: Vec<i32> = response.record_errors.iter().map(|error| error.batch_index).collect();
+        assert_eq!((response.error, indexes), (ErrorCode::InvalidTimestamp, vec![1]), "{topic}");
     }
 }
 
@@ -160,14 +163,14 @@ fn compressed_records_that_cannot_be_read_are_refused() {
     connection.ensure_topic("unreadable");
     let mut differences = Vec::new();
     for codec in CODECS {
-        let sound = || wrongly_headed(codec, now_ms(), -1);
-        let mut rubbish = sound();
+        let valid = || wrongly_headed(codec, now_ms(), -1);
+        let mut rubbish = valid();
         rubbish[RECORDS_AT..].fill(0xa5);
-        let mut short = sound();
+        let mut short = valid();
         short.truncate(short.len() - 3);
         let length = i32::try_from(short.len() - 12).expect("a small batch");
-        let more = put_i32(put_i32(sound(), COUNT_AT, 3), LAST_DELTA_AT, 2);
-        let fewer = put_i32(put_i32(sound(), COUNT_AT, 1), LAST_DELTA_AT, 0);
+        let more = put_i32(put_i32(valid(), COUNT_AT, 3), LAST_DELTA_AT, 2);
+        let fewer = put_i32(put_i32(valid(), COUNT_AT, 1), LAST_DELTA_AT, 0);
         for (what, batch) in [
             ("rubbish", rubbish),
             ("cut short", put_i32(short, LENGTH_AT, length)),
@@ -184,7 +187,7 @@ fn compressed_records_that_cannot_be_read_are_refused() {
     }
     assert!(differences.is_empty(), "{}", differences.join("\n"));
     assert_eq!(
-        produce(&mut connection, "unreadable", sound()).base_offset,
+        produce(&mut connection, "unreadable", valid()).base_offset,
         0,
         "no invalid batch was appended"
     );
@@ -201,8 +204,8 @@ fn a_decompression_bomb_costs_no_memory() {
     create(&mut connection, "bomb", 1, &[("compression.type", "lz4")]);
     let before = subject.process().peak_resident_bytes();
     for codec in [Compression::Gzip, Compression::Zstd] {
-        let answer = produce(&mut connection, "bomb", bomb(codec));
-        assert_ne!(answer.error, ErrorCode::None, "a {codec:?} decompression bomb must be rejected");
+        let response = produce(&mut connection, "bomb", bomb(codec));
+        assert_ne!(response.error, ErrorCode::None, "a {codec:?} decompression bomb must be rejected");
     }
     let growth = subject.process().peak_resident_bytes() - before;
     if matches!(subject, Subject::Chronik(_)) {
@@ -210,7 +213,7 @@ fn a_decompression_bomb_costs_no_memory() {
         assert!(growth < 192 << 20, "memory grew by {} MiB", growth >> 20);
     }
     assert_eq!(
-        produce(&mut connection, "bomb", sound()).error,
+        produce(&mut connection, "bomb", valid()).error,
         ErrorCode::None,
         "the next batch must be accepted"
     );
@@ -231,26 +234,26 @@ fn unknown_partitions_bad_offsets_and_invalid_acks_are_rejected() {
     let subject = Subject::start("unknown");
     let mut connection = Connection::open(&subject.address());
     connection.ensure_topic("known");
-    let answer = produce(&mut connection, "unknown", sound());
-    assert_eq!(answer.error, ErrorCode::UnknownTopicOrPartition, "a topic that does not exist");
-    let answer = connection.produce("known", 7, sound()).expect("a response");
-    assert_eq!(answer.error, ErrorCode::UnknownTopicOrPartition, "a partition that does not exist");
-    let answer = connection.produce("known", -1, sound()).expect("a response");
-    assert_eq!(answer.error, ErrorCode::UnknownTopicOrPartition, "a negative partition");
+    let response = produce(&mut connection, "unknown", valid());
+    assert_eq!(response.error, ErrorCode::UnknownTopicOrPartition, "a topic that does not exist");
+    let response = connection.produce("known", 7, valid()).expect("a response");
+    assert_eq!(response.error, ErrorCode::UnknownTopicOrPartition, "a partition that does not exist");
+    let response = connection.produce("known", -1, valid()).expect("a response");
+    assert_eq!(response.error, ErrorCode::UnknownTopicOrPartition, "a negative partition");
     let header = connection.header(ApiKey::Produce, 9);
-    let frame = produce_request("known", 0, sound(), 5).encode(&header).expect("a frame");
+    let frame = produce_request("known", 0, valid(), 5).encode(&header).expect("a frame");
     connection.send_raw(&frame.to_contiguous()).expect("a frame can be sent");
-    let answer = connection.produce_answer(&header).expect("a response");
-    assert_eq!(answer.error, ErrorCode::InvalidRequiredAcks, "acks=5");
+    let response = connection.produce_response(&header).expect("a response");
+    assert_eq!(response.error, ErrorCode::InvalidRequiredAcks, "acks=5");
     for (offset, expected) in
         [(-1, ErrorCode::OffsetOutOfRange), (1, ErrorCode::OffsetOutOfRange), (0, ErrorCode::None)]
     {
-        let answer = connection.fetch("known", 0, offset, 0).expect("a response");
-        assert_eq!(answer.error, expected, "fetch at {offset} of an empty partition");
+        let response = connection.fetch("known", 0, offset, 0).expect("a response");
+        assert_eq!(response.error, expected, "fetch at {offset} of an empty partition");
     }
     for (topic, partition) in [("unknown", 0), ("known", 7)] {
-        let answer = connection.fetch(topic, partition, 0, 0).expect("a response");
-        assert_eq!(answer.error, ErrorCode::UnknownTopicOrPartition, "fetch of {topic}-{partition}");
+        let response = connection.fetch(topic, partition, 0, 0).expect("a response");
+        assert_eq!(response.error, ErrorCode::UnknownTopicOrPartition, "fetch of {topic}-{partition}");
     }
 }
 
@@ -265,8 +268,8 @@ fn rejects_batch_attributes_that_the_request_does_not_allow() {
         let header = connection.header(ApiKey::Produce, version);
         let frame = produce_request("allowed", 0, batch, -1).encode(&header).expect("a frame");
         connection.send_raw(&frame.to_contiguous()).expect("a frame can be sent");
-        let answer = connection.produce_answer(&header).expect("a response");
-        (answer.error, answer.base_offset)
+        let response = connection.produce_response(&header).expect("a response");
+        (response.error, response.base_offset)
     };
     let built = |mut builder: BatchBuilder| {
         builder.push(now_ms(), None, Some(b"value"));
@@ -274,22 +277,22 @@ fn rejects_batch_attributes_that_the_request_does_not_allow() {
     };
     let with = |codec| built(BatchBuilder::new().compression(codec, CompressionLevels::default()));
     for version in [3, 6] {
-        let refused = (ErrorCode::UnsupportedCompressionType, -1);
-        assert_eq!(send(version, with(Compression::Zstd)), refused, "zstd in version {version}");
+        let rejected = (ErrorCode::UnsupportedCompressionType, -1);
+        assert_eq!(send(version, with(Compression::Zstd)), rejected, "zstd in version {version}");
     }
     assert_eq!(send(6, with(Compression::Lz4)), (ErrorCode::None, 0), "lz4 in version 6");
     assert_eq!(send(7, with(Compression::Zstd)), (ErrorCode::None, 1), "zstd in version 7");
     for version in [3, 9] {
         let batch = built(BatchBuilder::new().producer(id, 0, 0).transactional());
-        let refused = (ErrorCode::TransactionalIdAuthorizationFailed, -1);
+        let rejected = (ErrorCode::TransactionalIdAuthorizationFailed, -1);
         assert_eq!(
             send(version, batch),
-            refused,
+            rejected,
             "a transactional batch in a request without a transactional id"
         );
     }
-    let answer = connection.fetch("allowed", 0, 0, 0).expect("a response");
-    assert_eq!(answer.high_watermark, 2, "no rejected batch was appended");
+    let response = connection.fetch("allowed", 0, 0, 0).expect("a response");
+    assert_eq!(response.high_watermark, 2, "no rejected batch was appended");
 }
 
 /// acks=0 has no response, so the broker signals an error by closing the connection.
@@ -298,7 +301,7 @@ fn an_error_with_acks_0_closes_the_connection() {
     let subject = Subject::start("acks-0");
     let mut connection = Connection::open(&subject.address());
     let header = connection.header(ApiKey::Produce, 9);
-    let frame = produce_request("unknown", 0, sound(), 0).encode(&header).expect("a frame");
+    let frame = produce_request("unknown", 0, valid(), 0).encode(&header).expect("a frame");
     connection.send_raw(&frame.to_contiguous()).expect("a frame can be sent");
     assert!(connection.closes_within(Duration::from_secs(5)), "the connection is closed");
 }
@@ -309,33 +312,33 @@ fn special_timestamps_are_rejected_before_their_list_offsets_version() {
     let subject = Subject::start("times");
     let mut connection = Connection::open(&subject.address());
     connection.ensure_topic("times");
-    assert_eq!(produce(&mut connection, "times", sound()).error, ErrorCode::None);
-    let mut ask = |version, timestamp| {
+    assert_eq!(produce(&mut connection, "times", valid()).error, ErrorCode::None);
+    let mut send = |version, timestamp| {
         let partition = ListOffsetsPartition::default().with_timestamp(timestamp);
         let topic =
             ListOffsetsTopic::default().with_name(TopicName(text("times"))).with_partitions(vec![partition]);
         let request = ListOffsetsRequest::default().with_replica_id(BrokerId(-1)).with_topics(vec![topic]);
-        let answer: ListOffsetsResponse =
-            connection.ask(ApiKey::ListOffsets, version, &request).expect("a response");
-        let row = &answer.topics[0].partitions[0];
+        let response: ListOffsetsResponse =
+            connection.request(ApiKey::ListOffsets, version, &request).expect("a response");
+        let row = &response.topics[0].partitions[0];
         (row.error_code, row.offset)
     };
     let unsupported = (ErrorCode::UnsupportedVersion.code(), -1);
     for (timestamp, from, offset) in [(-1, 1, 3), (-2, 1, 0), (-3, 7, 0), (-4, 8, 0), (-5, 9, -1)] {
         assert_eq!(
-            ask(from, timestamp),
+            send(from, timestamp),
             (0, offset),
             "timestamp {timestamp} must be supported in version {from}"
         );
         if from > 1 {
             assert_eq!(
-                ask(from - 1, timestamp),
+                send(from - 1, timestamp),
                 unsupported,
                 "timestamp {timestamp} must be rejected before version {from}"
             );
         }
     }
-    assert_eq!([ask(10, -6), ask(10, -7)], [unsupported; 2]);
+    assert_eq!([send(10, -6), send(10, -7)], [unsupported; 2]);
 }
 
 /// For an idempotent producer, a duplicate gets its original offset, a sequence gap is rejected, and an older
@@ -348,9 +351,9 @@ fn sequences_out_of_order() {
     connection.ensure_topic("sequences");
     let id = connection.init_producer_id();
     let mut send = |epoch, sequence| {
-        let answer =
+        let response =
             produce(&mut connection, "sequences", idempotent_batch(id, epoch, sequence, &["a", "b"]));
-        (answer.error, answer.base_offset)
+        (response.error, response.base_offset)
     };
     for n in 0..6 {
         assert_eq!(send(0, n * 2), (ErrorCode::None, i64::from(n) * 2), "in order");
@@ -379,8 +382,8 @@ fn wrong_names_and_configs() {
     let long = "x".repeat(250);
     for name in ["..", ".", "", "a/b", "../../etc/passwd", "a b", "ü", "a\0b", long.as_str()] {
         assert_eq!(create_code(&mut connection, name, 1, &[]), 17, "topic {name:?}");
-        let answer = connection.metadata(name, true).expect("a Metadata response");
-        assert_eq!(answer.topics[0].error, ErrorCode::InvalidTopicException, "metadata of {name:?}");
+        let response = connection.metadata(name, true).expect("a Metadata response");
+        assert_eq!(response.topics[0].error, ErrorCode::InvalidTopicException, "metadata of {name:?}");
     }
     create(&mut connection, "with_one.dot", 1, &[]);
     assert_eq!(
@@ -416,9 +419,9 @@ fn alter_code(connection: &mut Connection, topic: &str, (name, value): (&str, &s
         .with_resource_name(text(topic))
         .with_configs(vec![config]);
     let request = IncrementalAlterConfigsRequest::default().with_resources(vec![resource]);
-    let answer: IncrementalAlterConfigsResponse =
-        connection.ask(ApiKey::IncrementalAlterConfigs, 1, &request).expect("a response");
-    answer.responses[0].error_code
+    let response: IncrementalAlterConfigsResponse =
+        connection.request(ApiKey::IncrementalAlterConfigs, 1, &request).expect("a response");
+    response.responses[0].error_code
 }
 
 /// Sends requests whose frame is valid but whose records field holds no complete batch.
@@ -430,10 +433,10 @@ fn empty_or_truncated_records_field_is_rejected() {
     let mut short = BytesMut::new();
     short.put_bytes(0, 60);
     for (what, bytes) in [("no bytes", BytesMut::new()), ("60 zeros", short)] {
-        let answer = connection.produce("empty", 0, bytes);
-        let refused = answer.as_ref().is_ok_and(|answer| answer.error != ErrorCode::None);
-        assert!(refused || answer.is_err(), "{what}: {answer:?}");
+        let response = connection.produce("empty", 0, bytes);
+        let rejected = response.as_ref().is_ok_and(|response| response.error != ErrorCode::None);
+        assert!(rejected || response.is_err(), "{what}: {response:?}");
         connection = Connection::open(&subject.address());
     }
-    assert_eq!(produce(&mut connection, "empty", sound()).base_offset, 0, "nothing was appended");
+    assert_eq!(produce(&mut connection, "empty", valid()).base_offset, 0, "nothing was appended");
 }

@@ -41,9 +41,9 @@ fn topics_are_created_and_deleted_or_kept() {
         let run = bench(&broker, &line).succeeded();
         assert_eq!((run.number("messages"), run.report["beside"][0]["messages"].as_u64()), (40, Some(40)));
         assert_eq!(count(), 0, "{client}");
-        let refused = bench(&broker, &format!("--client {client} -m topics -n 3 -r 9"));
-        assert_eq!(refused.output.status.code(), Some(2), "{:?}", refused.output);
-        assert_eq!((refused.number("failures"), refused.number("messages")), (3, 0), "{client}");
+        let rejected = bench(&broker, &format!("--client {client} -m topics -n 3 -r 9"));
+        assert_eq!(rejected.output.status.code(), Some(2), "{:?}", rejected.output);
+        assert_eq!((rejected.number("failures"), rejected.number("messages")), (3, 0), "{client}");
     }
     let run = bench(&broker, "-m topics -t many -n 15 -c 4 --keep-topics").succeeded();
     assert_eq!((run.number("messages"), &run.report["beside"]), (15, &serde_json::json!([])));

@@ -27,9 +27,9 @@ fn record_count(broker: &Broker, topic: &str, partitions: i32) -> usize {
 }
 
 fn next_offset(broker: &Broker, topic: &str) -> i64 {
-    let answer = broker.connect().fetch(topic, 0, 0, 0).expect("a response");
-    assert_eq!(answer.error, ErrorCode::None);
-    answer.high_watermark
+    let response = broker.connect().fetch(topic, 0, 0, 0).expect("a response");
+    assert_eq!(response.error, ErrorCode::None);
+    response.high_watermark
 }
 
 #[test]
@@ -39,18 +39,19 @@ fn topic_configs_are_set_on_a_new_topic_and_checked_on_an_existing_one() {
     for client in ["librdkafka", "native"] {
         let run =
             |flags: &str| bench(&broker, &format!("--client {client} -t {client} -n 5 -d 60s -w 0s {flags}"));
-        let refusal = |flags: &str| {
+        let rejection = |flags: &str| {
             let run = run(flags);
             assert_eq!(run.output.status.code(), Some(1), "{flags}: {:?}", run.output);
             run.error_text()
         };
-        assert!(refusal("--topic-config no.such=1").contains("no.such=1"));
+        assert!(rejection("--topic-config no.such=1").contains("no.such=1"));
         run("--topic-config retention.ms=600000 --topic-config segment.ms=700000").succeeded();
         run("--topic-config segment.ms=700000").succeeded();
         assert!(
-            refusal("--topic-config retention.ms=5").contains("has retention.ms=600000, not retention.ms=5")
+            rejection("--topic-config retention.ms=5")
+                .contains("has retention.ms=600000, not retention.ms=5")
         );
-        assert!(refusal("--topic-config no.such=1").contains("no config no.such"));
+        assert!(rejection("--topic-config no.such=1").contains("no config no.such"));
         run("-m topics --topic-config retention.ms=600000").succeeded();
         assert_eq!(run("-m topics --topic-config no.such=1").number("failures"), 5);
     }
@@ -129,8 +130,8 @@ fn batches_respect_batch_size_and_linger() {
     let mut connection = broker.connect();
     let (mut offset, mut sizes) = (0, Vec::new());
     while offset < 2000 {
-        let answer = connection.fetch("sized", 0, offset, 0).expect("a response");
-        for batch in chronik_wal::batch::batches(&answer.records.concat()) {
+        let response = connection.fetch("sized", 0, offset, 0).expect("a response");
+        for batch in chronik_wal::batch::batches(&response.records.concat()) {
             let (info, _) = batch.expect("a valid batch");
             offset = info.next_offset().0;
             sizes.push(info.size_bytes);
@@ -201,7 +202,7 @@ fn leaders_may_move_under_load() {
         child.try_wait().expect("the process can be polled").is_none(),
         "the load must still be running at the kill"
     );
-    cluster.wait_led("moved", RUN_TIMEOUT);
+    cluster.wait_leaders("moved", RUN_TIMEOUT);
     cluster.restart(killed);
     let run = end(child, &directory).succeeded();
     assert!(

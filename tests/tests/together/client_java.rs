@@ -95,8 +95,8 @@ fn kafka_dump_log_reads_rolled_segments_and_snapshots() {
     let snapshots = || all_files(&data, "rolled-0", ".snapshot");
     for n in 0..40 {
         let batch = records::idempotent_batch(4711, 0, n, &[&value]);
-        let answer = connection.produce("rolled", 0, batch).expect("a response");
-        assert_eq!(answer.error, chronik_net::codec::ErrorCode::None);
+        let response = connection.produce("rolled", 0, batch).expect("a response");
+        assert_eq!(response.error, chronik_net::codec::ErrorCode::None);
         // Ten batches fill a segment. Rolls that are written at the same high watermark would share a snapshot.
         eventually("the rolled segments have producer snapshots", Duration::from_secs(15), || {
             n < 10 || data.exists() && snapshots().len() >= n as usize / 10

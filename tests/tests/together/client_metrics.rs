@@ -35,14 +35,14 @@ const GAUGE: &[u8] = b"\x0a\x16\x12\x14\x12\x12\x0a\x03a.b\x2a\x0b\x0a\x09\x21\0
 
 fn is_advertised(connection: &mut Connection) -> bool {
     let response: ApiVersionsResponse =
-        connection.ask(ApiKey::ApiVersions, 0, &ApiVersionsRequest::default()).unwrap();
+        connection.request(ApiKey::ApiVersions, 0, &ApiVersionsRequest::default()).unwrap();
     response.api_keys.iter().any(|range| range.api_key == ApiKey::PushTelemetry.key())
 }
 
 fn alter(connection: &mut Connection, name: &str, configs: &[(&str, &str)]) -> ErrorCode {
     let request = alteration(CLIENT_METRICS, name, configs);
     let response: IncrementalAlterConfigsResponse =
-        connection.ask(ApiKey::IncrementalAlterConfigs, 1, &request).unwrap();
+        connection.request(ApiKey::IncrementalAlterConfigs, 1, &request).unwrap();
     ErrorCode::from_wire(response.responses[0].error_code)
 }
 
@@ -55,7 +55,7 @@ fn create_subscription(node: &Broker) {
 
 fn subscribe(connection: &mut Connection, id: Uuid) -> GetTelemetrySubscriptionsResponse {
     let request = GetTelemetrySubscriptionsRequest::default().with_client_instance_id(id);
-    connection.ask(ApiKey::GetTelemetrySubscriptions, 0, &request).unwrap()
+    connection.request(ApiKey::GetTelemetrySubscriptions, 0, &request).unwrap()
 }
 
 /// Subscribes as a new client, and returns a valid push.
@@ -68,7 +68,7 @@ fn new_client(connection: &mut Connection) -> PushTelemetryRequest {
 }
 
 fn push(connection: &mut Connection, request: &PushTelemetryRequest) -> ErrorCode {
-    let response: PushTelemetryResponse = connection.ask(ApiKey::PushTelemetry, 0, request).unwrap();
+    let response: PushTelemetryResponse = connection.request(ApiKey::PushTelemetry, 0, request).unwrap();
     ErrorCode::from_wire(response.error_code)
 }
 
@@ -220,12 +220,13 @@ fn a_stored_subscription_is_listed_described_and_served() {
     let node = stored::open(FORMATS, directory.path());
     let connection = &mut node.connect();
     let listed: ListConfigResourcesResponse =
-        connection.ask(ApiKey::ListConfigResources, 0, &ListConfigResourcesRequest::default()).unwrap();
+        connection.request(ApiKey::ListConfigResources, 0, &ListConfigResourcesRequest::default()).unwrap();
     assert!(listed.config_resources.iter().map(|row| &*row.resource_name).eq(["s"]), "{listed:?}");
     let resource =
         DescribeConfigsResource::default().with_resource_type(CLIENT_METRICS).with_resource_name(text("s"));
     let request = DescribeConfigsRequest::default().with_resources(vec![resource]);
-    let described: DescribeConfigsResponse = connection.ask(ApiKey::DescribeConfigs, 4, &request).unwrap();
+    let described: DescribeConfigsResponse =
+        connection.request(ApiKey::DescribeConfigs, 4, &request).unwrap();
     let rows =
         described.results[0].configs.iter().map(|row| (&*row.name, row.value.as_deref(), row.config_source));
     assert!(rows.eq([1, 2, 0].map(|at| (CONFIGS[at].0, Some(CONFIGS[at].1), 7))), "{described:?}");

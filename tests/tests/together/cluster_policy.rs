@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 /// Returns the nodes that host replicas of a topic, and the topic's replication factor.
 fn replicas(cluster: &mut Cluster, topic: &str) -> (Vec<i32>, usize) {
-    cluster.wait_led(topic, FORM_TIMEOUT);
+    cluster.wait_leaders(topic, FORM_TIMEOUT);
     let partitions = &cluster.view(1).unwrap().topics[topic];
     let nodes: BTreeSet<i32> = partitions.values().flat_map(|partition| partition.replicas.clone()).collect();
     (Vec::from_iter(nodes), partitions[&0].replicas.len())

@@ -16,7 +16,7 @@ const PARTITIONS: i32 = 6;
 /// Time limit for waits. The measured times are printed.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(20);
 /// Number of attempts for a check that can fail because a leader changes while it runs.
-const LOOKS: usize = 5;
+const ATTEMPTS: usize = 5;
 /// Time limit for leadership to move to the preferred replicas, a few partitions at a time.
 const BALANCE_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -36,7 +36,7 @@ fn every_node_reports_all_nodes_and_the_current_leaders() {
 
 /// A client that knows one address finds all three nodes, and gets the same metadata from each.
 fn check_each_node_lists_all(cluster: &mut Cluster) {
-    cluster.wait_led(TOPIC, CHANGE_TIMEOUT);
+    cluster.wait_leaders(TOPIC, CHANGE_TIMEOUT);
     let expected: BTreeMap<i32, String> =
         cluster.ids().into_iter().map(|id| (id, cluster.address(id))).collect();
     let views: Vec<View> = cluster.ids().iter().map(|id| cluster.view(*id).expect("a response")).collect();
@@ -68,28 +68,29 @@ fn leaders_are_spread(cluster: &mut Cluster) {
 /// A node accepts records only for the partitions that Metadata says it leads.
 fn leaders_are_real(cluster: &mut Cluster) {
     let taken_by_leaders = |cluster: &mut Cluster| -> Result<(), String> {
-        let leaders = cluster.wait_led(TOPIC, CHANGE_TIMEOUT);
+        let leaders = cluster.wait_leaders(TOPIC, CHANGE_TIMEOUT);
         for id in cluster.ids() {
             let mut connection = cluster.connect(id);
             for (partition, leader) in &leaders {
-                let answer = connection.produce(TOPIC, *partition, batch(&["x"])).expect("a response").error;
+                let response =
+                    connection.produce(TOPIC, *partition, batch(&["x"])).expect("a response").error;
                 let expected = if *leader == id { ErrorCode::None } else { ErrorCode::NotLeaderOrFollower };
-                if answer != expected {
-                    return Err(format!("node {id}, partition {partition} led by {leader}: {answer:?}"));
+                if response != expected {
+                    return Err(format!("node {id}, partition {partition} led by {leader}: {response:?}"));
                 }
             }
         }
         Ok(())
     };
     // Leader balancing may move leaders during the check.
-    let tries: Vec<String> = (0..LOOKS).map_while(|_| taken_by_leaders(cluster).err()).collect();
-    assert!(tries.len() < LOOKS, "{tries:?}");
+    let tries: Vec<String> = (0..ATTEMPTS).map_while(|_| taken_by_leaders(cluster).err()).collect();
+    assert!(tries.len() < ATTEMPTS, "{tries:?}");
 }
 
 /// Measures the time until the first and the last remaining node report the new leaders after a kill.
 fn a_change_is_known_everywhere(cluster: &mut Cluster) {
     for victim in cluster.ids() {
-        let before = cluster.wait_led(TOPIC, CHANGE_TIMEOUT);
+        let before = cluster.wait_leaders(TOPIC, CHANGE_TIMEOUT);
         cluster.kill(victim);
         let killed = Instant::now();
         let lost = |leaders: &BTreeMap<i32, i32>| leaders.values().any(|leader| *leader == victim);
@@ -112,7 +113,7 @@ fn a_change_is_known_everywhere(cluster: &mut Cluster) {
             "node {victim} killed: the first remaining node reported new leaders after {first:?}, and both \
              after {last:?}"
         ));
-        cluster.wait_led(TOPIC, CHANGE_TIMEOUT);
+        cluster.wait_leaders(TOPIC, CHANGE_TIMEOUT);
         cluster.restart(victim);
         cluster.wait_in_sync(TOPIC, FORM_TIMEOUT);
     }
@@ -134,13 +135,13 @@ fn check_restarted_node_lists_new_topics(cluster: &mut Cluster) {
             Err(error) => assert!(started.elapsed() < FORM_TIMEOUT, "{error:#}"),
         }
     };
-    let (answered, at_first) = (started.elapsed(), known(&first));
+    let (responded, at_first) = (started.elapsed(), known(&first));
     cluster.wait("the restarted node lists all new topics", CHANGE_TIMEOUT, |cluster| {
         cluster.view(3).is_some_and(|view| known(&view) == 20)
     });
     let all = started.elapsed();
     report(&format!(
-        "the first response came {answered:?} after the restart and listed {at_first} of 20 new topics; all \
+        "the first response came {responded:?} after the restart and listed {at_first} of 20 new topics; all \
          were listed after {all:?}"
     ));
     cluster.wait_formed(FORM_TIMEOUT);
@@ -161,16 +162,16 @@ fn with_the_majority_gone(cluster: &mut Cluster) {
     report(&format!("health after {:?}: {reasons:?}", lost.elapsed()));
     let mut longest = Duration::ZERO;
     while lost.elapsed() < Duration::from_secs(4) {
-        let asked = Instant::now();
+        let requested_at = Instant::now();
         let view = View::of(&cluster.address(left)).expect("a Metadata response");
-        longest = longest.max(asked.elapsed());
+        longest = longest.max(requested_at.elapsed());
         assert_eq!(view.brokers.len(), 3, "all nodes must be listed: {view:?}");
         // A node that knows no leader closes the connection after its response, so that clients try another
         // node.
         let mut connection = cluster.connect(left);
-        let answer = connection.produce_within(TOPIC, 0, batch(&["refused"]), 500).expect("a response");
-        assert_ne!(answer.error, ErrorCode::None, "a node without a majority must not acknowledge records");
-        assert!(answer.error.retriable(), "{:?} must be retriable", answer.error);
+        let response = connection.produce_within(TOPIC, 0, batch(&["refused"]), 500).expect("a response");
+        assert_ne!(response.error, ErrorCode::None, "a node without a majority must not acknowledge records");
+        assert!(response.error.retriable(), "{:?} must be retriable", response.error);
     }
     report(&format!("the slowest Metadata response took {longest:?}"));
     cluster.spawn(1);

@@ -40,9 +40,9 @@ fn write(addresses: &[String], stop: &AtomicBool) -> (Newest, u64) {
         let batch = batch.build().expect("a batch");
         eventually("a batch is acknowledged", FORM_TIMEOUT, || {
             addresses.iter().any(|address| {
-                let answer = Connection::try_open(address)
+                let response = Connection::try_open(address)
                     .and_then(|mut connection| connection.produce(TOPIC, 0, batch.clone()));
-                answer.is_ok_and(|answer| answer.error == ErrorCode::None)
+                response.is_ok_and(|response| response.error == ErrorCode::None)
             })
         });
         std::thread::sleep(PAUSE);
@@ -54,16 +54,16 @@ fn write(addresses: &[String], stop: &AtomicBool) -> (Newest, u64) {
 pub(super) fn read_replica(connection: &mut Connection) -> (Newest, u64) {
     let (mut newest, mut count, mut offset) = (Newest::new(), 0, 0);
     loop {
-        let answer = connection.fetch(TOPIC, 0, offset, 0).expect("a response");
-        if answer.error != ErrorCode::None {
+        let response = connection.fetch(TOPIC, 0, offset, 0).expect("a response");
+        if response.error != ErrorCode::None {
             // The replica does not know its leader yet.
             return Default::default();
         }
-        if offset >= answer.high_watermark {
+        if offset >= response.high_watermark {
             newest.retain(|_, value| value.is_some());
             return (newest, count);
         }
-        for (info, batch) in chronik_wal::batch::batches(&answer.records.concat()).flatten() {
+        for (info, batch) in chronik_wal::batch::batches(&response.records.concat()).flatten() {
             let records = Records::open(batch, &DecompressCaps::default()).expect("a batch");
             for record in records.iter().map(|record| record.expect("a record")) {
                 newest.insert(record.key.expect("a key").to_vec(), record.value.map(<[u8]>::to_vec));

@@ -25,8 +25,8 @@ fn keyed(key: &str, value: &str, timestamp: i64) -> BytesMut {
 }
 
 fn produce(connection: &mut Connection, key: &str, value: &str, timestamp: i64) {
-    let answer = connection.produce(TOPIC, 0, keyed(key, value, timestamp)).expect("a response");
-    assert_eq!(answer.error, ErrorCode::None);
+    let response = connection.produce(TOPIC, 0, keyed(key, value, timestamp)).expect("a response");
+    assert_eq!(response.error, ErrorCode::None);
 }
 
 /// Produces old values for ten keys, the latest value of each, and one more record. The timestamps start an

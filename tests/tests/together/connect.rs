@@ -52,14 +52,14 @@ impl Worker {
         let process = Process::start("connect", command.arg(&configuration), &directory.join("connect.log"));
         let worker = Self { _process: process.expect("java starts"), address };
         eventually("Connect responds", START_TIMEOUT, || {
-            worker.ask("GET", "/connectors", "").is_some_and(|(status, _)| status == 200)
+            worker.send("GET", "/connectors", "").is_some_and(|(status, _)| status == 200)
         });
         worker
     }
 
     /// Returns the status and body of the response, or `None` if the worker does not respond.
-    fn ask(&self, method: &str, path: &str, body: &str) -> Option<(u16, String)> {
-        http::ask(&self.address, method, path, body, WORK_TIMEOUT).ok()
+    fn send(&self, method: &str, path: &str, body: &str) -> Option<(u16, String)> {
+        http::send(&self.address, method, path, body, WORK_TIMEOUT).ok()
     }
 
     fn make(&self, name: &str, class: &str, topic: &str, file: &Path) {
@@ -72,8 +72,8 @@ impl Worker {
         if class == "Source" {
             body["config"]["exactly.once.support"] = "required".into();
         }
-        let (status, answer) = self.ask("POST", "/connectors", &body.to_string()).expect("a response");
-        assert_eq!(status, 201, "{answer}");
+        let (status, response) = self.send("POST", "/connectors", &body.to_string()).expect("a response");
+        assert_eq!(status, 201, "{response}");
     }
 }
 
@@ -109,7 +109,7 @@ fn connect_keeps_its_connectors_and_positions() {
 
     append(&from, 5000..6000);
     let worker = Worker::start(&broker, directory.path());
-    let (_, connectors) = worker.ask("GET", "/connectors", "").expect("a response");
+    let (_, connectors) = worker.send("GET", "/connectors", "").expect("a response");
     assert!(connectors.contains("source") && connectors.contains("sink"), "{connectors}");
     eventually("the new lines reach the sink file", WORK_TIMEOUT, || {
         lines(&to).last() == wanted(6000).last()

@@ -108,27 +108,27 @@ fn producers_keep_order_acks_and_sequences() {
     let sent: Vec<i32> = std::thread::scope(|scope| {
         let produce = |(number, mut connection): (usize, Connection)| {
             let producer = connection.init_producer_id();
-            let mut under_way = VecDeque::new();
+            let mut in_progress = VecDeque::new();
             let mut last_offset = -1;
             let mut take = |connection: &mut Connection, header| {
-                let answer = connection.produce_answer(&header).expect("a response");
-                assert_eq!(answer.error, ErrorCode::None);
-                assert!(answer.base_offset > last_offset, "batches of one connection are in order");
-                last_offset = answer.base_offset;
+                let response = connection.produce_response(&header).expect("a response");
+                assert_eq!(response.error, ErrorCode::None);
+                assert!(response.base_offset > last_offset, "batches of one connection are in order");
+                last_offset = response.base_offset;
             };
             let mut sent = 0;
             while sent < BATCHES || !is_enough.load(Ordering::Relaxed) {
                 let value = format!("{number} {sent}");
                 let batch = idempotent_batch(producer, 0, sent, &[value]);
-                under_way.push_back(connection.produce_send(TOPIC, 0, batch).expect("sent"));
+                in_progress.push_back(connection.produce_send(TOPIC, 0, batch).expect("sent"));
                 sent += 1;
                 pause_of_one_of(CONNECTIONS);
-                if under_way.len() == IN_FLIGHT {
-                    let header = under_way.pop_front().expect("a request is in flight");
+                if in_progress.len() == IN_FLIGHT {
+                    let header = in_progress.pop_front().expect("a request is in flight");
                     take(&mut connection, header);
                 }
             }
-            under_way.into_iter().for_each(|header| take(&mut connection, header));
+            in_progress.into_iter().for_each(|header| take(&mut connection, header));
             (connection, sent)
         };
         let producing: Vec<_> =
@@ -164,8 +164,8 @@ fn requests_on_their_own_shard_send_no_cross_shard_messages() {
         let mut work = || {
             for connection in &mut connections {
                 for _ in 0..BATCHES {
-                    let answer = connection.produce(TOPIC, 0, batch(&[b"one"])).expect("a response");
-                    assert_eq!(answer.error, ErrorCode::None);
+                    let response = connection.produce(TOPIC, 0, batch(&[b"one"])).expect("a response");
+                    assert_eq!(response.error, ErrorCode::None);
                     pause_of_one_of(1);
                 }
                 connection.fetch(TOPIC, 0, 0, 0).expect("a response");
@@ -185,8 +185,8 @@ fn requests_on_their_own_shard_send_no_cross_shard_messages() {
         let before = sum("shard_mail_total");
         assert!(before > 0, "the first requests came from other shards");
         work();
-        let mail = sum("shard_mail_total") - before;
-        assert!(mail <= 10, "{mail} cross-shard messages among {shards} shards");
+        let messages = sum("shard_mail_total") - before;
+        assert!(messages <= 10, "{messages} cross-shard messages among {shards} shards");
     }
 }
 
@@ -203,8 +203,8 @@ fn producers_with_acks_0_lose_nothing() {
                 connection.send_raw(&frame.to_contiguous()).expect("sent");
                 pause_of_one_of(1);
             }
-            let answer = connection.produce(TOPIC, 0, batch(&[b"last"])).expect("a response");
-            assert_eq!(answer.error, ErrorCode::None);
+            let response = connection.produce(TOPIC, 0, batch(&[b"last"])).expect("a response");
+            assert_eq!(response.error, ErrorCode::None);
         }
     });
     let read = read_all(&mut broker.connect(), TOPIC, 0).expect("readable").len();
@@ -223,7 +223,7 @@ fn a_stop_while_connections_move_loses_nothing_acknowledged() {
                 // Once the broker stops, requests get no response.
                 connection
                     .produce(TOPIC, 0, batch(&[value]))
-                    .is_ok_and(|answer| answer.error == ErrorCode::None)
+                    .is_ok_and(|response| response.error == ErrorCode::None)
             };
             i32::try_from((0..i32::MAX).take_while(produce).count()).expect("the count fits in an i32")
         };
@@ -298,18 +298,18 @@ fn consumers_keep_their_fetch_sessions() {
             for _ in 0..FETCHES {
                 pause_of_one_of(1);
                 *epoch += 1;
-                let has_news = *epoch % 10 == 0;
-                if has_news {
-                    let answer = connection.produce(TOPIC, 0, batch(&[b"news"])).expect("a response");
-                    assert_eq!((answer.error, answer.base_offset), (ErrorCode::None, produced));
+                let has_changes = *epoch % 10 == 0;
+                if has_changes {
+                    let reply = connection.produce(TOPIC, 0, batch(&[b"news"])).expect("a response");
+                    assert_eq!((reply.error, reply.base_offset), (ErrorCode::None, produced));
                 }
                 // The client sends a new fetch offset only after it has received records.
                 let response = fetch(connection, *session_id, *epoch, from.take());
-                let told = (response.error, response.session_id);
-                assert_eq!(told, (ErrorCode::None, *session_id), "epoch {epoch}");
+                let reported = (response.error, response.session_id);
+                assert_eq!(reported, (ErrorCode::None, *session_id), "epoch {epoch}");
                 let records = response.topics.iter().any(|topic| !topic.partitions[0].records.is_empty());
-                assert_eq!(records, has_news, "epoch {epoch}");
-                if has_news {
+                assert_eq!(records, has_changes, "epoch {epoch}");
+                if has_changes {
                     produced += 1;
                     from = Some(produced);
                 }

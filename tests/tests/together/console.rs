@@ -48,12 +48,12 @@ impl Shell {
     }
 
     /// Runs a command that must fail, and returns its standard error.
-    fn refused(&self, line: &str) -> String {
+    fn rejected(&self, line: &str) -> String {
         let output = self.run(line);
         assert!(!output.status.success(), "{line}: {output:?}");
-        let said = String::from_utf8(output.stderr).expect("text");
-        assert!(!said.contains("panicked"), "{line}: {said}");
-        said
+        let text = String::from_utf8(output.stderr).expect("text");
+        assert!(!text.contains("panicked"), "{line}: {text}");
+        text
     }
 
     fn with_input(&self, line: &str, input: &[u8]) -> Output {
@@ -82,7 +82,7 @@ fn topic_produce_consume_and_group_commands() {
     topics(&shell);
     records_in_and_out(&shell);
     pipes(&shell);
-    refusals(&shell);
+    rejections(&shell);
     groups(&shell);
     broker.stop_cleanly();
     dumps(&broker);
@@ -110,39 +110,39 @@ fn dumps(broker: &Broker) {
 
 fn topics(shell: &Shell) {
     assert_eq!(shell.done("topic list"), "");
-    let made = shell.done("topic create orders --partitions 3 --config retention.ms=86400000");
-    assert_eq!(made, "topic orders was created: 3 partition(s)\n");
-    assert!(shell.refused("topic create orders").contains("TOPIC_ALREADY_EXISTS"));
+    let created = shell.done("topic create orders --partitions 3 --config retention.ms=86400000");
+    assert_eq!(created, "topic orders was created: 3 partition(s)\n");
+    assert!(shell.rejected("topic create orders").contains("TOPIC_ALREADY_EXISTS"));
     shell.done("topic create orders --if-not-exists");
-    assert!(shell.refused("topic create x --config retention.msec=1").contains("retention.ms"));
-    assert!(shell.refused("topic create x --replicas 3").contains("INVALID_REPLICATION_FACTOR"));
+    assert!(shell.rejected("topic create x --config retention.msec=1").contains("retention.ms"));
+    assert!(shell.rejected("topic create x --replicas 3").contains("INVALID_REPLICATION_FACTOR"));
     let list = "TOPIC   PARTITIONS  REPLICAS  STATE\norders  3           1         ok\n";
     assert_eq!(shell.done("topic list"), list);
 
     shell.done("topic alter orders --partitions 4 --config max.message.bytes=2000 --reset retention.ms");
-    let told = &shell.json("topic describe orders")["topics"][0];
-    assert_eq!(told["partitions"].as_array().map(Vec::len), Some(4));
-    assert_eq!(told["configs"], serde_json::json!({ "max.message.bytes": "2000" }));
-    assert!(shell.refused("topic alter orders --partitions 2").contains("INVALID_PARTITIONS"));
-    assert!(shell.refused("topic alter orders --replicas 2").contains("add nodes first"));
+    let reported = &shell.json("topic describe orders")["topics"][0];
+    assert_eq!(reported["partitions"].as_array().map(Vec::len), Some(4));
+    assert_eq!(reported["configs"], serde_json::json!({ "max.message.bytes": "2000" }));
+    assert!(shell.rejected("topic alter orders --partitions 2").contains("INVALID_PARTITIONS"));
+    assert!(shell.rejected("topic alter orders --replicas 2").contains("add nodes first"));
     assert!(
-        shell.refused("topic alter orders").contains("--partitions"),
+        shell.rejected("topic alter orders").contains("--partitions"),
         "the error must list the settings that can be changed"
     );
     assert!(
-        shell.refused("topic describe order").contains("there is no topic 'order' (did you mean 'orders'?)")
+        shell.rejected("topic describe order").contains("there is no topic 'order' (did you mean 'orders'?)")
     );
 
     assert_eq!(shell.done("topic delete orders"), "topic orders is deleted\n");
-    assert!(shell.refused("topic delete orders").contains("there is no such topic"));
+    assert!(shell.rejected("topic delete orders").contains("there is no such topic"));
     shell.done("topic delete orders --if-exists");
 }
 
 fn records_in_and_out(shell: &Shell) {
     shell.done("topic create numbers --partitions 3");
     let all: Vec<String> = (1..=20_000).map(|number| number.to_string()).collect();
-    let told = shell.produce("produce numbers", all.join("\n").as_bytes());
-    assert_eq!(told, "20000 record(s) stored in numbers\n");
+    let reported = shell.produce("produce numbers", all.join("\n").as_bytes());
+    assert_eq!(reported, "20000 record(s) stored in numbers\n");
     let out = shell.done("consume numbers --from beginning --until-end");
     let mut read: Vec<u32> = out.lines().map(|line| line.parse().expect("a number")).collect();
     read.sort_unstable();
@@ -206,10 +206,10 @@ fn pipes(shell: &Shell) {
     let status = consumer
         .wait(TIMEOUT)
         .expect("the consumer exits when its output is closed, even if no record arrives");
-    let mut said = String::new();
-    std::io::Read::read_to_string(&mut consumer.child().stderr.take().expect("a pipe"), &mut said)
+    let mut text = String::new();
+    std::io::Read::read_to_string(&mut consumer.child().stderr.take().expect("a pipe"), &mut text)
         .expect("text");
-    assert!(status.success() && said.is_empty(), "{status}: {said}");
+    assert!(status.success() && text.is_empty(), "{status}: {text}");
     drop(input);
     assert!(producer.wait(TIMEOUT).expect("the producer exits at the end of its input").success());
 
@@ -223,32 +223,32 @@ fn pipes(shell: &Shell) {
     }
 }
 
-fn refusals(shell: &Shell) {
+fn rejections(shell: &Shell) {
     for line in ["produce nowhere", "consume nowhere"] {
-        let said = shell.refused(line);
+        let text = shell.rejected(line);
         let remedy = format!("create it with: chronik-server topic create nowhere --bootstrap {}", shell.0);
-        assert!(said.contains("there is no topic 'nowhere'") && said.contains(&remedy), "{said}");
+        assert!(text.contains("there is no topic 'nowhere'") && text.contains(&remedy), "{text}");
     }
     assert!(!shell.done("topic list").contains("nowhere"), "the failed commands created no topic");
     assert!(
         shell
-            .refused("consume pipe --partition 7")
+            .rejected("consume pipe --partition 7")
             .contains("there is no partition pipe-7; the partitions are 0 to 0")
     );
-    assert!(shell.refused("consume pipe --from yesterday").contains("must be beginning, end, an offset"));
-    assert!(shell.refused("consume pipe --format values").contains("must be value, key-value"));
-    assert!(shell.refused("produce pipe --file /nowhere").contains("cannot read /nowhere"));
+    assert!(shell.rejected("consume pipe --from yesterday").contains("must be beginning, end, an offset"));
+    assert!(shell.rejected("consume pipe --format values").contains("must be value, key-value"));
+    assert!(shell.rejected("produce pipe --file /nowhere").contains("cannot read /nowhere"));
     let unreachable = Shell("127.0.0.1:1".to_owned()).run("topic list");
     assert_eq!(unreachable.status.code(), Some(3), "{unreachable:?}");
 
     // A mistyped value or environment variable prevents startup. The subcommand `start` is optional.
     let mut server = Command::new(server_binary());
     server.args(["--kafka", "127.0.0.1:0", "--log", "inof"]);
-    let said = |command: &mut Command| {
+    let text = |command: &mut Command| {
         String::from_utf8(command.output().expect("the command starts").stderr).expect("text")
     };
-    assert!(said(&mut server).ends_with("did you mean info?\n"));
-    let variable = said(server.env(["CHRONIK", "DATADIR"].join("_"), "x"));
+    assert!(text(&mut server).ends_with("did you mean info?\n"));
+    let variable = text(server.env(["CHRONIK", "DATADIR"].join("_"), "x"));
     assert!(variable.ends_with("did you mean CHRONIK_DATA_DIR?\n"), "{variable}");
 
     // Lines that cannot be stored are reported, and all other lines are stored.
@@ -256,10 +256,10 @@ fn refusals(shell: &Shell) {
     let long = "x".repeat(2000);
     let input = format!("k:1\nk:{long}\nno key\nk:4\n");
     let output = shell.with_input("produce small --key-separator :", input.as_bytes());
-    let said = String::from_utf8_lossy(&output.stderr);
-    assert_eq!(output.status.code(), Some(1), "{said}");
-    assert!(said.contains("line 2 is not stored: MESSAGE_TOO_LARGE"), "{said}");
-    assert!(said.contains("line 3 is not stored: no ':' between key and value"), "{said}");
+    let text = String::from_utf8_lossy(&output.stderr);
+    assert_eq!(output.status.code(), Some(1), "{text}");
+    assert!(text.contains("line 2 is not stored: MESSAGE_TOO_LARGE"), "{text}");
+    assert!(text.contains("line 3 is not stored: no ':' between key and value"), "{text}");
     assert_eq!(String::from_utf8_lossy(&output.stdout), "2 record(s) stored in small, 2 not stored\n");
     assert_eq!(shell.done("consume small --until-end"), "1\n4\n");
 }
@@ -274,15 +274,18 @@ fn groups(shell: &Shell) {
     );
     let list = "GROUP    STATE  TYPE\nreaders  Empty  classic\n";
     assert_eq!(shell.done("group list"), list);
-    let told = &shell.json("group describe readers")["groups"][0]["partitions"][0];
-    assert_eq!((&told["committed"], &told["end"], &told["lag"]), (&5.into(), &10.into(), &5.into()));
+    let reported = &shell.json("group describe readers")["groups"][0]["partitions"][0];
+    assert_eq!(
+        (&reported["committed"], &reported["end"], &reported["lag"]),
+        (&5.into(), &10.into(), &5.into())
+    );
 
     let shown = shell.json("group reset readers --to earliest --dry-run");
     assert_eq!((&shown["offsets"][0]["from"], &shown["offsets"][0]["to"]), (&5.into(), &0.into()));
     assert_eq!(shell.json("group describe readers")["groups"][0]["partitions"][0]["committed"], 5);
     shell.done("group reset readers --to 8");
     assert_eq!(shell.done("consume mixed --group readers --until-end --format %o"), "8\n9\n");
-    assert!(shell.refused("group reset nobody --to 8").contains("there is no group 'nobody'"));
+    assert!(shell.rejected("group reset nobody --to 8").contains("there is no group 'nobody'"));
 
     // A group with an active member cannot be reset or deleted. On SIGINT, the member commits the offsets of
     // the records that it has printed, and leaves the group.
@@ -290,8 +293,8 @@ fn groups(shell: &Shell) {
     let mut one = Process::spawn("consume", consume.stdout(Stdio::piped())).expect("the command starts");
     let mut output = BufReader::new(one.child().stdout.take().expect("a pipe"));
     output.read_line(&mut String::new()).expect("the consumer prints a record");
-    assert!(shell.refused("group reset shared --to latest").contains("stop them before resetting"));
-    assert!(shell.refused("group delete shared").contains("it has members"));
+    assert!(shell.rejected("group reset shared --to latest").contains("stop them before resetting"));
+    assert!(shell.rejected("group delete shared").contains("it has members"));
     one.signal(libc::SIGINT);
     let drained = std::io::copy(&mut output, &mut std::io::sink()).expect("the consumer closes its output");
     assert!(one.wait(TIMEOUT).expect("the consumer exits").success(), "{drained}");
@@ -299,7 +302,7 @@ fn groups(shell: &Shell) {
     assert_eq!(state, "Empty", "the member must have left the group");
 
     assert_eq!(shell.done("group delete readers"), "group readers is deleted\n");
-    assert!(shell.refused("group describe readers").contains("there is no group 'readers'"));
+    assert!(shell.rejected("group describe readers").contains("there is no group 'readers'"));
 }
 
 #[test]
@@ -343,7 +346,7 @@ fn control_characters_in_a_group_id(shell: &Shell) {
     assert!(!shell.done("group list --json").contains(['\x1b', '\u{9b}']));
     assert_eq!(shell.json("group list")["groups"][0]["group"], group);
     check(shell.done(&format!("group delete '{group}'")));
-    check(shell.refused(&format!("group reset '{group}' --to earliest")));
+    check(shell.rejected(&format!("group reset '{group}' --to earliest")));
 }
 
 /// As in Kafka, DeleteRecords is rejected only if the topic's sole cleanup policy is `compact`.

@@ -37,7 +37,7 @@ fn rejected_records_reach_a_new_topic_although_their_leader_is_killed() {
     assert_eq!(cluster.connect(leader).produce("jobs", 0, batch(&values)).unwrap().error, ErrorCode::None);
     let mut member = ShareTestMember::new(&cluster.address(leader), "jobs", "one");
     assert_eq!(member.take(6), [(0, 5, 1)]);
-    assert_eq!(member.say(&[(0, 0, ACCEPT), (1, 2, REJECT), (3, 3, ACCEPT), (4, 4, REJECT)]), 0);
+    assert_eq!(member.acknowledge(&[(0, 0, ACCEPT), (1, 2, REJECT), (3, 3, ACCEPT), (4, 4, REJECT)]), 0);
 
     cluster.kill(leader);
     cluster.restart(leader);
@@ -65,7 +65,7 @@ fn a_topic_that_does_not_allow_dead_letters_gets_none_and_the_loss_is_reported()
     let reject = |node: &Broker, offset, counter: &str| {
         let mut member = ShareTestMember::new(&node.address(), "jobs", "one");
         assert_eq!(member.take(2)[0].0, offset);
-        assert_eq!(member.say(&[(offset, offset, REJECT)]), 0);
+        assert_eq!(member.acknowledge(&[(offset, offset, REJECT)]), 0);
         eventually(counter, TIMEOUT, || http::metric(&node.admin_address(), counter) == 1.0);
     };
     reject(&node, 0, "chronik_share_dead_letters_dropped_total");
@@ -97,12 +97,12 @@ fn on_demand_dead_letters_are_stored_as_a_fixture() {
         .for_each(|topic| create(connection, topic, 1, &[("retention.ms", "-1")]));
     let creates = alteration(4, "", &[("errors.deadletterqueue.auto.create.topics.enable", "true")]);
     let _: IncrementalAlterConfigsResponse =
-        connection.ask(ApiKey::IncrementalAlterConfigs, 1, &creates).unwrap();
+        connection.request(ApiKey::IncrementalAlterConfigs, 1, &creates).unwrap();
     alter_group(connection, "jobs", &CONFIGS);
     init_share_group(std::slice::from_ref(&address), "jobs", "jobs", 1);
     assert_eq!(connection.produce("jobs", 0, batch(&["a", "b"])).unwrap().error, ErrorCode::None);
     let mut member = ShareTestMember::new(&address, "jobs", "one");
-    assert_eq!((member.take(2), member.say(&[(0, 0, REJECT)])), (vec![(0, 1, 1)], 0));
+    assert_eq!((member.take(2), member.acknowledge(&[(0, 0, REJECT)])), (vec![(0, 1, 1)], 0));
     eventually("the node warns", TIMEOUT, || node.log().contains("waiting for the dead-letter topic"));
     stored::keep(FORMATS, node);
 }

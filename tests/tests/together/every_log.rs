@@ -163,7 +163,7 @@ struct Nodes(Vec<Connection>);
 
 impl Nodes {
     /// Sends a request to each node until one of them (the leader or the coordinator) returns error code 0.
-    fn ask<T>(&mut self, what: &str, mut request: impl FnMut(&mut Connection) -> (i16, T)) -> T {
+    fn send<T>(&mut self, what: &str, mut request: impl FnMut(&mut Connection) -> (i16, T)) -> T {
         let (mut result, mut codes) = (None, Vec::new());
         soon(FORM_TIMEOUT, || {
             codes.clear();
@@ -186,10 +186,10 @@ impl Nodes {
             .with_transaction_timeout_ms(600_000)
             .with_producer_id((-1).into())
             .with_producer_epoch(-1);
-        let (id, epoch) = self.ask("InitProducerId", |connection| {
-            let answer: InitProducerIdResponse =
-                connection.ask(ApiKey::InitProducerId, 5, &request).expect("a response");
-            (answer.error_code, (answer.producer_id.0, answer.producer_epoch))
+        let (id, epoch) = self.send("InitProducerId", |connection| {
+            let response: InitProducerIdResponse =
+                connection.request(ApiKey::InitProducerId, 5, &request).expect("a response");
+            (response.error_code, (response.producer_id.0, response.producer_epoch))
         });
         Producer { transactional_id, id, epoch, sequence: 0 }
     }
@@ -313,10 +313,11 @@ impl Log {
             .with_timeout_ms(20_000)
             .with_topic_data(vec![topic.with_partition_data(vec![partition])]);
         let what = format!("{step:?} in {}", self.topic);
-        let offset = nodes.ask(&what, |connection| {
+        let offset = nodes.send(&what, |connection| {
             // From this version on, the broker adds the partition to the transaction.
-            let answer: ProduceResponse = connection.ask(ApiKey::Produce, 12, &request).expect("a response");
-            let partition = &answer.responses[0].partition_responses[0];
+            let response: ProduceResponse =
+                connection.request(ApiKey::Produce, 12, &request).expect("a response");
+            let partition = &response.responses[0].partition_responses[0];
             (partition.error_code, partition.base_offset)
         });
         assert_eq!(offset, base, "the offset of {what}");
@@ -329,9 +330,10 @@ impl Log {
             .with_producer_id(producer.id.into())
             .with_producer_epoch(producer.epoch)
             .with_committed(outcome == Outcome::Committed);
-        (producer.id, producer.epoch) = nodes.ask("EndTxn", |connection| {
-            let answer: EndTxnResponse = connection.ask(ApiKey::EndTxn, 5, &request).expect("a response");
-            (answer.error_code, (answer.producer_id.0, answer.producer_epoch))
+        (producer.id, producer.epoch) = nodes.send("EndTxn", |connection| {
+            let response: EndTxnResponse =
+                connection.request(ApiKey::EndTxn, 5, &request).expect("a response");
+            (response.error_code, (response.producer_id.0, response.producer_epoch))
         });
         producer.sequence = 0;
         for record in self.records.iter_mut().filter(|record| record.outcome == Outcome::Open(number)) {
@@ -346,7 +348,7 @@ impl Log {
     }
 
     fn delete_before(&mut self, nodes: &mut Nodes, offset: i64) {
-        nodes.ask("DeleteRecords", |connection| try_delete_records(connection, self.topic, offset));
+        nodes.send("DeleteRecords", |connection| try_delete_records(connection, self.topic, offset));
         self.start = offset;
     }
 
@@ -378,8 +380,8 @@ impl Log {
     fn stored(&self, connection: &mut Connection) -> Option<Vec<i64>> {
         let (mut offsets, mut next) = (Vec::new(), self.start);
         while next < self.end {
-            let answer = connection.fetch(self.topic, 0, next, 0).expect("a response");
-            let (bytes, from) = (answer.records.concat(), next);
+            let response = connection.fetch(self.topic, 0, next, 0).expect("a response");
+            let (bytes, from) = (response.records.concat(), next);
             for (info, batch) in chronik_wal::batch::batches(&bytes).flatten() {
                 if !info.is_control() {
                     let records = Records::open(batch, &DecompressCaps::default()).expect("a batch");
@@ -388,7 +390,7 @@ impl Log {
                 }
                 next = info.next_offset().0;
             }
-            if answer.error != ErrorCode::None || next <= from {
+            if response.error != ErrorCode::None || next <= from {
                 return None;
             }
         }

@@ -12,15 +12,16 @@ use std::time::Duration;
 
 const LIMIT: u64 = 256;
 const PARTITIONS: i32 = 150;
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 fn options() -> Options {
     Options::default().shards(1).open_files(LIMIT)
 }
 
 fn produce(connection: &mut Connection, topic: &str, partition: i32, round: i64) {
-    let answer = connection.produce(topic, partition, batch(&[value(partition, round)])).expect("a response");
-    assert_eq!((answer.error, answer.base_offset), (ErrorCode::None, round), "partition {partition}");
+    let response =
+        connection.produce(topic, partition, batch(&[value(partition, round)])).expect("a response");
+    assert_eq!((response.error, response.base_offset), (ErrorCode::None, round), "partition {partition}");
 }
 
 fn value(partition: i32, round: i64) -> String {
@@ -93,7 +94,7 @@ fn clients_beyond_the_limit_are_refused_and_the_others_served() {
         "the rejection is not logged for every client:\n{log}"
     );
     drop(clients);
-    eventually("a new connection is accepted again", PATIENCE, || broker.connect().metadata_all().is_ok());
+    eventually("a new connection is accepted again", TIMEOUT, || broker.connect().metadata_all().is_ok());
 }
 
 /// Lowers a running node's limit below its number of open files, so that every later open fails with EMFILE.
@@ -109,7 +110,7 @@ fn node_survives_running_out_of_descriptors_and_recovers() {
     // Creating a topic and accepting a record need no new file, because the WAL is already open.
     topics::create(&mut connection, "made", 1, &[]);
     produce(&mut connection, "spared", 1, 0);
-    eventually("the server log says how to raise the limit", PATIENCE, || {
+    eventually("the server log says how to raise the limit", TIMEOUT, || {
         broker.log().contains("LimitNOFILE= in the unit file; fs.file-max")
     });
     let waiting = Connection::try_open_within(&broker.address(), Duration::from_secs(1));
@@ -130,7 +131,7 @@ fn node_survives_running_out_of_descriptors_and_recovers() {
 fn a_limit_that_is_too_low_is_refused_with_the_remedy() {
     let mut broker = Broker::prepare("too-few-files", Options::default().shards(1).open_files(128));
     broker.spawn();
-    let (status, log) = broker.wait_for_refusal(PATIENCE);
+    let (status, log) = broker.wait_for_failed_start(TIMEOUT);
     assert!(!status.success());
     assert!(log.contains("open file limit is 128") && log.contains("LimitNOFILE"), "{log}");
 }

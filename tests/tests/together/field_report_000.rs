@@ -33,15 +33,15 @@ fn a_leader_is_known_from_the_start_and_later_on() {
     let (started, mut longest, mut rounds) = (Instant::now(), Duration::ZERO, 0);
     while started.elapsed() < Duration::from_secs(seconds) {
         for id in cluster.ids() {
-            let asked = Instant::now();
+            let requested_at = Instant::now();
             let view = View::of(&cluster.address(id)).expect("Metadata always gets a response");
-            longest = longest.max(asked.elapsed());
+            longest = longest.max(requested_at.elapsed());
             assert_eq!(view.brokers.len(), 3, "node {id} after {:?}: {view:?}", started.elapsed());
             assert!(view.controller > 0, "node {id} must report a controller: {view:?}");
-            if !is_led(&view) {
+            if !has_leaders(&view) {
                 // This can happen if a CPU core stalled for longer than an election timeout.
                 cluster.wait("leaders are known again", ELECTION_TIMEOUT, |cluster| {
-                    cluster.view(id).is_some_and(|view| is_led(&view))
+                    cluster.view(id).is_some_and(|view| has_leaders(&view))
                 });
             }
         }
@@ -58,7 +58,7 @@ fn a_leader_is_known_from_the_start_and_later_on() {
     report(&format!("{rounds} rounds over {seconds} s; the slowest response took {longest:?}"));
 }
 
-fn is_led(view: &View) -> bool {
+fn has_leaders(view: &View) -> bool {
     let partitions = view.topics.values().flat_map(|partitions| partitions.values());
     partitions.into_iter().all(|at| at.leader > 0 && at.error == ErrorCode::None)
 }

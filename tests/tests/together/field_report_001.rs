@@ -30,7 +30,7 @@ fn metadata_names_the_leader_that_raft_elected() {
     // led by a replica other than its first.
     for victim in cluster.ids() {
         cluster.kill(victim);
-        cluster.wait_led(TOPIC, SETTLE_TIMEOUT);
+        cluster.wait_leaders(TOPIC, SETTLE_TIMEOUT);
         produce_everywhere(&mut cluster, &mut produced);
         not_first += count_non_preferred_leaders(&cluster);
         cluster.restart(victim);
@@ -48,7 +48,7 @@ fn metadata_names_the_leader_that_raft_elected() {
             run("field_report_001", client.arg("field_report_001").arg(cluster.address(id)).arg(TOPIC));
         }
     }
-    for (partition, leader) in cluster.wait_led(TOPIC, SETTLE_TIMEOUT) {
+    for (partition, leader) in cluster.wait_leaders(TOPIC, SETTLE_TIMEOUT) {
         let read = read_all(&mut cluster.connect(leader), TOPIC, partition).expect("readable").len();
         let least = produced[usize::try_from(partition).expect("a small number")];
         assert!(
@@ -73,29 +73,29 @@ fn produce_everywhere(cluster: &mut Cluster, produced: &mut [usize; 3]) {
     for id in cluster.running() {
         for partition in 0..3 {
             let deadline = Instant::now() + SETTLE_TIMEOUT;
-            let mut refusals = Vec::new();
+            let mut rejections = Vec::new();
             loop {
                 let leader = cluster.view(id).and_then(|view| Some(view.leaders(TOPIC)?[&partition]));
                 let running = leader.filter(|leader| cluster.running().contains(leader));
                 if let Some(leader) = running {
-                    let answer = cluster.connect(leader).produce(TOPIC, partition, batch(&["x"]));
-                    let answer = answer.expect("a response");
-                    if answer.error == ErrorCode::None {
+                    let response = cluster.connect(leader).produce(TOPIC, partition, batch(&["x"]));
+                    let response = response.expect("a response");
+                    if response.error == ErrorCode::None {
                         produced[usize::try_from(partition).expect("a small number")] += 1;
                         break;
                     }
-                    refusals.push((leader, answer.error));
+                    rejections.push((leader, response.error));
                 }
                 assert!(
                     Instant::now() < deadline,
-                    "the Metadata of node {id} names no leader that accepts the record: {refusals:?}\n{}",
+                    "the Metadata of node {id} names no leader that accepts the record: {rejections:?}\n{}",
                     cluster.describe()
                 );
                 std::thread::sleep(Duration::from_millis(10));
             }
-            if refusals.len() > 1 {
+            if rejections.len() > 1 {
                 report(&format!(
-                    "node {id}, partition {partition}: rejected with {refusals:?} before the record was \
+                    "node {id}, partition {partition}: rejected with {rejections:?} before the record was \
                      accepted"
                 ));
             }

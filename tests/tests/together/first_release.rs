@@ -39,14 +39,14 @@ fn fill(connection: &mut Connection) {
     create(connection, "counted", 1, &[]);
     for (topic, partition) in [("orders", 0), ("orders", 1), ("prices", 0)] {
         for some in values(topic).chunks(50) {
-            let answer = connection.produce(topic, partition, batch(some)).expect("a response");
-            assert_eq!(answer.error, ErrorCode::None);
+            let response = connection.produce(topic, partition, batch(some)).expect("a response");
+            assert_eq!(response.error, ErrorCode::None);
         }
     }
     for sequence in 0..IDEMPOTENT {
         let one = idempotent_batch(PRODUCER, 0, sequence, &[sequence.to_string()]);
-        let answer = connection.produce("counted", 0, one).expect("a response");
-        assert_eq!((answer.error, answer.base_offset), (ErrorCode::None, i64::from(sequence)));
+        let response = connection.produce("counted", 0, one).expect("a response");
+        assert_eq!((response.error, response.base_offset), (ErrorCode::None, i64::from(sequence)));
     }
     let partition = |(number, offset)| {
         OffsetCommitRequestPartition::default().with_partition_index(number).with_committed_offset(offset)
@@ -62,10 +62,10 @@ fn fill(connection: &mut Connection) {
     let find = FindCoordinatorRequest::default().with_coordinator_keys(vec![text(GROUP)]);
     eventually("the offset commit succeeds", Duration::from_secs(20), || {
         let _: FindCoordinatorResponse =
-            connection.ask(ApiKey::FindCoordinator, 4, &find).expect("a FindCoordinator response");
-        let answer: OffsetCommitResponse =
-            connection.ask(ApiKey::OffsetCommit, 8, &request).expect("an OffsetCommit response");
-        answer.topics[0].partitions.iter().all(|partition| partition.error_code == 0)
+            connection.request(ApiKey::FindCoordinator, 4, &find).expect("a FindCoordinator response");
+        let response: OffsetCommitResponse =
+            connection.request(ApiKey::OffsetCommit, 8, &request).expect("an OffsetCommit response");
+        response.topics[0].partitions.iter().all(|partition| partition.error_code == 0)
     });
 }
 
@@ -75,9 +75,9 @@ fn committed(connection: &mut Connection) -> Vec<i64> {
         .with_partition_indexes(vec![0, 1]);
     let request =
         OffsetFetchRequest::default().with_group_id(text(GROUP).into()).with_topics(Some(vec![topic]));
-    let answer: OffsetFetchResponse =
-        connection.ask(ApiKey::OffsetFetch, 7, &request).expect("an OffsetFetch response");
-    answer.topics.iter().flat_map(|topic| &topic.partitions).map(|found| found.committed_offset).collect()
+    let response: OffsetFetchResponse =
+        connection.request(ApiKey::OffsetFetch, 7, &request).expect("an OffsetFetch response");
+    response.topics.iter().flat_map(|topic| &topic.partitions).map(|found| found.committed_offset).collect()
 }
 
 #[test]
@@ -99,8 +99,8 @@ fn first_release_data_opens_intact_and_stays_usable() {
         // The producer sends its newest batch once more, then the next one.
         for next in [sequence - 1, sequence] {
             let one = idempotent_batch(PRODUCER, 0, next, &[next.to_string()]);
-            let answer = connection.produce("counted", 0, one).expect("a response");
-            assert_eq!((answer.error, answer.base_offset), (ErrorCode::None, i64::from(next)));
+            let response = connection.produce("counted", 0, one).expect("a response");
+            assert_eq!((response.error, response.base_offset), (ErrorCode::None, i64::from(next)));
         }
         broker.kill();
         broker.restart();

@@ -130,9 +130,9 @@ fn assignors_match_kafkas_assignors() {
     for (case, kafkas) in cases.iter().zip(results) {
         let ours = case.assign();
         case.check(&ours, &kafkas);
-        for (place, what) in ["imbalance", "moves"].into_iter().enumerate() {
+        for (index, what) in ["imbalance", "moves"].into_iter().enumerate() {
             let sum = sums.entry((case.name(), case.is_mixed, what)).or_default();
-            *sum = (sum.0 + case.costs(&ours)[place], sum.1 + case.costs(&kafkas)[place]);
+            *sum = (sum.0 + case.costs(&ours)[index], sum.1 + case.costs(&kafkas)[index]);
         }
     }
     report(&format!("{} groups; totals as (chronik, Kafka): {sums:?}", cases.len()));

@@ -132,9 +132,9 @@ fn assert_all_consume(cluster: &mut Cluster, sent: &mut i32) {
         let numbers = CLIENTS.map(|client| read(cluster, client, group)).concat();
         (0..*sent).all(|number| numbers.contains(&number))
     };
-    let is_well = each_reads && soon(TIMEOUT, || GROUPS.iter().all(has_all));
+    let is_ok = each_reads && soon(TIMEOUT, || GROUPS.iter().all(has_all));
     assert!(
-        is_well,
+        is_ok,
         "the groups did not consume all of the numbers {first} to {sent}; the clients printed: {:#?}",
         CLIENTS.map(|client| printed(cluster, client))
     );
@@ -145,7 +145,8 @@ fn assert_all_consume(cluster: &mut Cluster, sent: &mut i32) {
 fn consumers(cluster: &Cluster) -> BTreeMap<String, i32> {
     let (request, mut members) = (ModernRequest::ConsumerGroupDescribe(about("consumer")), BTreeMap::new());
     let mut tells = |id| {
-        let ModernResponse::ConsumerGroupDescribe(all) = cluster.connect(id).ask_modern(&request) else {
+        let ModernResponse::ConsumerGroupDescribe(all) = cluster.connect(id).send_modern_request(&request)
+        else {
             return false;
         };
         let new = all.groups[0].members.iter().filter(|member| member.member_type == 1);

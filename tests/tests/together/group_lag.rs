@@ -18,7 +18,7 @@ use kafka_protocol::messages::offset_commit_request::{
 use kafka_protocol::messages::{OffsetCommitRequest, OffsetCommitResponse};
 use serde_json::Value;
 
-use crate::group_records::{CONFIGS, make_groups};
+use crate::group_records::{CONFIGS, create_groups};
 
 const OFFSETS: &str = "__consumer_offsets";
 const PARTITIONS: i32 = 4;
@@ -36,9 +36,9 @@ fn lag(partition: i32, offset: i64) -> i64 {
     10 + i64::from(partition) - offset
 }
 
-fn ask(cluster: &mut Cluster, request: &ModernRequest) -> ModernResponse {
+fn send(cluster: &mut Cluster, request: &ModernRequest) -> ModernResponse {
     let coordinator = cluster.leader(OFFSETS, 0);
-    cluster.connect(coordinator).ask_modern(request)
+    cluster.connect(coordinator).send_modern_request(request)
 }
 
 /// Sets a group's offsets, acting as member `a` if the group has members. Returns whether the request
@@ -53,8 +53,8 @@ fn put(cluster: &mut Cluster, (group, kind, offset): (&str, &str, i64)) -> bool 
         "streams" => ModernRequest::StreamsGroupDescribe(about(group)),
         _ => ModernRequest::ConsumerGroupDescribe(about(group)),
     };
-    let epoch = match ask(cluster, &request) {
-        ModernResponse::AlterShareGroupOffsets(answer) => return answer.fault.is_none(),
+    let epoch = match send(cluster, &request) {
+        ModernResponse::AlterShareGroupOffsets(response) => return response.fault.is_none(),
         ModernResponse::StreamsGroupDescribe(all) => all.groups[0].members.first().map(|a| a.member_epoch),
         ModernResponse::ConsumerGroupDescribe(all) => all.groups[0].members.first().map(|a| a.member_epoch),
         other => panic!("{other:?}"),
@@ -71,9 +71,9 @@ fn put(cluster: &mut Cluster, (group, kind, offset): (&str, &str, i64)) -> bool 
         .with_generation_id_or_member_epoch(epoch.unwrap_or(-1))
         .with_topics(vec![topic]);
     let coordinator = cluster.leader(OFFSETS, 0);
-    let answer: OffsetCommitResponse =
-        cluster.connect(coordinator).ask(ApiKey::OffsetCommit, 9, &request).expect("a response");
-    answer.topics[0].partitions.iter().all(|row| row.error_code == 0)
+    let response: OffsetCommitResponse =
+        cluster.connect(coordinator).request(ApiKey::OffsetCommit, 9, &request).expect("a response");
+    response.topics[0].partitions.iter().all(|row| row.error_code == 0)
 }
 
 /// Queries the coordinator's node. Returns the lag series from `/metrics`, and the type and total lag of each
@@ -121,11 +121,11 @@ fn lag_includes_remote_partitions_and_is_unknown_while_one_is_down() {
     let mut cluster = Cluster::start_with("group-lag", options.shards(&[2, 2, 2]).fixed_leaders());
     ["t", "changes"].into_iter().for_each(|topic| create(&mut cluster.connect(1), topic, PARTITIONS, &[]));
     find_coordinator(&mut cluster.connect(1), 0, "any");
-    let leaders: BTreeMap<i32, i32> = cluster.wait_led("t", FORM_TIMEOUT);
+    let leaders: BTreeMap<i32, i32> = cluster.wait_leaders("t", FORM_TIMEOUT);
     for partition in 0..PARTITIONS {
         cluster.produce("t", partition, &vec!["job"; lag(partition, 0) as usize]);
     }
-    make_groups("late", |request| ask(&mut cluster, request));
+    create_groups("late", |request| send(&mut cluster, request));
     for group in GROUPS {
         eventually(group.0, TIMEOUT, || put(&mut cluster, group));
     }

@@ -47,7 +47,7 @@ pub(crate) const CONFIGS: [(&str, &str); 6] = [
 
 /// Creates one group of each type that reads the topic `t`. In each group, a third member has joined and
 /// left, and the second member is waiting for partitions that the first still owns.
-pub(crate) fn make_groups(prefix: &str, mut ask: impl FnMut(&ModernRequest) -> ModernResponse) {
+pub(crate) fn create_groups(prefix: &str, mut send: impl FnMut(&ModernRequest) -> ModernResponse) {
     for (member, member_epoch) in [("a", 0), ("a", 0), ("a", 0), ("c", 0), ("c", -1), ("b", 0)] {
         let (name, own) = (|kind| Name::from(format!("{prefix}-{kind}")), Some(Name::from(member)));
         let topic_regex = (member == "b").then(|| "t+".into());
@@ -87,8 +87,8 @@ pub(crate) fn make_groups(prefix: &str, mut ask: impl FnMut(&ModernRequest) -> M
             ModernRequest::ShareGroupHeartbeat(share),
             ModernRequest::StreamsGroupHeartbeat(streams),
         ] {
-            let mut answer = || format!("{:?}", ask(&request));
-            assert!(soon(TIMEOUT, || answer().contains("Fault { code: 0")), "{request:?}: {}", answer());
+            let mut response = || format!("{:?}", send(&request));
+            assert!(soon(TIMEOUT, || response().contains("Fault { code: 0")), "{request:?}: {}", response());
         }
         std::thread::sleep(Duration::from_millis(300));
     }
@@ -96,7 +96,7 @@ pub(crate) fn make_groups(prefix: &str, mut ask: impl FnMut(&ModernRequest) -> M
 
 /// Returns the Describe responses for the three groups, without the details that the coordinator records do
 /// not determine.
-fn described(prefix: &str, mut ask: impl FnMut(&ModernRequest) -> ModernResponse) -> [ModernResponse; 3] {
+fn described(prefix: &str, mut send: impl FnMut(&ModernRequest) -> ModernResponse) -> [ModernResponse; 3] {
     let of = |kind| about(&format!("{prefix}-{kind}"));
     let requests = [
         ModernRequest::ConsumerGroupDescribe(of("consumer")),
@@ -104,7 +104,7 @@ fn described(prefix: &str, mut ask: impl FnMut(&ModernRequest) -> ModernResponse
         ModernRequest::StreamsGroupDescribe(of("streams")),
     ];
     requests.map(|request| {
-        let mut response = ask(&request);
+        let mut response = send(&request);
         match &mut response {
             ModernResponse::ConsumerGroupDescribe(all) => all.groups[0].members.sort(),
             ModernResponse::ShareGroupDescribe(all) => all.groups[0].members.sort(),
@@ -124,7 +124,7 @@ fn described(prefix: &str, mut ask: impl FnMut(&ModernRequest) -> ModernResponse
 }
 
 /// Creates the topics that the test groups use.
-pub(crate) fn make_topics(connection: &mut Connection) -> Table {
+pub(crate) fn create_topics(connection: &mut Connection) -> Table {
     find_coordinator(connection, 0, "any");
     Table(["t", "changes"].map(|name| {
         create(connection, name, 4, &[]);
@@ -169,11 +169,11 @@ fn serve(
         kind,
     };
     coordinator.handle(CallId(0), request, 0, wall_ms);
-    let mut answer = None;
+    let mut reply = None;
     while let Some(actions) = Some(coordinator.take_actions()).filter(|actions| !actions.is_empty()) {
         for action in actions {
             match action {
-                Action::Reply { response: GroupResponse::Modern(response), .. } => answer = Some(response),
+                Action::Reply { response: GroupResponse::Modern(response), .. } => reply = Some(response),
                 Action::Share(request) => coordinator.share_answered(&request, 0, wall_ms),
                 Action::Append { token, records, .. } => {
                     let mut batch = BatchBuilder::new();
@@ -193,7 +193,7 @@ fn serve(
             }
         }
     }
-    answer.expect("the coordinator responds")
+    reply.expect("the coordinator responds")
 }
 
 #[test]
@@ -210,10 +210,10 @@ fn kafka_and_chronik_load_each_others_group_records() {
         GroupConfig::default(),
         0,
         Box::new(|| 1),
-        Arc::new(make_topics(&mut connection)),
+        Arc::new(create_topics(&mut connection)),
     );
-    make_groups("kafkas", |request| connection.ask_modern(request));
-    let kafkas = described("kafkas", |request| connection.ask_modern(request));
+    create_groups("kafkas", |request| connection.send_modern_request(request));
+    let kafkas = described("kafkas", |request| connection.send_modern_request(request));
     let log = connection.fetch(OFFSETS, 0, 0, 0).expect("a response").records.concat();
     for (_, batch) in chronik_wal::batch::batches(&log).flatten() {
         for record in Records::open(batch, &DecompressCaps::default()).expect("a batch").iter().flatten() {
@@ -224,13 +224,13 @@ fn kafka_and_chronik_load_each_others_group_records() {
     ours.activate(0, records::now_ms());
     assert_eq!(described("kafkas", |request| serve(&mut ours, &mut connection, request)), kafkas);
 
-    make_groups("ours", |request| serve(&mut ours, &mut connection, request));
+    create_groups("ours", |request| serve(&mut ours, &mut connection, request));
     let expected = described("ours", |request| serve(&mut ours, &mut connection, request));
     kafka.stop(1);
     kafka.spawn(1);
     kafka.wait_until_ready(1);
     let mut connection = Connection::open(&kafka.address());
-    let mut loaded = || described("ours", |request| connection.ask_modern(request));
+    let mut loaded = || described("ours", |request| connection.send_modern_request(request));
     assert!(soon(TIMEOUT, || loaded() == expected), "Kafka loaded\n{:?}\nexpected\n{expected:?}", loaded());
 }
 
@@ -244,13 +244,13 @@ fn kafka_dump_log_prints_every_record() {
     let _machine = lock::machine_shared();
     let broker = Broker::start("group-records");
     let mut connection = broker.connect();
-    make_topics(&mut connection);
-    make_groups("dumped", |request| connection.ask_modern(request));
+    create_topics(&mut connection);
+    create_groups("dumped", |request| connection.send_modern_request(request));
     connection.produce("t", 0, records::batch(&["job"; 10])).expect("a response");
     alter_group(&mut connection, "t", &[FROM_START]);
     init_share_group(&[broker.address()], "t", "t", 4);
     let mut member = ShareTestMember::new(&broker.address(), "t", "one");
-    assert_eq!((member.take(8), member.say(&[(0, 1, ACCEPT), (3, 5, ACCEPT)])), (vec![(0, 7, 1)], 0));
+    assert_eq!((member.take(8), member.acknowledge(&[(0, 1, ACCEPT), (3, 5, ACCEPT)])), (vec![(0, 7, 1)], 0));
     // Records reach the partition files some time after the WAL, and a stop does not wait for that.
     let files = |topic| all_files(&broker.data_dir().join("data"), topic, ".log");
     let is_on_disk = |topic: &'static str| {
@@ -308,10 +308,10 @@ fn streams_application_without_create_permission_gets_an_error_status() {
         run("acl add", Command::new(server_binary()).args(rule));
     }
     let mut last = String::new();
-    make_groups("denied", |request| {
-        let answer = connection.ask_modern(request);
-        last = format!("{answer:?}");
-        answer
+    create_groups("denied", |request| {
+        let response = connection.send_modern_request(request);
+        last = format!("{response:?}");
+        response
     });
     assert!(last.contains("code: 3, detail: \"Unauthorized to CREATE on topics changes"), "{last}");
     assert_eq!(topic_id(&mut connection, "changes"), Uuid::nil());

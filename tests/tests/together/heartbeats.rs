@@ -50,13 +50,13 @@ fn wait_for_fast_path(broker: &Broker, whose: &str, mut meanwhile: impl FnMut())
 }
 
 /// Sends a heartbeat and returns its error code.
-fn send(connection: &mut Connection, beat: &mut ConsumerHeartbeat) -> i16 {
-    let response = connection.ask_modern(&ModernRequest::ConsumerGroupHeartbeat(beat.clone()));
-    let ModernResponse::ConsumerGroupHeartbeat(answer) = response else { panic!("{response:?}") };
-    if answer.fault.is_none() {
-        *beat = following(beat, &answer);
+fn send(connection: &mut Connection, heartbeat: &mut ConsumerHeartbeat) -> i16 {
+    let response = connection.send_modern_request(&ModernRequest::ConsumerGroupHeartbeat(heartbeat.clone()));
+    let ModernResponse::ConsumerGroupHeartbeat(reply) = response else { panic!("{response:?}") };
+    if reply.fault.is_none() {
+        *heartbeat = following(heartbeat, &reply);
     }
-    answer.fault.code
+    reply.fault.code
 }
 
 #[test]
@@ -84,7 +84,7 @@ fn heartbeat_fast_path_is_reached_from_either_shard_and_still_checks_acls() {
         .shards(2);
     let broker = start("heartbeats-moves", options);
     let mut members = ["a", "b"].map(|id| (broker.connect(), joining("g", id, "numbers")));
-    let mut send_all = || members.each_mut().map(|(connection, beat)| send(connection, beat));
+    let mut send_all = || members.each_mut().map(|(connection, heartbeat)| send(connection, heartbeat));
     wait_for_fast_path(&broker, "both", || _ = send_all());
     let rule = acls::rule(ResourceType::Group, "g", "ANONYMOUS", Operation::Read, Permission::Deny);
     acls::create(&mut broker.connect(), &[rule]).expect("the ACL is created");

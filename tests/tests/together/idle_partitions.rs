@@ -150,9 +150,9 @@ fn a_waiting_fetch_ends_with_a_record_a_deletion_or_its_timeout() {
             assert_eq!(consumer.receive(&header), [partition]);
         }
         for _ in 0..2 {
-            let begun = Instant::now();
+            let started_at = Instant::now();
             assert!(consumer.fetch(100).is_empty());
-            assert!(begun.elapsed() >= Duration::from_millis(98), "an idle consumer would spin");
+            assert!(started_at.elapsed() >= Duration::from_millis(98), "an idle consumer would spin");
         }
         let header = consumer.send(FOREVER_MS);
         delete(producer, TOPIC);

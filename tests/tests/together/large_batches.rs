@@ -28,8 +28,8 @@ fn value(number: u64) -> Vec<u8> {
 }
 
 fn produce(connection: &mut Connection, topic: &str, number: u64) {
-    let answer = connection.produce(topic, 0, batch(&[&value(number)])).expect("a response");
-    assert_eq!((answer.error, answer.base_offset), (ErrorCode::None, number as i64));
+    let response = connection.produce(topic, 0, batch(&[&value(number)])).expect("a response");
+    assert_eq!((response.error, response.base_offset), (ErrorCode::None, number as i64));
 }
 
 /// Asserts that the topic holds exactly the first `count` values.
@@ -94,7 +94,7 @@ fn no_acknowledged_batch_is_lost_if_its_file_is_replaced_by_a_copy() {
     let is_acknowledged = |number: &u64| {
         connection
             .produce(TOPIC, 0, batch(&[&value(*number)]))
-            .is_ok_and(|answer| answer.error == ErrorCode::None)
+            .is_ok_and(|response| response.error == ErrorCode::None)
     };
     let count = 20 + (20..23).take_while(is_acknowledged).count();
     broker.kill();

@@ -31,8 +31,8 @@ fn value(seed: u64) -> Vec<u8> {
 }
 
 fn produce(connection: &mut Connection, value: &[u8], offset: i64) {
-    let answer = connection.produce(TOPIC, 0, batch(&[value])).expect("a response");
-    assert_eq!((answer.error, answer.base_offset), (ErrorCode::None, offset));
+    let response = connection.produce(TOPIC, 0, batch(&[value])).expect("a response");
+    assert_eq!((response.error, response.base_offset), (ErrorCode::None, offset));
 }
 
 fn check(connection: &mut Connection, values: &[&[u8]]) {

@@ -24,8 +24,8 @@ fn send(broker: &Broker, producers: &[i64]) {
         };
         let headers: Vec<_> = ids.iter().map(send).collect();
         for (id, header) in ids.iter().zip(&headers) {
-            let answer = connection.produce_answer(header).expect("a response");
-            assert_eq!((answer.error, answer.base_offset), (ErrorCode::None, *id));
+            let response = connection.produce_response(header).expect("a response");
+            assert_eq!((response.error, response.base_offset), (ErrorCode::None, *id));
         }
     }
 }

@@ -33,7 +33,7 @@ fn commit(connection: &mut Connection, group: &str, epoch: i32) {
     let request = OffsetCommitRequest::default().with_group_id(text(group).into()).with_topics(topics);
     chronik_tests::process::eventually("the offset is committed", super::mirror_topics::TIMEOUT, || {
         let response: OffsetCommitResponse =
-            connection.ask(ApiKey::OffsetCommit, 8, &request).expect("a response");
+            connection.request(ApiKey::OffsetCommit, 8, &request).expect("a response");
         response.topics[0].partitions[0].error_code == 0
     });
 }

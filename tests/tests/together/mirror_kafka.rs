@@ -41,9 +41,9 @@ fn kafka_is_moved_as_the_page_shows_while_a_node_is_killed() {
     let path = |line: &String| line.replace("chronik-server", "target/release/chronik-server");
     let import = format!("chronik-server config import {}", kafka.properties(1).display());
     assert!(machine.run(&path(&import)).contains("wrote node.toml; start the node with"));
-    let refusal = machine
+    let rejection = machine
         .try_run(&format!("target/release/chronik-server start --data-dir {}", kafka.data_dir().display()));
-    assert!(String::from_utf8_lossy(&refusal.stderr).contains("is a log directory of Apache Kafka"));
+    assert!(String::from_utf8_lossy(&rejection.stderr).contains("is a log directory of Apache Kafka"));
 
     let mut cluster = Cluster::prepare(
         "moving",

@@ -35,7 +35,7 @@ pub(super) fn limit_fetches(
     let entry = EntryData::default().with_entity(vec![entity]).with_ops(vec![change]);
     let request = AlterClientQuotasRequest::default().with_entries(vec![entry]);
     let response: AlterClientQuotasResponse =
-        connection.ask(ApiKey::AlterClientQuotas, 1, &request).expect("a response");
+        connection.request(ApiKey::AlterClientQuotas, 1, &request).expect("a response");
     assert_eq!(response.entries[0].error_code, 0);
 }
 
@@ -58,14 +58,14 @@ fn partitions_that_end_in_a_marker_delay_nothing_after_a_restart() {
     mirror.restart();
 
     // A fetch that finds only the gap gets a marker at once.
-    let (local, begun) = (&mut mirror.connect(), Instant::now());
+    let (local, started_at) = (&mut mirror.connect(), Instant::now());
     let mut found = None;
     eventually("the gap is served", TIMEOUT, || {
         found = local.fetch(&topics[0], 0, 1, 20_000).expect("a response").records.first().cloned();
         found.is_some()
     });
     let info = chronik_wal::batch::peek(&found.unwrap()).unwrap();
-    assert!(info.is_control() && info.next_offset().0 == 2 && begun.elapsed() < Duration::from_secs(20));
+    assert!(info.is_control() && info.next_offset().0 == 2 && started_at.elapsed() < Duration::from_secs(20));
     topics.iter().for_each(|topic| produce(there, topic, 0, &["later"]));
     succeeds(here, "status --wait");
     assert!(succeeds(here, "verify --all").ends_with("no difference in 16 records\n"));
@@ -98,7 +98,7 @@ fn a_promotion_waits_for_consumers_but_not_for_a_deleted_topic_or_a_deselected_g
     succeeds(here, "status --wait");
 
     find_coordinator(there, 0, "monitor");
-    there.ask_modern(&ModernRequest::ConsumerGroupHeartbeat(joining("monitor", "member", "orders")));
+    there.send_modern_request(&ModernRequest::ConsumerGroupHeartbeat(joining("monitor", "member", "orders")));
     delete(there, "gone");
     assert_eq!(
         server(&source.address(), "group reset billing --topic _confluent-ksql-app_command_topic --to 1").0,
@@ -109,12 +109,12 @@ fn a_promotion_waits_for_consumers_but_not_for_a_deleted_topic_or_a_deselected_g
     fails(here, "promote --all --timeout 12", "group monitor still has consumers at the source");
     assert!(succeeds(here, "alter old --group billing").contains("groups: 'billing'"));
     let promoted = succeeds(here, "promote --all");
-    for said in [
+    for output in [
         "promoted 2 topics",
         "\"monitor\" matches no --group pattern",
         "topic gone was deleted at the source",
     ] {
-        assert!(promoted.contains(said), "{promoted}");
+        assert!(promoted.contains(output), "{promoted}");
     }
     assert_eq!(committed(here, "billing"), [1, 1]);
     fails(here, "verify gone", "the topic does not exist at the source");

@@ -183,12 +183,12 @@ fn two_applications_leave_a_secured_kafka_one_after_the_other() {
     };
     wait_healthy();
     let copied = follow(copy);
-    for said in [
+    for output in [
         "not copied: user orders",
         "not copied: quota of user mirror",
         "mirroring 2 topics and the offsets of 2 groups",
     ] {
-        assert!(copied.contains(said), "{copied}");
+        assert!(copied.contains(output), "{copied}");
     }
     follow(&APPLICATIONS.map(add_user));
     restart(1);

@@ -62,11 +62,11 @@ pub(super) fn fails(bootstrap: &str, arguments: &str, with: &str) {
 /// Waits until `mirror status` contains a text.
 #[track_caller]
 pub(super) fn status_shows(bootstrap: &str, wanted: &str) {
-    let begun = std::time::Instant::now();
+    let started_at = std::time::Instant::now();
     while let (_, text) = server(bootstrap, "mirror status")
         && !text.contains(wanted)
     {
-        assert!(begun.elapsed() < TIMEOUT, "the status lacks {wanted:?}:\n{text}");
+        assert!(started_at.elapsed() < TIMEOUT, "the status lacks {wanted:?}:\n{text}");
         std::thread::sleep(Duration::from_millis(200));
     }
 }
@@ -148,8 +148,10 @@ fn a_cluster_is_moved_through_a_kill_and_keeps_its_offsets() {
     let leader = cluster.leader("payments", 0);
     let leader = &mut cluster.connect(leader);
     assert_eq!(records(leader, "payments", 0), [(0, "kept".to_owned())]);
-    let refusal = leader.produce("payments", 0, batch(&["x"])).expect("a response");
-    assert!(refusal.error == ErrorCode::PolicyViolation && format!("{refusal:?}").contains("mirror promote"));
+    let rejection = leader.produce("payments", 0, batch(&["x"])).expect("a response");
+    assert!(
+        rejection.error == ErrorCode::PolicyViolation && format!("{rejection:?}").contains("mirror promote")
+    );
     assert_eq!(try_delete_records(leader, "payments", 1).0, ErrorCode::PolicyViolation.code());
     assert!(server(here, "topic alter payments --partitions 2").1.contains("POLICY_VIOLATION"));
     assert_eq!(
@@ -323,11 +325,11 @@ fn mirrors_work_with_compaction_write_caching_tiered_storage_and_a_rate_limit() 
     succeeds(here, "start old --topic .* --rate 1MiB");
     alter(local, "table", &[("write.caching", "true")]);
     eventually("tiered storage is available", TIMEOUT, || alter_code(local, "events", &TIERED) == 0);
-    let begun = std::time::Instant::now();
+    let started_at = std::time::Instant::now();
     produce(there, "events", 0, &[&"large".repeat(600_000)]);
     produce(there, "events", 0, &["small"]);
     eventually("both records are copied", TIMEOUT, || list_offset(local, "events", 0, -1).1 == 2);
-    assert!(begun.elapsed() > Duration::from_secs(2), "3 MB take three seconds");
+    assert!(started_at.elapsed() > Duration::from_secs(2), "3 MB take three seconds");
     succeeds(here, "start old --rate 0");
     let mut number = 0;
     eventually("both sides have compacted", TIMEOUT, || {
@@ -386,7 +388,7 @@ fn a_share_group_continues_at_its_start_offset_unless_it_has_run_here() {
         alter_group(&mut node.connect(), topic, &[FROM_START]);
         init_share_group(&[node.address()], topic, topic, 1);
         let mut member = ShareTestMember::new(&node.address(), topic, "one");
-        assert_eq!((member.take(4), member.say(&[(0, last, ACCEPT)])), (vec![(0, 3, 1)], 0));
+        assert_eq!((member.take(4), member.acknowledge(&[(0, last, ACCEPT)])), (vec![(0, 3, 1)], 0));
     };
     for topic in ["waits", "early"] {
         create(&mut source.connect(), topic, 1, &[]);

@@ -199,7 +199,7 @@ impl Prometheus {
     /// Returns the data of a successful response of the HTTP API.
     fn get(&self, path: &str) -> Value {
         let (status, body) =
-            http::ask(&self.address, "GET", &format!("/api/v1/{path}"), "", TIMEOUT).expect("a response");
+            http::send(&self.address, "GET", &format!("/api/v1/{path}"), "", TIMEOUT).expect("a response");
         assert_eq!(status, 200, "{body}");
         serde_json::from_str::<Value>(&body).expect("the response is JSON")["data"].take()
     }
@@ -313,7 +313,7 @@ fn prometheus_finds_every_series_and_alerts_while_a_node_is_down() {
 
     let metrics = directory.path().join("metrics.txt");
     for target in &targets {
-        let (_, text) = http::ask(target, "GET", "/metrics", "", TIMEOUT).expect("a response");
+        let (_, text) = http::send(target, "GET", "/metrics", "", TIMEOUT).expect("a response");
         fs::write(&metrics, text).expect("the metrics can be written");
         let input = File::open(&metrics).expect("the metrics can be read");
         let mut promtool = Command::new(toolchain::prometheus("promtool"));

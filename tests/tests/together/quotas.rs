@@ -30,9 +30,9 @@ pub(super) fn limit(connection: &mut Connection, client_id: Option<&str>, key: &
     let change = OpData::default().with_key(text(key)).with_value(value);
     let entry = EntryData::default().with_entity(vec![part]).with_ops(vec![change]);
     let request = AlterClientQuotasRequest::default().with_entries(vec![entry]);
-    let answer: AlterClientQuotasResponse =
-        connection.ask(ApiKey::AlterClientQuotas, 1, &request).expect("a response");
-    assert_eq!(answer.entries[0].error_code, 0, "{answer:?}");
+    let response: AlterClientQuotasResponse =
+        connection.request(ApiKey::AlterClientQuotas, 1, &request).expect("a response");
+    assert_eq!(response.entries[0].error_code, 0, "{response:?}");
 }
 
 /// Returns the minimum time that the quota allows for sending `batches` batches after an idle period. Each
@@ -96,9 +96,9 @@ fn a_batch_larger_than_the_quota_is_fetched() {
     create(&mut connection, TOPIC, 1, &[]);
     connection.produce(TOPIC, 0, batch(&[vec![7; 100_000]])).expect("a response");
     limit(&mut connection, Some(CLIENT), "consumer_byte_rate", 1_000.0);
-    let answer = connection.fetch(TOPIC, 0, 0, 10_000).expect("a response");
+    let response = connection.fetch(TOPIC, 0, 0, 10_000).expect("a response");
     assert!(
-        answer.record_bytes() > 100_000,
+        response.record_bytes() > 100_000,
         "the fetch must return the batch, although it is a hundred seconds' worth of quota"
     );
 }
@@ -110,9 +110,9 @@ fn make(broker: &Broker, name: &str, version: i16) -> (i16, i32) {
         .with_num_partitions(20)
         .with_replication_factor(1);
     let request = CreateTopicsRequest::default().with_topics(vec![topic]).with_timeout_ms(30_000);
-    let answer: CreateTopicsResponse =
-        broker.connect().ask(ApiKey::CreateTopics, version, &request).expect("a response");
-    (answer.topics[0].error_code, answer.throttle_time_ms)
+    let response: CreateTopicsResponse =
+        broker.connect().request(ApiKey::CreateTopics, version, &request).expect("a response");
+    (response.topics[0].error_code, response.throttle_time_ms)
 }
 
 #[test]

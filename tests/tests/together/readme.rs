@@ -74,8 +74,8 @@ fn a_broker_with_nothing_configured_serves_what_the_pages_show() {
     let get = |url: &str| run(url, Command::new("curl").args(["--fail", "--silent", "--show-error", url]));
     let urls = operations.rows_after("## Watching a node");
     assert_eq!(urls.len(), 10);
-    let answers: Vec<String> = urls.iter().map(|row| get(row[0].trim_matches('`'))).collect();
-    let types = answers[0].lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split_once(' '));
+    let responses: Vec<String> = urls.iter().map(|row| get(row[0].trim_matches('`'))).collect();
+    let types = responses[0].lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split_once(' '));
     for (series, kind) in types {
         assert!(
             monitoring.text.contains(&format!("| `{series}` | {kind} |")),
@@ -111,10 +111,10 @@ fn three_nodes_start_and_are_inspected_as_the_page_shows() {
         .iter()
         .find(|block| block[0].contains("cluster health"))
         .expect("the page shows `cluster health`");
-    let look = |line: &str| Command::new("sh").args(["-c", &here(line)]).output().expect("sh starts");
-    eventually("the three nodes are healthy", START_TIMEOUT, || look(&looks[0]).status.success());
+    let run_line = |line: &str| Command::new("sh").args(["-c", &here(line)]).output().expect("sh starts");
+    eventually("the three nodes are healthy", START_TIMEOUT, || run_line(&looks[0]).status.success());
     let outputs: Vec<String> =
-        looks.iter().map(|line| String::from_utf8_lossy(&look(line).stdout).into_owned()).collect();
+        looks.iter().map(|line| String::from_utf8_lossy(&run_line(line).stdout).into_owned()).collect();
     assert_eq!(outputs[0], "healthy\n");
     assert!(outputs[1].contains("nodes 3 (3 up)"), "{}", outputs[1]);
     for node in 1..=3 {

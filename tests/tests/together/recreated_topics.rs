@@ -26,9 +26,9 @@ fn add_partition(writer: &mut Writer) {
         .with_v3_and_below_producer_epoch(writer.epoch)
         .with_v3_and_below_topics(vec![topic]);
     eventually("the partition is added", TIMEOUT, || {
-        let answer: AddPartitionsToTxnResponse =
-            writer.connection.ask(ApiKey::AddPartitionsToTxn, 3, &request).expect("a response");
-        answer.results_by_topic_v3_and_below[0].results_by_partition[0].partition_error_code == 0
+        let response: AddPartitionsToTxnResponse =
+            writer.connection.request(ApiKey::AddPartitionsToTxn, 3, &request).expect("a response");
+        response.results_by_topic_v3_and_below[0].results_by_partition[0].partition_error_code == 0
     });
 }
 

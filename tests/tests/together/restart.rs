@@ -14,9 +14,9 @@ fn produce(broker: &Broker, topic: &str, values: std::ops::Range<usize>) {
     let mut connection = broker.connect();
     connection.ensure_topic(topic);
     for n in values {
-        let answer = connection.produce(topic, 0, batch(&[format!("{topic} {n}")])).expect("a response");
-        assert_eq!(answer.error, chronik_net::codec::ErrorCode::None);
-        assert_eq!(answer.base_offset, i64::try_from(n).expect("a small number"));
+        let response = connection.produce(topic, 0, batch(&[format!("{topic} {n}")])).expect("a response");
+        assert_eq!(response.error, chronik_net::codec::ErrorCode::None);
+        assert_eq!(response.base_offset, i64::try_from(n).expect("a small number"));
     }
 }
 
@@ -42,9 +42,9 @@ fn first_metadata_response_of_a_new_node_lists_that_node() {
                 Err(error) => assert!(Instant::now() < deadline, "no connection: {error}"),
             }
         };
-        let answer = connection.metadata_all().expect("a response");
-        let named: Vec<i32> = answer.brokers.iter().map(|broker| broker.node_id).collect();
-        assert_eq!((named, answer.controller_id), (vec![1], 1));
+        let response = connection.metadata_all().expect("a response");
+        let named: Vec<i32> = response.brokers.iter().map(|broker| broker.node_id).collect();
+        assert_eq!((named, response.controller_id), (vec![1], 1));
     }
 }
 
@@ -156,7 +156,7 @@ fn a_busy_port_is_refused() {
     let first = Broker::start("port-first");
     let mut second = Broker::prepare("port-second", Options::default()).on_port_of(&first);
     second.spawn();
-    let (status, log) = second.wait_for_refusal(Duration::from_secs(10));
+    let (status, log) = second.wait_for_failed_start(Duration::from_secs(10));
     assert!(!status.success() && log.contains(&first.address()), "the error names the address:\n{log}");
     check_alive(&first);
 }
@@ -166,7 +166,7 @@ fn a_directory_in_use_is_refused() {
     let first = Broker::start("lock-first");
     let mut second = Broker::prepare("lock-second", Options::default().data_dir(&first.data_dir()));
     second.spawn();
-    let (status, log) = second.wait_for_refusal(Duration::from_secs(10));
+    let (status, log) = second.wait_for_failed_start(Duration::from_secs(10));
     assert!(!status.success(), "the second broker must exit with a failure status:\n{log}");
     assert!(
         log.contains("data directory") || log.contains("in use"),

@@ -41,8 +41,9 @@ fn listed(connection: &mut Connection) -> usize {
         .with_host_filter(None)
         .with_operation(ANY)
         .with_permission_type(ANY);
-    let answer: DescribeAclsResponse = connection.ask(ApiKey::DescribeAcls, 3, &all).expect("a response");
-    answer.resources.len()
+    let response: DescribeAclsResponse =
+        connection.request(ApiKey::DescribeAcls, 3, &all).expect("a response");
+    response.resources.len()
 }
 
 #[test]
@@ -52,23 +53,27 @@ fn acl_change_is_listed_and_enforced_on_a_node_that_was_behind() {
     cluster.wait_healthy(FORM_TIMEOUT);
     let leader = cluster.connect(1).metadata_all().expect("a response").controller_id;
     let (first, behind) = (leader % 3 + 1, (leader + 1) % 3 + 1);
-    let (mut changing, mut asking) = (cluster.connect(first), cluster.connect(behind));
+    let (mut changing, mut requesting) = (cluster.connect(first), cluster.connect(behind));
     for count in 1..=5 {
         let topic = format!("secret-{count}");
         cluster.pause(behind);
         rule(&mut changing, &topic, "other", Permission::Allow);
         std::thread::scope(|scope| {
-            let answer = scope.spawn(|| listed(&mut asking));
+            let response = scope.spawn(|| listed(&mut requesting));
             // Let the request arrive before the node resumes.
             std::thread::sleep(Duration::from_millis(20));
             cluster.resume(behind);
-            assert_eq!(answer.join().expect("a response"), count);
+            assert_eq!(response.join().expect("a response"), count);
         });
-        assert_eq!(asking.metadata(&topic, false).expect("a response").topics[0].error.code(), 29);
+        assert_eq!(requesting.metadata(&topic, false).expect("a response").topics[0].error.code(), 29);
     }
     cluster.kill(leader);
     cluster.kill(first);
-    assert_eq!(listed(&mut asking), 5, "without an active controller, the node lists the ACLs that it knows");
+    assert_eq!(
+        listed(&mut requesting),
+        5,
+        "without an active controller, the node lists the ACLs that it knows"
+    );
 }
 
 #[test]
@@ -84,7 +89,7 @@ fn a_pattern_gives_a_member_the_topics_that_it_may_describe() {
         topic_id(&mut admin, topic)
     });
     find_coordinator(&mut member, 0, "readers");
-    let mut beat = ConsumerHeartbeat {
+    let mut heartbeat = ConsumerHeartbeat {
         topic_names: None,
         topic_regex: Some("logs-.*".into()),
         ..joining("readers", "one", "")
@@ -96,15 +101,15 @@ fn a_pattern_gives_a_member_the_topics_that_it_may_describe() {
     ] {
         rule(&mut admin, topic, user, permission);
         eventually("the member receives a new assignment", FORM_TIMEOUT, || {
-            match member.ask_modern(&ModernRequest::ConsumerGroupHeartbeat(beat.clone())) {
-                ModernResponse::ConsumerGroupHeartbeat(answer) if answer.fault.is_none() => {
-                    beat = ConsumerHeartbeat { topic_regex: None, ..following(&beat, &answer) };
-                    answer.assignment.is_some_and(|given| !given.topics.is_empty())
+            match member.send_modern_request(&ModernRequest::ConsumerGroupHeartbeat(heartbeat.clone())) {
+                ModernResponse::ConsumerGroupHeartbeat(response) if response.fault.is_none() => {
+                    heartbeat = ConsumerHeartbeat { topic_regex: None, ..following(&heartbeat, &response) };
+                    response.assignment.is_some_and(|given| !given.topics.is_empty())
                 }
                 _ => false,
             }
         });
-        let given: BTreeSet<_> = beat.owned.iter().flatten().map(|row| &row.of).collect();
+        let given: BTreeSet<_> = heartbeat.owned.iter().flatten().map(|row| &row.of).collect();
         assert_eq!(given, due.iter().collect(), "after creating the ACL for {user} on {topic}");
     }
 }

@@ -33,8 +33,8 @@ fn offers_consumer_groups(cluster: &Cluster) -> bool {
 
 fn error_of_joining(cluster: &Cluster, node: i32) -> i16 {
     let request = ModernRequest::ConsumerGroupHeartbeat(joining("modern", "one", "load"));
-    match cluster.connect(node).ask_modern(&request) {
-        ModernResponse::ConsumerGroupHeartbeat(answer) => answer.fault.code,
+    match cluster.connect(node).send_modern_request(&request) {
+        ModernResponse::ConsumerGroupHeartbeat(response) => response.fault.code,
         other => panic!("{other:?}"),
     }
 }
@@ -78,8 +78,8 @@ fn on_demand_upgrade_loses_nothing_and_new_features_wait_for_the_last_node() {
         cluster.set_more(node, if *version == newer { &store } else { "" });
         cluster.spawn_version(node, version);
         cluster.wait_healthy(FORM_TIMEOUT);
-        for asked in 1..=3 {
-            create_replicated(&mut cluster.connect(asked), &format!("step-{step}-{asked}"), 1, &[]);
+        for requested in 1..=3 {
+            create_replicated(&mut cluster.connect(requested), &format!("step-{step}-{requested}"), 1, &[]);
         }
         load.wait_progress("after a step", 300, FORM_TIMEOUT);
     }
@@ -102,10 +102,10 @@ fn on_demand_upgrade_loses_nothing_and_new_features_wait_for_the_last_node() {
     });
     report(&format!("{:?}", load.finish(&addresses).assert_clean(1_800)));
     cluster.stop(1);
-    let refused = std::process::Command::new(&older)
+    let rejected = std::process::Command::new(&older)
         .args(["start", "--data-dir"])
         .arg(cluster.data_dir(1))
         .output()
         .expect("it runs");
-    assert!(String::from_utf8_lossy(&refused.stderr).contains("has version 3"), "{refused:?}");
+    assert!(String::from_utf8_lossy(&rejected.stderr).contains("has version 3"), "{rejected:?}");
 }

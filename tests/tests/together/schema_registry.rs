@@ -12,7 +12,7 @@ use std::time::Duration;
 
 /// Time limit for a JVM to start a web server on two busy cores.
 const START_TIMEOUT: Duration = Duration::from_secs(120);
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The topic in which the registry stores every change.
 const JOURNAL: &str = "kafkasql-journal";
@@ -54,11 +54,11 @@ impl Registry {
     }
 
     /// Sends a request, asserts that it succeeds, and returns the response body.
-    fn ask(&self, method: &str, path: &str, body: &str) -> Value {
+    fn send(&self, method: &str, path: &str, body: &str) -> Value {
         // The connection is kept alive, because a busy registry sometimes closes an HTTP/1.0 one without a response.
         let agent = ureq::Agent::config_builder()
             .proxy(None)
-            .timeout_global(Some(ANSWER_TIMEOUT))
+            .timeout_global(Some(RESPONSE_TIMEOUT))
             .build()
             .new_agent();
         let request = ureq::http::Request::builder()
@@ -76,7 +76,7 @@ impl Registry {
 
     fn register(&self, subject: &str, schema: &Value) -> Value {
         let body = serde_json::json!({ "schema": schema.to_string() }).to_string();
-        self.ask("POST", &format!("/subjects/{subject}/versions"), &body)["id"].clone()
+        self.send("POST", &format!("/subjects/{subject}/versions"), &body)["id"].clone()
     }
 }
 
@@ -116,7 +116,7 @@ fn schemas_outlive_registry_and_broker() {
     }
     let registry = Registry::start(&moved, directory.path().join("second.log"));
     for (id, field) in [(&first, "count"), (&other, "price")] {
-        let found = registry.ask("GET", &format!("/schemas/ids/{id}"), "");
+        let found = registry.send("GET", &format!("/schemas/ids/{id}"), "");
         let text = found["schema"].as_str().expect("the schema is a string");
         assert_eq!(serde_json::from_str::<Value>(text).expect("the schema is JSON"), schema(field));
     }

@@ -9,10 +9,10 @@ use std::process::Command;
 use chronik_tests::broker::server_binary;
 use chronik_tests::program::{java, run};
 use chronik_tests::secured::certificates::{Files, Time, issue};
-use chronik_tests::secured::{CLIENT_SETUPS, Listener, Options, Secured, Way, password_in};
+use chronik_tests::secured::{CLIENT_SETUPS, ClientSecurity, Listener, Options, Secured, password_in};
 use chronik_tests::{lock, toolchain::Toolchain};
 
-use super::transactions::{MOVERS, Mover};
+use super::transactions::{TXN_CLIENTS, TxnClient};
 
 const USER: (&str, &str) = ("mover", "secret-of-the-mover");
 
@@ -35,18 +35,19 @@ fn every_client_connects_to_three_nodes_through_every_listener() {
     through_all("secured-clients-three", &Options::nodes(3), &CLIENT_SETUPS[2..]);
 }
 
-fn through_all(name: &str, options: &Options, ways: &[Way]) -> (Secured, Files) {
-    let movers: Vec<&Mover> = MOVERS.iter().filter(|(toolchain, ..)| toolchain.ready()).collect();
+fn through_all(name: &str, options: &Options, setups: &[ClientSecurity]) -> (Secured, Files) {
+    let txn_producers: Vec<&TxnClient> =
+        TXN_CLIENTS.iter().filter(|(toolchain, ..)| toolchain.ready()).collect();
     let cluster = Secured::start(name, options);
     let certificate = issue(&cluster.files(), cluster.directory(), USER.0, Time::Good);
     cluster.add_user(USER.0, USER.1);
     allow(&cluster);
     std::thread::scope(|scope| {
-        for (toolchain, scenario, program) in movers {
+        for (toolchain, scenario, program) in txn_producers {
             let (cluster, certificate) = (&cluster, &certificate);
             scope.spawn(move || match toolchain {
-                Toolchain::Java => through_java(cluster, ways, certificate),
-                _ => through_every_way(cluster, ways, certificate, scenario, program),
+                Toolchain::Java => through_java(cluster, setups, certificate),
+                _ => with_every_setup(cluster, setups, certificate, scenario, program),
             });
         }
     });
@@ -68,31 +69,31 @@ fn allow(cluster: &Secured) {
     cluster.done(&format!("{whom} --operation Delete --topic java- --prefixed"));
 }
 
-fn through_every_way(
+fn with_every_setup(
     cluster: &Secured,
-    ways: &[Way],
+    setups: &[ClientSecurity],
     certificate: &Files,
     scenario: &str,
     program: &fn() -> Command,
 ) {
-    for way in ways {
+    for setup in setups {
         let mut command = program();
-        command.arg(scenario).arg(cluster.address(1, way.listener));
-        let name = format!("{scenario} by {} {}", way.protocol, way.mechanism);
-        run(&name, way.tell(&mut command, cluster, USER, Some(certificate)));
+        command.arg(scenario).arg(cluster.address(1, setup.listener));
+        let name = format!("{scenario} by {} {}", setup.protocol, setup.mechanism);
+        run(&name, setup.configure(&mut command, cluster, USER, Some(certificate)));
     }
 }
 
 /// Runs all configurations in one Java process, because starting a JVM takes longer than running them.
-fn through_java(cluster: &Secured, ways: &[Way], certificate: &Files) {
+fn through_java(cluster: &Secured, setups: &[ClientSecurity], certificate: &Files) {
     let mut command = java();
     command.arg("ways");
-    for way in ways {
-        let mechanism = if way.mechanism.is_empty() { "-" } else { way.mechanism };
-        command.args([&cluster.address(1, way.listener), way.protocol, mechanism]);
+    for setup in setups {
+        let mechanism = if setup.mechanism.is_empty() { "-" } else { setup.mechanism };
+        command.args([&cluster.address(1, setup.listener), setup.protocol, mechanism]);
     }
-    for way in ways {
-        way.tell(&mut command, cluster, USER, Some(certificate));
+    for setup in setups {
+        setup.configure(&mut command, cluster, USER, Some(certificate));
     }
     run("ways", &mut command);
 }
@@ -112,16 +113,16 @@ fn no_secrets(cluster: &mut Secured, certificate: &Files) {
     let salted = users.split("saltedpassword=\"").nth(1).and_then(|rest| rest.split('"').next());
     secrets.push(salted.expect("the first user has a verifier").to_owned());
 
-    let mut told = vec![("the log".to_owned(), cluster.log(1))];
+    let mut texts = vec![("the log".to_owned(), cluster.log(1))];
     for path in ["/metrics", "/v1/status", "/v1/cluster", "/v1/partitions", "/v1/groups", "/v1/transactions"]
     {
-        told.push((path.to_owned(), cluster.admin_page(1, path)));
+        texts.push((path.to_owned(), cluster.admin_page(1, path)));
     }
     if Toolchain::Java.ready() {
         let mut configs = chronik_tests::program::java_class("org.apache.kafka.tools.ConfigCommand");
         configs.args(["--bootstrap-server", &cluster.address(1, Listener::Clients), "--command-config"]);
         configs.arg(cluster.admin_properties()).args(["--entity-type", "brokers", "--entity-name", "1"]);
-        told.push((
+        texts.push((
             "DescribeConfigs".to_owned(),
             run("kafka-configs", configs.args(["--describe", "--all"])),
         ));
@@ -134,12 +135,12 @@ fn no_secrets(cluster: &mut Secured, certificate: &Files) {
         let hidden = dump.matches(&format!(r#"{key}\":\"[hidden]\""#)).count();
         assert!(hidden > 0 && hidden == dump.matches(key).count(), "{key}");
     }
-    told.push(("log dump".to_owned(), dump));
+    texts.push(("log dump".to_owned(), dump));
     assert_eq!(files.join("node-1/data").metadata().unwrap().mode() & 0o777, 0o700);
-    for (place, text) in told {
-        assert!(!text.is_empty(), "{place} must not be empty");
+    for (location, text) in texts {
+        assert!(!text.is_empty(), "{location} must not be empty");
         for secret in &secrets {
-            assert!(!text.contains(secret.as_str()), "{place} leaks {secret}");
+            assert!(!text.contains(secret.as_str()), "{location} leaks {secret}");
         }
     }
 }

@@ -34,8 +34,8 @@ fn three_secured_nodes_start_as_the_page_shows() {
     let [init, health] = others[..] else {
         panic!("expected `security init`, the start commands and a health check: {nodes:?}")
     };
-    let made = shell(init);
-    assert!(made.status.success(), "{init}: {made:?}");
+    let created = shell(init);
+    assert!(created.status.success(), "{init}: {created:?}");
     let start = |(number, line): (usize, &&String)| {
         let line = format!("exec {}", line.trim_end_matches('&').replace("chronik-server", server));
         let mut command = Command::new("sh");
@@ -51,8 +51,8 @@ fn three_secured_nodes_start_as_the_page_shows() {
     let users = blocks.iter().find(|block| block.iter().any(|line| line.contains("user add")));
     let script = format!("set -e\n{}", users.expect("the page shows how to add users").join("\n"));
     let done = shell(&script);
-    let said = String::from_utf8_lossy(&done.stdout);
-    assert!(done.status.success() && said.contains("User:alice"), "{done:?}");
+    let output = String::from_utf8_lossy(&done.stdout);
+    assert!(done.status.success() && output.contains("User:alice"), "{done:?}");
     running.iter_mut().for_each(|node| node.signal(libc::SIGTERM));
     for node in &mut running {
         let status = node.wait(STOP_TIMEOUT).expect("the node exits");

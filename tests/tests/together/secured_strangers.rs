@@ -68,10 +68,10 @@ fn silent_and_mistaken_peers_are_closed_and_others_do_not_notice() {
         cluster.log(1).matches("login failed").count() >= 2
     });
 
-    let begun = Instant::now();
+    let announced = Instant::now();
     cluster.done("topic create while-others-are-silent");
     assert!(cluster.done("topic list").contains("while-others-are-silent"));
-    assert!(begun.elapsed() < CLOSED_WITHIN, "unauthenticated connections delayed other clients");
+    assert!(announced.elapsed() < CLOSED_WITHIN, "unauthenticated connections delayed other clients");
 
     assert!(silent.iter_mut().all(is_closed), "a silent connection stayed open");
     cluster.done("topic list");
@@ -94,8 +94,8 @@ fn with_passwords(name: &str, options: broker::Options) -> (Broker, String) {
 fn guess(address: &str, user: &str) -> Connection {
     let mut connection = Connection::open(address);
     let request = SaslHandshakeRequest::default().with_mechanism("PLAIN".into());
-    let answer: SaslHandshakeResponse = connection.ask(ApiKey::SaslHandshake, 0, &request).unwrap();
-    assert_eq!(answer.error_code, 0);
+    let response: SaslHandshakeResponse = connection.request(ApiKey::SaslHandshake, 0, &request).unwrap();
+    assert_eq!(response.error_code, 0);
     connection.send_frame(format!("\0{user}\0a-wrong-guess").as_bytes()).unwrap();
     connection
 }
@@ -106,9 +106,9 @@ fn ten_thousand_wrong_passwords_are_delayed_and_log_few_lines() {
     let _machine = lock::machine_shared();
     let (broker, address) = with_passwords("secured-guesses", broker::Options::default());
     for user in ["alice", "nobody"] {
-        let begun = Instant::now();
+        let announced = Instant::now();
         assert!(guess(&address, user).closes_within(CLOSED_WITHIN));
-        assert!(begun.elapsed() >= Duration::from_millis(99), "{user}");
+        assert!(announced.elapsed() >= Duration::from_millis(99), "{user}");
     }
     let mut waiting = std::collections::VecDeque::new();
     let mut other = broker.connect();
@@ -138,8 +138,8 @@ fn unauthenticated_frames_are_limited_in_size_and_total_memory() {
     };
     assert!(is_closed(&mut announce(LONGEST + 1)));
     // Together, the declared lengths of these frames exceed a shard's memory budget for requests.
-    let mut begun: Vec<TcpStream> = (0..600).map(|_| announce(LONGEST)).collect();
-    assert!(is_closed(&mut begun[599]));
+    let mut announced: Vec<TcpStream> = (0..600).map(|_| announce(LONGEST)).collect();
+    assert!(is_closed(&mut announced[599]));
     broker.connect().metadata_all().unwrap();
     guess(&address, "alice");
     let log = broker.log();
@@ -153,12 +153,12 @@ fn listener_connection_limit_does_not_affect_other_listeners() {
     let _machine = lock::machine_shared();
     let options = broker::Options::default().kafka("listener.name.in.max.connections", "2");
     let (broker, address) = with_passwords("secured-limit", options);
-    let is_answered = |stream: &mut TcpStream| {
+    let has_response = |stream: &mut TcpStream| {
         stream.write_all(PLAIN_REQUEST).and_then(|()| stream.read_exact(&mut [0])).is_ok()
     };
     let mut streams = [(); 3].map(|()| connect(&address));
-    assert_eq!(streams.each_mut().map(is_answered), [true, true, false]);
+    assert_eq!(streams.each_mut().map(has_response), [true, true, false]);
     broker.connect().metadata_all().unwrap();
     drop(streams);
-    eventually("a new connection is accepted again", CLOSED_WITHIN, || is_answered(&mut connect(&address)));
+    eventually("a new connection is accepted again", CLOSED_WITHIN, || has_response(&mut connect(&address)));
 }

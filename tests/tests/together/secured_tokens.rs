@@ -31,9 +31,9 @@ fn tokens_authenticate_clients_and_are_never_logged() {
     let mut command = java();
     command.args(["tokens", &cluster.bootstrap(Listener::Clients)]);
     command.arg(cluster.admin_properties()).arg(provider.path());
-    let said = run("tokens", CLIENT_SETUPS[0].tell(&mut command, &cluster, ("nobody", "nothing"), None));
+    let text = run("tokens", CLIENT_SETUPS[0].configure(&mut command, &cluster, ("nobody", "nothing"), None));
 
-    let login = said.lines().find(|line| line.starts_with("sasl.jaas.config=")).unwrap();
+    let login = text.lines().find(|line| line.starts_with("sasl.jaas.config=")).unwrap();
     let list_by = |login: &str| {
         let (file, rest) = (
             provider.path().join("worker.properties"),
@@ -55,7 +55,7 @@ fn tokens_authenticate_clients_and_are_never_logged() {
         logs.contains("its issuer (iss) is not the configured one")
             && logs.contains("delegation token created")
     );
-    let delegated = said.lines().find_map(|line| line.strip_prefix("secret ")).unwrap();
+    let delegated = text.lines().find_map(|line| line.strip_prefix("secret ")).unwrap();
     let signed = std::fs::read_to_string(provider.path().join("theirs")).unwrap();
     assert!(!logs.contains(delegated) && !logs.contains(&signed) && !logs.contains("nobody else"));
 }

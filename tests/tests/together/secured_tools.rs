@@ -20,14 +20,14 @@ fn kafka_tools_administer_the_node_and_untrusted_clients_are_rejected() {
             tools.arg("security-tools").arg(cluster.address(1, Listener::Clients));
             run("security-tools", tools.arg(cluster.admin_properties()));
         });
-        scope.spawn(|| refusals(&cluster));
+        scope.spawn(|| rejections(&cluster));
     });
 }
 
-fn refusals(cluster: &Secured) {
+fn rejections(cluster: &Secured) {
     let (directory, strange) = (cluster.directory(), cluster.directory().join("strange"));
     authority(&strange);
-    let stranger = issue(&strange, directory, "stranger", Time::Good);
+    let unauthenticated = issue(&strange, directory, "stranger", Time::Good);
     let expired = issue(&cluster.files(), directory, "expired", Time::Over);
     let mut command = java();
     command.arg("refusals");
@@ -35,10 +35,10 @@ fn refusals(cluster: &Secured) {
         command.arg(cluster.address(1, listener));
     }
     command.arg(cluster.admin_properties());
-    for files in [stranger, expired] {
+    for files in [unauthenticated, expired] {
         command.arg(files.certificate).arg(files.key);
     }
     // The program has its own users to authenticate as. From these settings it takes only the CA certificate
     // to trust.
-    run("refusals", CLIENT_SETUPS[0].tell(&mut command, cluster, ("nobody", "nothing"), None));
+    run("refusals", CLIENT_SETUPS[0].configure(&mut command, cluster, ("nobody", "nothing"), None));
 }

@@ -95,7 +95,7 @@ fn reused_files_survive_kills_and_are_read_on_every_runtime() {
         let mut id = 0;
         eventually("the partition has a leader", FORM_TIMEOUT, || {
             id = id % 3 + 1;
-            cluster.connect(id).fetch(topic, 0, 0, 0).is_ok_and(|answer| answer.error == ErrorCode::None)
+            cluster.connect(id).fetch(topic, 0, 0, 0).is_ok_and(|response| response.error == ErrorCode::None)
         });
         id
     };
@@ -115,7 +115,7 @@ fn reused_files_survive_kills_and_are_read_on_every_runtime() {
     for id in 1..=3 {
         let mut connection = cluster.connect(id).in_rack("any");
         eventually("the replica has all records", FORM_TIMEOUT, || {
-            connection.fetch("new", 0, 49, 0).is_ok_and(|answer| answer.high_watermark == 50)
+            connection.fetch("new", 0, 49, 0).is_ok_and(|response| response.high_watermark == 50)
         });
         // The third read fills the page cache and is served from it.
         (0..4).for_each(|_| assert_holds(&mut connection, "new", 50));

@@ -96,7 +96,7 @@ fn no_record_is_lost_if_the_only_active_segment_is_removed_or_replaced_by_a_copy
         connection.ensure_topic("other");
         let value = "x".repeat(20_000);
         assert!((0..20_000).any(|_| connection.produce("other", 0, batch(&[&value])).is_err()));
-        assert!(broker.wait_for_refusal(FORM_TIMEOUT).1.contains("removed or replaced the file"));
+        assert!(broker.wait_for_failed_start(FORM_TIMEOUT).1.contains("removed or replaced the file"));
         broker.restart();
         let arguments = ["consume", "orders", "--from", "beginning", "--until-end", "-b", &broker.address()];
         assert!(outcome(Command::new(server_binary()).args(arguments)).1.starts_with("before\nafter\n"));
@@ -113,7 +113,7 @@ fn no_record_is_acknowledged_into_a_wal_that_was_replaced_by_a_copy() {
     let script = "for file in wal/0/*.wal; do cp $file copy && mv copy $file; done";
     assert_eq!(outcome(Command::new("sh").args(["-c", script]).current_dir(broker.data_dir())).0, Some(0));
     assert!(connection.produce("orders", 0, batch(&["after"])).is_err());
-    assert!(broker.wait_for_refusal(FORM_TIMEOUT).1.contains("removed or replaced the file"));
+    assert!(broker.wait_for_failed_start(FORM_TIMEOUT).1.contains("removed or replaced the file"));
 }
 
 #[test]

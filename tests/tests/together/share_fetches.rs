@@ -34,11 +34,11 @@ impl Member {
 
     /// Sends one fetch and returns the partition of each acquired record.
     fn fetch(&mut self) -> Vec<i32> {
-        let answer = self.connection.ask_modern(&ModernRequest::ShareFetch(self.request.clone()));
-        let ModernResponse::ShareFetch(answer) = answer else { panic!("{answer:?}") };
+        let response = self.connection.send_modern_request(&ModernRequest::ShareFetch(self.request.clone()));
+        let ModernResponse::ShareFetch(response) = response else { panic!("{response:?}") };
         self.request.session_epoch += 1;
         let mut found = Vec::new();
-        for row in answer.topics.iter().flat_map(|topic| &topic.partitions) {
+        for row in response.topics.iter().flat_map(|topic| &topic.partitions) {
             let offsets = row.acquired.iter().flat_map(|range| range.first_offset..=range.last_offset);
             found.extend(offsets.map(|_| row.partition));
         }
@@ -48,8 +48,8 @@ impl Member {
 
 fn send(broker: &Broker, partition: i32, count: usize) {
     eventually("the records are accepted", TIMEOUT, || {
-        let answer = broker.connect().produce("jobs", partition, records::batch(&vec![[b'j'; 100]; count]));
-        answer.expect("a response").error.code() == 0
+        let response = broker.connect().produce("jobs", partition, records::batch(&vec![[b'j'; 100]; count]));
+        response.expect("a response").error.code() == 0
     });
 }
 
@@ -71,12 +71,12 @@ fn start(name: &str) -> (Broker, Member) {
 /// given as a partition and a record count.
 fn waiting(broker: &Broker, member: &mut Member, batches: &[(i32, usize)]) -> Vec<i32> {
     std::thread::scope(|scope| {
-        let answer = scope.spawn(|| member.fetch());
+        let response = scope.spawn(|| member.fetch());
         for (partition, count) in batches {
             std::thread::sleep(Duration::from_millis(50));
             send(broker, *partition, *count);
         }
-        answer.join().expect("a response")
+        response.join().expect("a response")
     })
 }
 
@@ -90,11 +90,11 @@ fn share_fetch_waits_only_until_min_bytes_or_max_wait() {
     member.request.min_bytes = 1_000;
     assert_eq!(waiting(&broker, &mut member, &[(1, 1), (1, 10)]), [1; 11]);
     member.request.max_wait_ms = 300;
-    let asked = Instant::now();
+    let requested_at = Instant::now();
     send(&broker, 2, 1);
     assert_eq!(member.fetch(), [2]);
     assert!(
-        asked.elapsed() >= Duration::from_millis(290),
+        requested_at.elapsed() >= Duration::from_millis(290),
         "the fetch returned fewer than min_bytes before max_wait"
     );
     (member.request.min_bytes, member.request.max_wait_ms) = (0, FOREVER_MS);
@@ -110,11 +110,11 @@ fn limits_apply_across_shards_and_partitions_are_served_round_robin() {
     for (max_records, max_bytes, min_bytes, due) in [(100, 1, 1, 10), (7, 1 << 20, 1, 7), (7, 1 << 20, 2, 7)]
     {
         member.request = ShareFetch { max_records, max_bytes, min_bytes, ..member.request };
-        let answers: Vec<_> = (0..PARTITIONS).map(|_| member.fetch()).collect();
-        assert!(answers.iter().all(|answer| answer.len() == due), "{answers:?}");
+        let responses: Vec<_> = (0..PARTITIONS).map(|_| member.fetch()).collect();
+        assert!(responses.iter().all(|response| response.len() == due), "{responses:?}");
         assert!(
-            BTreeSet::from_iter(answers.concat()).into_iter().eq(0..PARTITIONS),
-            "with min_bytes {min_bytes}, not every partition was served: {answers:?}"
+            BTreeSet::from_iter(responses.concat()).into_iter().eq(0..PARTITIONS),
+            "with min_bytes {min_bytes}, not every partition was served: {responses:?}"
         );
     }
 }

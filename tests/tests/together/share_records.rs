@@ -64,7 +64,7 @@ fn record_locks_are_released_on_timeout_or_when_the_session_ends() {
     assert_eq!(silent.take(10), [(0, 9, 1)]);
     let mut other = ShareTestMember::new(&broker.address(), "timed", "other");
     assert_eq!(other.take(10), [(0, 9, 2)]);
-    assert_eq!(silent.say(&[(0, 9, ACCEPT)]), 121);
+    assert_eq!(silent.acknowledge(&[(0, 9, ACCEPT)]), 121);
 
     let mut killed = queue(&broker, "ended", 10, &[FROM_START, ("share.record.lock.duration.ms", "60000")]);
     assert_eq!(killed.take(10), [(0, 9, 1)]);
@@ -80,11 +80,11 @@ fn record_locks_are_released_on_timeout_or_when_the_session_ends() {
         &[(0, i64::MAX, ACCEPT)],
         &[(i64::MIN, 0, ACCEPT)],
     ] {
-        assert_eq!(waiting.say(wrong), 42, "{wrong:?}");
+        assert_eq!(waiting.acknowledge(wrong), 42, "{wrong:?}");
     }
     for (epoch, error) in [(77, 123), (0, 42), (-1, 0), (1, 122)] {
         waiting.request.session_epoch = epoch;
-        assert_eq!(waiting.say(&[(0, 3, ACCEPT)]), error, "epoch {epoch}");
+        assert_eq!(waiting.acknowledge(&[(0, 3, ACCEPT)]), error, "epoch {epoch}");
     }
     let mut last = ShareTestMember::new(&broker.address(), "ended", "last");
     last.request.max_wait_ms = 10_000;
@@ -93,7 +93,7 @@ fn record_locks_are_released_on_timeout_or_when_the_session_ends() {
         [(4, 9, 3)],
         "closing a session releases its records long before their locks expire"
     );
-    assert_eq!(last.say(&[(8, 9, ACCEPT)]), 0);
+    assert_eq!(last.acknowledge(&[(8, 9, ACCEPT)]), 0);
 
     let shown = |path| http::get(&broker.admin_address(), path).expect("a response").1;
     eventually("the lag counts the unacknowledged records", TIMEOUT, || {
@@ -115,7 +115,7 @@ fn a_member_that_connects_again_keeps_its_records_when_its_old_connection_ends()
     drop(old);
     let mut other = ShareTestMember::new(&broker.address(), "jobs", "other");
     (0..3).for_each(|_| other.gets_nothing());
-    assert_eq!(new.say(&[(0, 9, ACCEPT)]), 0);
+    assert_eq!(new.acknowledge(&[(0, 9, ACCEPT)]), 0);
 }
 
 #[test]
@@ -139,7 +139,7 @@ fn share_group_starts_at_its_configured_offset_and_then_skips_nothing() {
         .with_assignments(None);
     let request = CreatePartitionsRequest::default().with_topics(vec![more]).with_timeout_ms(10_000);
     let _: CreatePartitionsResponse =
-        broker.connect().ask(ApiKey::CreatePartitions, 3, &request).expect("a response");
+        broker.connect().request(ApiKey::CreatePartitions, 3, &request).expect("a response");
     send(&broker, "latest", 1, 3);
     init_share_group(&[broker.address()], "latest", "latest", 2);
     let mut added = ShareTestMember::new(&broker.address(), "latest", "other");
@@ -156,9 +156,9 @@ fn deleted_compacted_and_aborted_records_are_skipped() {
     let _machine = lock::machine_shared();
     let mut broker = broker("share-holes");
     let mut member = queue(&broker, "trimmed", 20, &[FROM_START]);
-    assert_eq!((member.take(10), member.say(&[(0, 4, RELEASE)])), (vec![(0, 9, 1)], 0));
+    assert_eq!((member.take(10), member.acknowledge(&[(0, 4, RELEASE)])), (vec![(0, 9, 1)], 0));
     delete_records(&mut broker.connect(), "trimmed", 15);
-    assert_eq!((member.take(100), member.say(&[(5, 9, ACCEPT)])), (vec![(15, 19, 1)], 0));
+    assert_eq!((member.take(100), member.acknowledge(&[(5, 9, ACCEPT)])), (vec![(15, 19, 1)], 0));
 
     let mut committed =
         queue(&broker, "committed", 0, &[FROM_START, ("share.isolation.level", "read_committed")]);
@@ -180,7 +180,7 @@ fn deleted_compacted_and_aborted_records_are_skipped() {
     );
     ["a", "a", "b", "a", "a"].into_iter().for_each(|key| send_keyed(&broker, "keyed", key, 0));
     let mut member = queue(&broker, "keyed", 0, &[FROM_START]);
-    assert_eq!((member.take(2), member.say(&[(0, 1, RELEASE)])), (vec![(0, 1, 1)], 0));
+    assert_eq!((member.take(2), member.acknowledge(&[(0, 1, RELEASE)])), (vec![(0, 1, 1)], 0));
     // Enable compaction only now, because it could otherwise remove offsets 0 and 1 before they are
     // delivered.
     alter(&mut broker.connect(), "keyed", &[("cleanup.policy", "compact")]);
@@ -203,14 +203,14 @@ fn retention_deletes_acquired_released_and_unread_records() {
     let broker = Broker::start_with("share-retention", options);
     let mut member = queue(&broker, "aged", 0, &[FROM_START]);
     (0..6).for_each(|_| send_keyed(&broker, "aged", "key", 7_200_000));
-    assert_eq!((member.take(4), member.say(&[(0, 1, RELEASE)])), (vec![(0, 3, 1)], 0));
+    assert_eq!((member.take(4), member.acknowledge(&[(0, 1, RELEASE)])), (vec![(0, 3, 1)], 0));
     alter(&mut broker.connect(), "aged", &[("retention.ms", "3600000")]);
     eventually("retention has deleted the records", TIMEOUT, || {
         broker.connect().fetch("aged", 0, 5, 0).expect("a response").error.code() == 1
     });
     member.gets_nothing();
     send(&broker, "aged", 0, 2);
-    assert_eq!((member.say(&[(2, 3, RELEASE)]), member.take(100)), (0, vec![(6, 7, 1)]));
+    assert_eq!((member.acknowledge(&[(2, 3, RELEASE)]), member.take(100)), (0, vec![(6, 7, 1)]));
 }
 
 /// Each round has ten records. Four are accepted, two are released, and four are still acquired when a node
@@ -229,7 +229,7 @@ fn only_unaccepted_records_are_redelivered_after_any_node_fails() {
         let (at, leader) = (cluster.produce("jobs", 0, &["job"; 10]).1, cluster.leader("jobs", 0));
         let mut old = ShareTestMember::new(&cluster.address(leader), "jobs", "old");
         assert_eq!(old.take(100), [(at, at + 9, 1)], "{fault}");
-        assert_eq!(old.say(&[(at + 2, at + 5, ACCEPT), (at + 6, at + 7, RELEASE)]), 0);
+        assert_eq!(old.acknowledge(&[(at + 2, at + 5, ACCEPT), (at + 6, at + 7, RELEASE)]), 0);
         let victim =
             if fault.ends_with("coordinator") { cluster.leader("__share_group_state", 0) } else { leader };
         let others: Vec<i32> = cluster.ids().into_iter().filter(|id| *id != victim).collect();
@@ -239,7 +239,9 @@ fn only_unaccepted_records_are_redelivered_after_any_node_fails() {
             _ => cluster.kill(victim),
         }
         let mut old = Some(old).filter(|_| !fault.starts_with("kill"));
-        assert!(fault != "cut" || old.as_mut().is_some_and(|old| old.say(&[(at, at + 1, ACCEPT)]) != 0));
+        assert!(
+            fault != "cut" || old.as_mut().is_some_and(|old| old.acknowledge(&[(at, at + 1, ACCEPT)]) != 0)
+        );
         let leads = |id: &&i32| {
             cluster
                 .view(**id)
@@ -253,12 +255,12 @@ fn only_unaccepted_records_are_redelivered_after_any_node_fails() {
         });
         let mut new = ShareTestMember::new(&cluster.address(next.expect("a leader")), "jobs", "new");
         assert_eq!(new.take(100), [(at, at + 1, 2), (at + 6, at + 9, 2)], "{fault}");
-        assert_eq!(new.say(&[(at, at + 1, ACCEPT), (at + 6, at + 9, ACCEPT)]), 0);
+        assert_eq!(new.acknowledge(&[(at, at + 1, ACCEPT), (at + 6, at + 9, ACCEPT)]), 0);
         match fault {
             "cut" => cluster.cuts().heal(),
             "pause" => cluster.resume(victim),
             _ => drop(cluster.restart(victim)),
         }
-        assert!(old.is_none_or(|mut old| old.say(&[(at + 8, at + 9, RELEASE)]) != 0), "{fault}");
+        assert!(old.is_none_or(|mut old| old.acknowledge(&[(at + 8, at + 9, RELEASE)]) != 0), "{fault}");
     }
 }

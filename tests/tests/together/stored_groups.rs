@@ -10,7 +10,7 @@ use chronik_tests::program::run;
 use chronik_tests::topics::alter_group;
 use chronik_tests::{lock, paths, records, stored};
 
-use crate::group_records::{CONFIGS, make_groups, make_topics};
+use crate::group_records::{CONFIGS, create_groups, create_topics};
 
 /// The first version that supports these groups.
 const COMMIT: &str = "04d62b0";
@@ -26,14 +26,14 @@ fn on_demand_writes_the_fixture() {
     let directory = paths::scratch("stored-groups");
     let broker = broker(&directory.path().join("chronik-data"));
     let mut connection = broker.connect();
-    make_topics(&mut connection);
-    make_groups("stored", |request| connection.ask_modern(request));
+    create_topics(&mut connection);
+    create_groups("stored", |request| connection.send_modern_request(request));
     connection.produce("t", 0, records::batch(&["job"; 10])).expect("a response");
     alter_group(&mut connection, "t", &[FROM_START, ("share.delivery.count.limit", "2")]);
     init_share_group(&[broker.address()], "t", "t", 4);
     let mut member = ShareTestMember::new(&broker.address(), "t", "one");
     member.take(8);
-    assert_eq!(member.say(&[(0, 1, ACCEPT), (2, 2, RELEASE), (3, 5, ACCEPT)]), 0);
+    assert_eq!(member.acknowledge(&[(0, 1, ACCEPT), (2, 2, RELEASE), (3, 5, ACCEPT)]), 0);
     stored::keep(COMMIT, broker);
 }
 
@@ -56,7 +56,7 @@ fn groups_stored_by_an_earlier_version_keep_working() {
     assert!(done("group describe t --json").replace(' ', "").contains("\"committed\":2"));
     let mut member = ShareTestMember::new(&broker.address(), "t", "other");
     assert_eq!(member.take(10), [(2, 2, 2), (6, 7, 2), (8, 9, 1)]);
-    assert_eq!(member.say(&[(2, 2, RELEASE), (6, 9, RELEASE)]), 0);
+    assert_eq!(member.acknowledge(&[(2, 2, RELEASE), (6, 9, RELEASE)]), 0);
     assert_eq!(member.take(10), [(8, 9, 2)], "the group's stored delivery count limit must apply");
     done("group reset t --to 4");
     assert_eq!(ShareTestMember::new(&broker.address(), "t", "third").take(10), [(4, 9, 1)]);

@@ -21,10 +21,10 @@ const COMMITS: [&str; 2] = ["1c3fe91", "04c0a9a"];
 
 /// Sends the first batch of a producer to `orders`; returns its offset.
 fn first_batch(connection: &mut Connection, producer: i64) -> i64 {
-    let answer =
+    let response =
         connection.produce("orders", 0, idempotent_batch(producer, 0, 0, &["v"])).expect("a response");
-    assert_eq!(answer.error, ErrorCode::None);
-    answer.base_offset
+    assert_eq!(response.error, ErrorCode::None);
+    response.base_offset
 }
 
 /// Returns the base offset and record count of each batch.
@@ -83,8 +83,8 @@ fn on_demand_writes_the_producers() {
     let mut send = |key: &str| {
         let mut builder = BatchBuilder::new();
         builder.push(now_ms(), Some(key.as_bytes()), Some(b"v"));
-        let answer = connection.produce("keyed", 0, builder.build().expect("a batch")).expect("a response");
-        assert_eq!(answer.error, ErrorCode::None);
+        let response = connection.produce("keyed", 0, builder.build().expect("a batch")).expect("a response");
+        assert_eq!(response.error, ErrorCode::None);
     };
     ["a", "a", "a", "a", "b", "b", "b", "b"].into_iter().for_each(&mut send);
     for key in ["c", "d", "e"] {

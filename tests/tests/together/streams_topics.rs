@@ -37,7 +37,7 @@ fn joining(group: &str) -> ModernRequest {
 }
 
 /// Returns the partition count of each of the group's topics, by topic id, as `node` reports them.
-fn made(cluster: &Cluster, node: i32, group: &str) -> BTreeMap<Uuid, usize> {
+fn created(cluster: &Cluster, node: i32, group: &str) -> BTreeMap<Uuid, usize> {
     let all = cluster.connect(node).metadata_all().expect("a response").topics;
     let own = all.iter().filter(|topic| topic.name.as_ref().is_some_and(|name| name.starts_with(group)));
     own.map(|topic| (topic.topic_id, topic.partitions.len())).collect()
@@ -59,22 +59,22 @@ fn internal_topics_are_created_once_whenever_the_coordinator_is_killed() {
         eventually("topics are being created", FORM_TIMEOUT, || {
             member.send_modern(&request);
             std::thread::sleep(std::time::Duration::from_millis(delay_ms.unwrap_or(0)));
-            delay_ms.is_some() || !made(&cluster, other, group).is_empty()
+            delay_ms.is_some() || !created(&cluster, other, group).is_empty()
         });
         cluster.kill(victim);
-        let before = made(&cluster, other, group);
+        let before = created(&cluster, other, group);
         cluster.restart(victim);
-        let gives_tasks = |node| match cluster.connect(node).ask_modern(&request) {
-            ModernResponse::StreamsGroupHeartbeat(answer) => {
-                answer.active.iter().flatten().any(|row| row.partitions.len() == PARTITIONS)
+        let gives_tasks = |node| match cluster.connect(node).send_modern_request(&request) {
+            ModernResponse::StreamsGroupHeartbeat(response) => {
+                response.active.iter().flatten().any(|row| row.partitions.len() == PARTITIONS)
             }
             _ => false,
         };
         eventually("the member gets its tasks", FORM_TIMEOUT, || (1..=3).any(gives_tasks));
         eventually("all nodes know the same topics", FORM_TIMEOUT, || {
-            (2..=3).all(|node| made(&cluster, node, group) == made(&cluster, 1, group))
+            (2..=3).all(|node| created(&cluster, node, group) == created(&cluster, 1, group))
         });
-        let after = made(&cluster, 1, group);
+        let after = created(&cluster, 1, group);
         assert!(after.values().eq(&[PARTITIONS; STORES]), "{group}: {after:?}");
         assert!(before.keys().all(|id| after.contains_key(id)), "{group}: {before:?} became {after:?}");
     }
@@ -87,13 +87,13 @@ fn a_static_member_rules_out_older_nodes() {
     let mut connection = Connection::open(&broker.address());
     find_coordinator(&mut connection, 0, "any");
     for (group, instance_id) in [("dynamic", None), ("static", Some("host".into()))] {
-        let ModernRequest::StreamsGroupHeartbeat(beat) = joining(group) else { unreachable!() };
+        let ModernRequest::StreamsGroupHeartbeat(heartbeat) = joining(group) else { unreachable!() };
         let is_static = instance_id.is_some();
-        let request = ModernRequest::StreamsGroupHeartbeat(StreamsHeartbeat { instance_id, ..beat });
+        let request = ModernRequest::StreamsGroupHeartbeat(StreamsHeartbeat { instance_id, ..heartbeat });
         eventually(
             "the member joins",
             FORM_TIMEOUT,
-            || matches!(connection.ask_modern(&request), ModernResponse::StreamsGroupHeartbeat(answer) if answer.fault.is_none()),
+            || matches!(connection.send_modern_request(&request), ModernResponse::StreamsGroupHeartbeat(answer) if answer.fault.is_none()),
         );
         let mut grep = std::process::Command::new("grep");
         grep.args(["-rqF", r#""name":"kafka.4.4","level":2"#]).arg(broker.data_dir());

@@ -16,7 +16,7 @@ use chronik_tests::transactions::{GROUP, Writer, fetch, find_coordinator};
 use chronik_tests::{find_bytes, http, lock, paths};
 use chronik_wal::records::BatchBuilder;
 
-use crate::tiered_restore::refusal;
+use crate::tiered_restore::rejection;
 use crate::tiered_topics::{command, with_store};
 
 /// Time within which a node would have deleted an object.
@@ -131,7 +131,7 @@ fn copies_beside_the_running_cluster_delete_nothing() {
         alter(&mut other.connect(), "events", &[("retention.ms", "1")]);
         wait_for_warning(other, warning);
         delete(&mut other.connect(), "events");
-        assert!(refusal(&other.address(), "store check --delete-orphans").contains("not allowed"));
+        assert!(rejection(&other.address(), "store check --delete-orphans").contains("not allowed"));
     }
     assert!(!soon(SWEEP, || !object.exists()));
     site.upload(&live, "events", "value-3");
@@ -189,7 +189,7 @@ fn tiered_objects_next_to_a_missing_one_are_restored_or_kept() {
     drop(old);
     (0..3).for_each(|number| fs::remove_file(&objects[number][number]).unwrap());
     let new = site.start("new", &[("store.restore.grace.ms", "0")]);
-    let report = refusal(&new.address(), &site.restore());
+    let report = rejection(&new.address(), &site.restore());
     assert!(topics.iter().all(|topic| report.contains(&format!("problem: {topic}-0"))), "{report}");
     assert_eq!(topics.map(|topic| records(&new, topic)), ["first-1 first-2", "middle-0", "last-0 last-1"]);
     (1..4).for_each(|_| produce(&new, "middle", "new", now_ms()));
@@ -260,7 +260,7 @@ fn a_restore_with_missing_and_corrupt_objects_is_harmless_and_repeatable() {
     let before = site.objects();
 
     let first = site.start("first", &[]);
-    let report = refusal(&first.address(), &site.restore());
+    let report = rejection(&first.address(), &site.restore());
     for part in ["problem: gap-0", "problem: corrupt-0", "history gets retention.ms=-1", "for 7 days"] {
         assert!(report.contains(part), "{report}");
     }

@@ -31,7 +31,7 @@ pub(super) fn options(url: &str) -> Options {
 }
 
 /// Runs a command that must fail, and returns all its output.
-pub(super) fn refusal(bootstrap: &str, arguments: &str) -> String {
+pub(super) fn rejection(bootstrap: &str, arguments: &str) -> String {
     let output = Command::new(server_binary())
         .args(arguments.split(' '))
         .args(["-b", bootstrap])
@@ -84,7 +84,7 @@ impl Site {
             builder.push(now_ms(), Some(key.as_bytes()), value.map(str::as_bytes));
             self.leader("table", 0)
                 .produce("table", 0, builder.build().unwrap())
-                .is_ok_and(|answer| answer.error == ErrorCode::None)
+                .is_ok_and(|response| response.error == ErrorCode::None)
         });
     }
 
@@ -189,11 +189,11 @@ fn a_cluster_whose_disks_are_all_wiped_is_restored_from_the_store() {
     site.cluster.command("acl add --allow-principal User:alice --operation Read --topic events");
     crate::quotas::limit(&mut site.cluster.connect(1), Some("slow"), "producer_byte_rate", 1_000.0);
     let table = site.table();
-    assert!(refusal(&site.cluster.bootstrap(), &restore).contains("no metadata backup of another cluster"));
+    assert!(rejection(&site.cluster.bootstrap(), &restore).contains("no metadata backup of another cluster"));
 
     site.lose_all_disks();
     create_replicated(&mut site.cluster.connect(1), "other", 1, &[]);
-    assert!(refusal(&site.cluster.bootstrap(), &restore).contains("not empty: it has the topic other"));
+    assert!(rejection(&site.cluster.bootstrap(), &restore).contains("not empty: it has the topic other"));
     delete(&mut site.cluster.connect(1), "other");
     let report = site.json(&format!("{restore} --take-over"));
     let kinds: Vec<_> = report["topics"]
@@ -211,7 +211,7 @@ fn a_cluster_whose_disks_are_all_wiped_is_restored_from_the_store() {
     assert_eq!(http::metric(&site.cluster.admin_address(1), "chronik_quotas"), 1.0);
     assert!(site.cluster.command("topic describe local").contains("retention.ms=123456789"));
     assert_eq!(site.cluster.command("group describe readers --json").matches("\"committed\": 9").count(), 3);
-    assert!(refusal(&site.cluster.bootstrap(), &restore).contains("already restored"));
+    assert!(rejection(&site.cluster.bootstrap(), &restore).contains("already restored"));
     site.cluster.command("group reset readers --topic events --to 11");
     site.cluster.command(&format!("{restore} --take-over"));
 
@@ -239,8 +239,11 @@ fn a_cluster_whose_disks_are_all_wiped_is_restored_from_the_store() {
     let second_directory = site.directory_of(&report, "cluster_id");
     let stored = [&first_directory, &second_directory].map(|directory| contents(directory));
     assert!(
-        refusal(&site.cluster.bootstrap(), &format!("cluster restore --from {}", first_directory.display()))
-            .contains("was taken over")
+        rejection(
+            &site.cluster.bootstrap(),
+            &format!("cluster restore --from {}", first_directory.display())
+        )
+        .contains("was taken over")
     );
     site.cluster.command(&restore);
     site.check_events();

@@ -22,7 +22,7 @@ use chronik_wal::tiered::{Garbage, Selection, StoreError, StoreRequest, StoreRes
 use chronik_wal::types::KafkaOffset;
 use chronik_wal_remote::{Store, StoreSettings, StoreUrl};
 
-use crate::tiered_restore::{options, refusal};
+use crate::tiered_restore::{options, rejection};
 
 /// Checks what the shards expect of every store.
 fn check_contract(store: &Store) {
@@ -107,18 +107,18 @@ fn an_s3_server_fulfils_the_contract_and_its_failures_are_explained() {
     assert!(failure("s3://test", &put).ends_with("SlowDown"));
     for (status, request) in [(200, &sweep), (500, &put), (206, &StoreRequest::Get("a".into(), 0..10))] {
         proxy.set(StoreFault::Endless(status));
-        let why = failure("s3://test", request);
-        assert!(why.contains("length limit exceeded") || status == 500, "{why}");
+        let reason = failure("s3://test", request);
+        assert!(reason.contains("length limit exceeded") || status == 500, "{reason}");
     }
     proxy.set(StoreFault::None);
     std::fs::write(server.key_file(), format!("AWS_ACCESS_KEY_ID={ACCESS_KEY}\nAWS_SECRET_ACCESS_KEY=wrong"))
         .unwrap();
-    let why = failure("s3://test", &put);
+    let reason = failure("s3://test", &put);
     assert!(
-        why.starts_with("access is denied")
-            && why.ends_with("SignatureDoesNotMatch")
-            && !why.contains(ACCESS_KEY),
-        "{why}"
+        reason.starts_with("access is denied")
+            && reason.ends_with("SignatureDoesNotMatch")
+            && !reason.contains(ACCESS_KEY),
+        "{reason}"
     );
 }
 
@@ -143,7 +143,7 @@ fn a_node_starts_serves_and_stops_while_its_bucket_is_missing_or_stalled() {
         status == 200
             && health.contains("s3://late/prefix: cannot access the store: the bucket does not exist")
     });
-    assert!(refusal(&broker.address(), "store check").contains("pass --store-credentials"));
+    assert!(rejection(&broker.address(), "store check").contains("pass --store-credentials"));
     std::fs::create_dir(server.bucket("late")).unwrap();
     wait_until_remote(&mut broker.connect(), "t", 0);
 
@@ -154,8 +154,8 @@ fn a_node_starts_serves_and_stops_while_its_bucket_is_missing_or_stalled() {
             connection.produce("t", 0, batch(&["stalled"])).expect("a response").error,
             ErrorCode::None
         );
-        let answer = connection.fetch("t", 0, 0, 1_000).expect("a response");
-        assert!(answer.error == ErrorCode::None && answer.records.concat().is_empty());
+        let response = connection.fetch("t", 0, 0, 1_000).expect("a response");
+        assert!(response.error == ErrorCode::None && response.records.concat().is_empty());
         // Any request to the store would take twice as long to time out.
         assert!(broker.stop(libc::SIGTERM, Duration::from_secs(10)).1.success());
         broker.restart();
@@ -185,7 +185,7 @@ fn create_tiered(cluster: &mut Cluster, partitions: i32, configs: &[(&str, &str)
     eventually("tiered storage is available", TIMEOUT, || {
         create_replicated_code(&mut cluster.connect(1), "t", partitions, 3, configs) == 0
     });
-    cluster.wait_led("t", FORM_TIMEOUT);
+    cluster.wait_leaders("t", FORM_TIMEOUT);
 }
 
 #[test]
@@ -204,7 +204,7 @@ fn nothing_is_lost_while_nodes_and_the_store_fail() {
     let duration = Duration::from_secs(chronik_tests::number("CHRONIK_CHAOS_SECONDS").unwrap_or(30));
     std::thread::scope(|scope| {
         scope.spawn(|| {
-            let (begun, faults) = (
+            let (started_at, faults) = (
                 Instant::now(),
                 [StoreFault::Stall, StoreFault::Reset, StoreFault::Unavailable, StoreFault::Endless(200)],
             );
@@ -212,7 +212,7 @@ fn nothing_is_lost_while_nodes_and_the_store_fail() {
                 .into_iter()
                 .flat_map(|fault| [StoreFault::None, fault])
                 .cycle()
-                .take_while(|_| begun.elapsed() < duration)
+                .take_while(|_| started_at.elapsed() < duration)
             {
                 proxy.set(fault);
                 std::thread::sleep(Duration::from_millis(1_700));
@@ -253,9 +253,10 @@ fn disks_that_fill_during_an_outage_recover_by_themselves() {
     let mut offsets = Vec::new();
     let mut produce = |cluster: &mut Cluster| {
         let leader = cluster.leader("t", 0);
-        let answer = cluster.connect(leader).produce("t", 0, batch(&[vec![7; 900_000]])).expect("a response");
-        offsets.extend((answer.error == ErrorCode::None).then_some(answer.base_offset));
-        answer.error
+        let response =
+            cluster.connect(leader).produce("t", 0, batch(&[vec![7; 900_000]])).expect("a response");
+        offsets.extend((response.error == ErrorCode::None).then_some(response.base_offset));
+        response.error
     };
     eventually("the disks are full", 2 * TIMEOUT, || {
         (0..20).any(|_| produce(&mut cluster) == ErrorCode::KafkaStorageError)

@@ -18,7 +18,7 @@ use chronik_tests::transactions::{Writer, fetch};
 use chronik_tests::wire::Connection;
 use chronik_tests::{http, lock, paths, stored};
 
-use crate::tiered_restore::refusal;
+use crate::tiered_restore::rejection;
 
 const INVALID_CONFIG: i16 = 40;
 
@@ -112,9 +112,9 @@ fn on_demand_kafka_has_the_same_configs_and_offsets() {
 fn a_node_without_a_store_starts_no_thread_for_it_and_says_how_to_get_one() {
     let _machine = lock::machine_shared();
     let mut broker = Broker::start("untiered");
-    let refused = refusal(&broker.address(), "topic create t --config remote.storage.enable=true");
-    assert!(refused.contains("Set store.url on every node"), "{refused}");
-    assert!(refusal(&broker.address(), "store check").contains("start its nodes with store.url"));
+    let rejected = rejection(&broker.address(), "topic create t --config remote.storage.enable=true");
+    assert!(rejected.contains("Set store.url on every node"), "{rejected}");
+    assert!(rejection(&broker.address(), "store check").contains("start its nodes with store.url"));
     let threads = std::fs::read_dir(format!("/proc/{}/task", broker.process().id())).unwrap().flatten();
     assert!(
         threads
@@ -169,14 +169,14 @@ fn a_damaged_object_is_reported_and_never_skipped() {
         broker.restart();
         let mut connection = broker.connect();
         eventually("the fetch fails", TIMEOUT, || {
-            let answer = connection.fetch("t", 0, 2, 100).expect("a response");
+            let response = connection.fetch("t", 0, 2, 100).expect("a response");
             assert!(
-                answer.records.concat().is_empty() && answer.error != ErrorCode::OffsetOutOfRange,
-                "{answer:?}"
+                response.records.concat().is_empty() && response.error != ErrorCode::OffsetOutOfRange,
+                "{response:?}"
             );
-            answer.error == ErrorCode::KafkaStorageError
+            response.error == ErrorCode::KafkaStorageError
         });
-        let report = refusal(&broker.address(), "store check --read --delete-orphans");
+        let report = rejection(&broker.address(), "store check --read --delete-orphans");
         assert!(
             report.contains("t-0: offsets 2 to 3: ") && report.contains(&format!("{key} {fault}")),
             "{report}"
@@ -217,7 +217,7 @@ fn a_node_with_another_store_or_none_uploads_and_deletes_nothing() {
     );
     let mut without = Broker::prepare("tiered", options.clone());
     without.spawn();
-    let (status, output) = without.wait_for_refusal(TIMEOUT);
+    let (status, output) = without.wait_for_failed_start(TIMEOUT);
     assert!(
         status.code() == Some(1) && output.contains("topic t has records in the object store"),
         "{output}"
@@ -233,9 +233,9 @@ fn a_node_with_another_store_or_none_uploads_and_deletes_nothing() {
             && health.contains("the oldest, in t-0,")
     });
     assert!(!other.exists() && list_offset(&mut misled.connect(), "t", 0, -4) == (0, 6));
-    assert!(refusal(&misled.address(), "store check").contains("has no identity object"));
+    assert!(rejection(&misled.address(), "store check").contains("has no identity object"));
     assert!(
-        refusal(&misled.address(), &format!("cluster restore --from {}", bucket.display()))
+        rejection(&misled.address(), &format!("cluster restore --from {}", bucket.display()))
             .contains(other.to_str().unwrap())
     );
     misled.stop_cleanly();
@@ -255,16 +255,16 @@ fn uploads_and_reads_keep_to_their_rate_limits() {
     let mut connection = broker.connect();
     create(&mut connection, "t", 1, &TIERED);
     // The last block passes before it is paid for, so 6 MB take at least 2.5 s.
-    let (begun, least) = (Instant::now(), Duration::from_millis(2_400));
+    let (started_at, least) = (Instant::now(), Duration::from_millis(2_400));
     (0..12).for_each(|_| drop(connection.produce("t", 0, batch(&[vec![7; 500_000]])).expect("a response")));
     wait_until_remote(&mut connection, "t", 0);
     let uploaded = Instant::now();
     let all = command(&broker, "consume t --from beginning --until-end");
     assert_eq!(all.lines().count(), 12);
     assert!(
-        uploaded - begun > least && uploaded.elapsed() > least,
+        uploaded - started_at > least && uploaded.elapsed() > least,
         "{:?}, {:?}",
-        uploaded - begun,
+        uploaded - started_at,
         uploaded.elapsed()
     );
 }

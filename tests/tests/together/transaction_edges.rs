@@ -75,8 +75,8 @@ fn a_zombie_writes_nothing() {
     assert_eq!(new.write("orders", "1"), 0);
     let ended = (new.epoch, new.sequences.clone());
     assert_eq!(new.end(true), 0);
-    for begun in [false, true] {
-        if begun {
+    for started_at in [false, true] {
+        if started_at {
             assert_eq!(new.write("orders", "2"), 0);
         }
         let next = (new.epoch, new.sequences.clone());
@@ -149,8 +149,9 @@ fn delete_records_keeps_the_transaction_open() {
     let request = DeleteRecordsRequest::default()
         .with_timeout_ms(10_000)
         .with_topics(vec![topic.with_partitions(vec![partition])]);
-    let answer: DeleteRecordsResponse = reader.ask(ApiKey::DeleteRecords, 2, &request).expect("a response");
-    let deleted = &answer.topics[0].partitions[0];
+    let response: DeleteRecordsResponse =
+        reader.request(ApiKey::DeleteRecords, 2, &request).expect("a response");
+    let deleted = &response.topics[0].partitions[0];
     assert_eq!((deleted.error_code, deleted.low_watermark), (0, 2));
     // The rest of the transaction is still open.
     assert_eq!(fetch(&mut reader, "orders", 2, 0), (2, false, vec![]));

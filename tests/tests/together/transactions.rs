@@ -8,9 +8,9 @@ use chronik_tests::{broker::Broker, lock, toolchain::Toolchain};
 use std::process::Command;
 
 /// A transactional client program: its toolchain, its scenario name and its command.
-pub(super) type Mover = (Toolchain, &'static str, fn() -> Command);
+pub(super) type TxnClient = (Toolchain, &'static str, fn() -> Command);
 
-pub(super) const MOVERS: [Mover; 7] = [
+pub(super) const TXN_CLIENTS: [TxnClient; 7] = [
     (Toolchain::Java, "transactions", java),
     (Toolchain::Python, "transactions", || python("with_confluent.py")),
     (Toolchain::Python, "transactions", || python("with_aiokafka.py")),
@@ -24,12 +24,13 @@ pub(super) const MOVERS: [Mover; 7] = [
 #[ignore = "needs Java, Python, Go and Node: run tests/run-ignored"]
 fn every_client_runs_transactions_concurrently() {
     let _machine = lock::machine_shared();
-    let movers: Vec<&Mover> = MOVERS.iter().filter(|(toolchain, ..)| toolchain.ready()).collect();
+    let txn_producers: Vec<&TxnClient> =
+        TXN_CLIENTS.iter().filter(|(toolchain, ..)| toolchain.ready()).collect();
     let broker = Broker::start("transactions");
     // Use gzip, because kafkajs reads no other codec and some clients compress by default.
     create(&mut broker.connect(), "moved", 1, &[("compression.type", "gzip")]);
     std::thread::scope(|scope| {
-        for (_, scenario, program) in movers {
+        for (_, scenario, program) in txn_producers {
             let address = broker.address();
             scope.spawn(move || run(scenario, program().arg(scenario).arg(address)));
         }

@@ -52,9 +52,9 @@ fn set_transaction_version(cluster: &Cluster, level: i16, upgrade: i8) {
         .with_max_version_level(level)
         .with_upgrade_type(upgrade);
     let request = UpdateFeaturesRequest::default().with_timeout_ms(10_000).with_feature_updates(vec![update]);
-    let answer: UpdateFeaturesResponse =
-        cluster.connect(1).ask(ApiKey::UpdateFeatures, 2, &request).expect("a response");
-    assert_eq!((answer.error_code, &answer.error_message), (0, &None), "transaction.version {level}");
+    let response: UpdateFeaturesResponse =
+        cluster.connect(1).request(ApiKey::UpdateFeatures, 2, &request).expect("a response");
+    assert_eq!((response.error_code, &response.error_message), (0, &None), "transaction.version {level}");
 }
 
 #[test]

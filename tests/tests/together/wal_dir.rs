@@ -39,8 +39,8 @@ fn values(broker: &Broker) -> Vec<String> {
 #[test]
 fn wal_on_another_disk_is_found_after_restart_and_can_be_moved() {
     let _machine = lock::machine_shared();
-    let places = paths::scratch("wal-dir");
-    let [data, wal] = ["data", "fast disk"].map(|name| places.path().join(name));
+    let directories = paths::scratch("wal-dir");
+    let [data, wal] = ["data", "fast disk"].map(|name| directories.path().join(name));
     let mut broker = Broker::start_with("wal-dir", options(&data, Some(&wal)));
     add(&broker, "one");
     let (_, series) = http::get(&broker.admin_address(), "/metrics").expect("a response");
@@ -59,7 +59,7 @@ fn wal_on_another_disk_is_found_after_restart_and_can_be_moved() {
 
     let mut moved = Broker::prepare("wal-dir-moved", options(&data, Some(&data)));
     moved.spawn();
-    let (status, text) = moved.wait_for_refusal(TIMEOUT);
+    let (status, text) = moved.wait_for_failed_start(TIMEOUT);
     let wanted = format!("mv '{}' '{}/'", wal.join("wal").display(), data.display());
     assert!(!status.success() && text.contains(&wanted), "{text}");
     std::fs::rename(wal.join("wal"), data.join("wal")).expect("the WAL can be moved");
@@ -67,9 +67,9 @@ fn wal_on_another_disk_is_found_after_restart_and_can_be_moved() {
     assert_eq!(values(&broker), ["one", "two"]);
 
     // A node cannot use the WAL directory of another running node.
-    let mut other = Broker::prepare("wal-dir-other", options(&places.path().join("other"), Some(&data)));
+    let mut other = Broker::prepare("wal-dir-other", options(&directories.path().join("other"), Some(&data)));
     other.spawn();
-    let (status, text) = other.wait_for_refusal(TIMEOUT);
+    let (status, text) = other.wait_for_failed_start(TIMEOUT);
     assert!(!status.success() && text.contains("is in use by another chronik-server"), "{text}");
     broker.stop_cleanly();
 }

@@ -59,9 +59,9 @@ fn produce_early(broker: &Broker, next: &mut i64) {
     let mut connection = broker.connect();
     connection.ensure_topic(TOPIC);
     let mut produce = |next: &mut i64| {
-        let answer = connection.produce(TOPIC, 0, batch(&[&next.to_be_bytes()])).expect("a response");
+        let response = connection.produce(TOPIC, 0, batch(&[&next.to_be_bytes()])).expect("a response");
         assert_eq!(
-            (answer.error, answer.base_offset),
+            (response.error, response.base_offset),
             (ErrorCode::None, *next),
             "no earlier record may be lost"
         );

@@ -29,10 +29,10 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Why a store cannot be used with its settings.
 #[derive(Debug, thiserror::Error)]
-#[error("cannot use the object store {url}: {why}")]
+#[error("cannot use the object store {url}: {reason}")]
 pub struct OpenError {
     pub(crate) url: String,
-    pub(crate) why: String,
+    pub(crate) reason: String,
 }
 
 pub(crate) fn connect(settings: &StoreSettings) -> Result<Client, String> {
@@ -53,7 +53,7 @@ pub(crate) fn connect(settings: &StoreSettings) -> Result<Client, String> {
     endpoint
         .map(check_endpoint)
         .transpose()
-        .map_err(|why| format!("the endpoint (store.endpoint or AWS_ENDPOINT_URL) {why}"))?;
+        .map_err(|reason| format!("the endpoint (store.endpoint or AWS_ENDPOINT_URL) {reason}"))?;
     let build = |uses_system_certificates, checksum| {
         let target = Target {
             settings,
@@ -120,7 +120,7 @@ fn virtual_host(endpoint: &str, bucket: &str) -> Result<String, String> {
 }
 
 fn certificates(path: &FilePath) -> Result<Vec<Certificate>, String> {
-    let fail = |why: String| format!("store.ca_file {}: {why}", path.display());
+    let fail = |reason: String| format!("store.ca_file {}: {reason}", path.display());
     let text = file::read(path, Latin1::InComments).map_err(|error| fail(error.to_string()))?;
     let all = Certificate::from_pem_bundle(text.as_bytes()).map_err(|error| fail(error.to_string()))?;
     if all.is_empty() { Err(fail("it has no PEM certificate".to_owned())) } else { Ok(all) }

@@ -44,7 +44,7 @@ impl Keys {
         let profile = std::env::var("AWS_PROFILE").ok().filter(|name| !name.is_empty());
         let mut keys = Self::parse(
             &profile_of(&text, profile.as_deref())
-                .map_err(|why| format!("store.credentials {}: {why}", path.display()))?,
+                .map_err(|reason| format!("store.credentials {}: {reason}", path.display()))?,
         );
         // Settings may be in the environment although the keys are in a file.
         for names in [&REGION[..], &ENDPOINT, &[VIRTUAL_HOSTED]].into_iter().chain(S3_OPTIONS.chunks(1)) {

@@ -62,7 +62,7 @@ impl Store {
     /// If the settings or the credentials are invalid.
     pub fn open(settings: &StoreSettings, threads: usize) -> Result<Self, OpenError> {
         let url = settings.url.to_string();
-        let fail = |why: String| OpenError { url: url.clone(), why };
+        let fail = |reason: String| OpenError { url: url.clone(), reason };
         let client = connect(settings).map_err(fail)?;
         let mut builder = Builder::new_multi_thread();
         builder

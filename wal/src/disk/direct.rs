@@ -56,7 +56,7 @@ pub(crate) fn write(file: &File, slices: &[&[u8]], position: u64) -> io::Result<
         let buffer = match buffer {
             Some(buffer) => buffer,
             None => match AlignedBuffer::new(BUFFER_BYTES) {
-                Ok(made) => buffer.insert(made),
+                Ok(created) => buffer.insert(created),
                 // The caller falls back to a buffered write, which needs no aligned buffer.
                 Err(_) => return Ok(false),
             },

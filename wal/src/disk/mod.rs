@@ -52,7 +52,7 @@ pub trait TurnDevice {
     /// # Errors
     /// If a disk operation fails. The caller must abort the process, unless [`WalError::is_passing`] returns
     /// true, in which case the write may be retried.
-    async fn write_turn(&mut self, turn: &TurnWrite) -> Result<WalWriteNumber, WalError>;
+    async fn write_turn(&mut self, wal_write: &TurnWrite) -> Result<WalWriteNumber, WalError>;
 }
 
 /// How a file is opened.

@@ -388,15 +388,15 @@ impl Mapping for OsMapping {
         self.check(&range);
         let page = rustix::param::page_size();
         let start = range.start / page * page;
-        let mut told = vec![0_u8; (range.end - start).div_ceil(page)];
+        let mut residency = vec![0_u8; (range.end - start).div_ceil(page)];
         // SAFETY: the range lies within the mapping, and the output vector has one byte for each page of the
         // range.
         let result = unsafe {
             let at = self.map.as_mut_ptr().add(start).cast();
-            libc::mincore(at, range.end - start, told.as_mut_ptr())
+            libc::mincore(at, range.end - start, residency.as_mut_ptr())
         };
         match result {
-            0 => range.len().min(told.iter().filter(|page| **page & 1 == 1).count() * page),
+            0 => range.len().min(residency.iter().filter(|page| **page & 1 == 1).count() * page),
             _ => range.len(),
         }
     }

@@ -233,9 +233,9 @@ impl SimDisk {
     /// Returns the disk as the next startup would find it. `self` is unchanged, but its open handles must not
     /// be used afterwards.
     #[must_use]
-    pub fn crash(&self, survival: Survival) -> SimDisk {
+    pub fn crash(&self, crash_policy: Survival) -> SimDisk {
         let mut state = self.lock();
-        let kept = match survival {
+        let kept = match crash_policy {
             Survival::SyncedOnly => 0,
             Survival::All => state.pending.len(),
             Survival::Random => {
@@ -251,7 +251,7 @@ impl SimDisk {
         counts.names_lost += (state.pending.len() - kept) as u64;
         let mut files = BTreeMap::new();
         for (path, inode) in &names.files {
-            let (survivor, lost) = inode.crash(survival, &mut state.rng);
+            let (survivor, lost) = inode.crash(crash_policy, &mut state.rng);
             counts.sectors_lost += lost;
             files.insert(path.clone(), Arc::new(survivor));
         }

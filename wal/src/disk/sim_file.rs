@@ -43,10 +43,10 @@ impl Inode {
     }
 
     /// Returns the file that survives a crash, and the number of lost sectors.
-    pub(super) fn crash(&self, survival: Survival, rng: &mut SmallRng) -> (Inode, u64) {
+    pub(super) fn crash(&self, crash_policy: Survival, rng: &mut SmallRng) -> (Inode, u64) {
         let content = self.lock();
         let mut data = content.data.clone();
-        let keep_len = match survival {
+        let keep_len = match crash_policy {
             Survival::All => true,
             Survival::SyncedOnly => false,
             Survival::Random => rng.random_bool(0.5),
@@ -59,7 +59,7 @@ impl Inode {
         let in_order = rng.random_range(0..3) == 0;
         let cut = rng.random_range(0..=content.before.len());
         for (number, (sector, before)) in content.before.iter().enumerate() {
-            let keep = match survival {
+            let keep = match crash_policy {
                 Survival::All => true,
                 Survival::SyncedOnly => false,
                 Survival::Random if in_order => number < cut,
@@ -198,9 +198,9 @@ impl DiskFile for SimFile {
             state.take_space(growth as u64)?;
         } else if let Err(error) = state.take_space(total as u64) {
             let old_sectors = old_len.saturating_sub(at).min(total) / SECTOR;
-            let begun = state.rng.random_range(0..=old_sectors) * SECTOR;
-            if begun > 0 {
-                self.inode.lock().write(&slices.concat()[..begun], at);
+            let written_len = state.rng.random_range(0..=old_sectors) * SECTOR;
+            if written_len > 0 {
+                self.inode.lock().write(&slices.concat()[..written_len], at);
             }
             return Err(error);
         }

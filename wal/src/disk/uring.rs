@@ -63,23 +63,23 @@ impl<P: AsyncFn()> TurnWriter<P> {
         Self { pause, open: None, pool: Default::default() }
     }
 
-    async fn open_slot(&mut self, turn: &TurnWrite) -> io::Result<()> {
-        if self.open.as_ref().is_some_and(|(slot, _)| *slot == turn.slot) {
+    async fn open_slot(&mut self, wal_write: &TurnWrite) -> io::Result<()> {
+        if self.open.as_ref().is_some_and(|(slot, _)| *slot == wal_write.slot) {
             return Ok(());
         }
         if let Some((_, file)) = self.open.take() {
             file.close().await?;
         }
         let file =
-            OpenOptions::new().read(true).write(true).dma_open(&turn.path).await.map_err(os_error_of)?;
+            OpenOptions::new().read(true).write(true).dma_open(&wal_write.path).await.map_err(os_error_of)?;
         if !(BLOCK as u64).is_multiple_of(file.alignment()) {
-            let why = format!(
+            let reason = format!(
                 "the file system requires O_DIRECT writes to be aligned to {} bytes",
                 file.alignment()
             );
-            return Err(io::Error::new(io::ErrorKind::Unsupported, why));
+            return Err(io::Error::new(io::ErrorKind::Unsupported, reason));
         }
-        self.open = Some((turn.slot, file));
+        self.open = Some((wal_write.slot, file));
         Ok(())
     }
 
@@ -96,32 +96,32 @@ impl<P: AsyncFn()> TurnWriter<P> {
 }
 
 impl<P: AsyncFn()> TurnDevice for TurnWriter<P> {
-    async fn write_turn(&mut self, turn: &TurnWrite) -> Result<WalWriteNumber, WalError> {
-        let path = &turn.path;
-        self.open_slot(turn).await.map_err(WalError::io(OPENING, path))?;
+    async fn write_turn(&mut self, wal_write: &TurnWrite) -> Result<WalWriteNumber, WalError> {
+        let path = &wal_write.path;
+        self.open_slot(wal_write).await.map_err(WalError::io(OPENING, path))?;
         let Some((_, file)) = &self.open else { unreachable!("just opened") };
         // SAFETY: `file` keeps the descriptor open during the call.
         still_named(unsafe { BorrowedFd::borrow_raw(file.as_raw_fd()) })
             .map_err(WalError::io(OPENING, path))?;
-        let placed = place(&turn.placed, &self.pause).await?;
-        let buffer = encode(file, &mut self.pool, turn, &self.pause).await;
+        let direct = write_directly(&wal_write.placed, &self.pause).await?;
+        let buffer = encode(file, &mut self.pool, wal_write, &self.pause).await;
         // ORDER: the sync starts only after the write has completed, because io_uring does not order
         // operations.
-        write_all(file, &buffer, turn.position).await.map_err(WalError::io(WRITE, path))?;
-        for (path, file) in placed {
+        write_all(file, &buffer, wal_write.position).await.map_err(WalError::io(WRITE, path))?;
+        for (path, file) in direct {
             let synced = file.fdatasync().await;
             synced.map_err(|error| WalError::io("sync", path)(error.into()))?;
             file.close().await.map_err(|error| WalError::io("closing", path)(error.into()))?;
         }
         file.fdatasync().await.map_err(|error| WalError::io("sync", path)(error.into()))?;
         give_back(&mut self.pool, buffer);
-        Ok(turn.turn)
+        Ok(wal_write.turn)
     }
 }
 
 /// Performs the direct writes that belong to a WAL write, and returns the partition files that must be
 /// synced.
-async fn place<'a>(
+async fn write_directly<'a>(
     writes: &'a [PlacedWrite],
     pause: &impl AsyncFn(),
 ) -> Result<Vec<(&'a Path, DmaFile)>, WalError> {
@@ -148,7 +148,7 @@ fn os_error_of(error: GlommioError<()>) -> io::Error {
     }
 }
 
-fn pool_place(len: usize) -> Option<usize> {
+fn pool_slot(len: usize) -> Option<usize> {
     let blocks = len / BLOCK;
     (1..=POOLED_BLOCKS_MAX).contains(&blocks).then(|| blocks - 1)
 }
@@ -157,22 +157,22 @@ fn pool_place(len: usize) -> Option<usize> {
 async fn encode(
     file: &DmaFile,
     pool: &mut [Option<Rc<DmaBuffer>>; POOLED_BLOCKS_MAX],
-    turn: &TurnWrite,
+    wal_write: &TurnWrite,
     pause: &impl AsyncFn(),
 ) -> Rc<DmaBuffer> {
-    let pooled = pool_place(turn.padded_len).and_then(|place| pool[place].take());
+    let pooled = pool_slot(wal_write.padded_len).and_then(|index| pool[index].take());
     // io_uring may hold a reference to the buffer for a moment after a completion.
     let free = pooled.filter(|buffer| Rc::strong_count(buffer) == 1);
-    let mut buffer = free.unwrap_or_else(|| Rc::new(file.alloc_dma_buffer(turn.padded_len)));
+    let mut buffer = free.unwrap_or_else(|| Rc::new(file.alloc_dma_buffer(wal_write.padded_len)));
     let unshared = Rc::get_mut(&mut buffer).expect("nothing else holds it");
-    turn.encode_into(unshared.as_bytes_mut(), pause).await;
-    assert_eq!(buffer.len(), turn.padded_len, "the buffer has exactly the length of the WAL write");
+    wal_write.encode_into(unshared.as_bytes_mut(), pause).await;
+    assert_eq!(buffer.len(), wal_write.padded_len, "the buffer has exactly the length of the WAL write");
     buffer
 }
 
 fn give_back(pool: &mut [Option<Rc<DmaBuffer>>; POOLED_BLOCKS_MAX], buffer: Rc<DmaBuffer>) {
-    if let Some(place) = pool_place(buffer.len()) {
-        pool[place] = Some(buffer);
+    if let Some(index) = pool_slot(buffer.len()) {
+        pool[index] = Some(buffer);
     }
 }
 
@@ -181,8 +181,8 @@ async fn write_all(file: &DmaFile, buffer: &Rc<DmaBuffer>, position: u64) -> io:
     while done < buffer.len() {
         // A short write must end on a block boundary, or the next write would not be aligned.
         if done == 0 || !done.is_multiple_of(BLOCK) {
-            let why = format!("{done} of {} bytes were written", buffer.len());
-            return Err(io::Error::new(io::ErrorKind::WriteZero, why));
+            let reason = format!("{done} of {} bytes were written", buffer.len());
+            return Err(io::Error::new(io::ErrorKind::WriteZero, reason));
         }
         let mut rest = file.alloc_dma_buffer(buffer.len() - done);
         rest.as_bytes_mut().copy_from_slice(&buffer.as_bytes()[done..]);
@@ -227,13 +227,13 @@ mod tests {
         tempfile::tempdir_in(std::env::current_exe().unwrap().parent().unwrap()).unwrap()
     }
 
-    async fn write_all_turns(wal: &mut ShardWal, writer: &mut impl TurnDevice) {
+    async fn write_pending(wal: &mut ShardWal, writer: &mut impl TurnDevice) {
         while wal.has_pending() {
             if let Some(job) = wal.next_job(0) {
                 wal.job_done(job.run(&OsDisk), 0).unwrap();
             }
-            while let Some(turn) = wal.start_turn() {
-                let done = writer.write_turn(&turn).await.unwrap();
+            while let Some(wal_write) = wal.start_turn() {
+                let done = writer.write_turn(&wal_write).await.unwrap();
                 wal.turn_done(done);
             }
         }
@@ -254,10 +254,10 @@ mod tests {
                 let mut writer = TurnWriter::new(glommio::yield_if_needed);
                 for (index, &bytes) in (1..).zip(&sizes) {
                     wal.put_entry(GROUP, RaftIndex(0), &entry(index, bytes));
-                    write_all_turns(&mut wal, &mut writer).await;
+                    write_pending(&mut wal, &mut writer).await;
                 }
                 wal.close();
-                write_all_turns(&mut wal, &mut writer).await;
+                write_pending(&mut wal, &mut writer).await;
                 writer.close().await.unwrap();
             })
             .unwrap()
@@ -282,10 +282,10 @@ mod tests {
                 let mut recovered = recover(&OsDisk, &config).unwrap();
                 let mut wal = ShardWal::open(&OsDisk, config, &mut recovered).unwrap();
                 wal.put_entry(GROUP, RaftIndex(0), &entry(1, 10));
-                let mut turn = wal.start_turn().unwrap();
-                turn.path = Path::new("/nowhere/0000.wal").to_path_buf();
+                let mut wal_write = wal.start_turn().unwrap();
+                wal_write.path = Path::new("/nowhere/0000.wal").to_path_buf();
                 assert!(matches!(
-                    TurnWriter::new(glommio::yield_if_needed).write_turn(&turn).await,
+                    TurnWriter::new(glommio::yield_if_needed).write_turn(&wal_write).await,
                     Err(WalError::Io { .. })
                 ));
             })

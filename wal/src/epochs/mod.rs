@@ -115,7 +115,7 @@ impl EpochTable {
     #[must_use]
     pub fn epoch_at(&self, offset: KafkaOffset) -> Option<LeaderEpoch> {
         let after = self.entries.partition_point(|entry| entry.start_offset <= offset);
-        after.checked_sub(1).map(|place| self.entries[place].epoch)
+        after.checked_sub(1).map(|index| self.entries[index].epoch)
     }
 
     /// Returns the result of OffsetForLeaderEpoch: the largest epoch not above `epoch`, and the offset after
@@ -142,7 +142,7 @@ impl EpochTable {
         let Some(next) = self.entries.get(above) else {
             return unknown;
         };
-        let found = above.checked_sub(1).map_or(epoch, |place| self.entries[place].epoch);
+        let found = above.checked_sub(1).map_or(epoch, |index| self.entries[index].epoch);
         (found, next.start_offset)
     }
 
@@ -174,8 +174,8 @@ impl EpochTable {
             .and_then(|line| line.trim().parse().ok())
             .ok_or_else(|| fault(2, "the number of entries is missing"))?;
         let mut table = Self::new();
-        for (place, line) in lines.enumerate() {
-            let number = place + 3;
+        for (index, line) in lines.enumerate() {
+            let number = index + 3;
             let entry = parse_line(line).ok_or_else(|| fault(number, "not an epoch and an offset"))?;
             if let Some(last) = table.latest()
                 && (last.epoch >= entry.epoch || last.start_offset >= entry.start_offset)

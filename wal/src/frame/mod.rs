@@ -194,7 +194,7 @@ pub struct TurnHeader {
     magic: U32,
     /// Seeded CRC-32C of the remaining header fields.
     crc: U32,
-    turn: U64,
+    write_number: U64,
     durable: U64,
     sequence: U64,
     body_len: U32,
@@ -245,7 +245,7 @@ impl TurnHeader {
         let mut header = Self {
             magic: U32::new(WRITE_MAGIC),
             crc: U32::new(0),
-            turn: U64::new(info.turn.0),
+            write_number: U64::new(info.turn.0),
             durable: U64::new(info.durable.0),
             sequence: U64::new(sequence.0),
             body_len: U32::new(info.body_len),
@@ -262,11 +262,11 @@ impl TurnHeader {
     #[must_use]
     pub fn read(block: &[u8], seed: u32, sequence: WalSeq) -> Option<TurnInfo> {
         let (header, _) = TurnHeader::read_from_prefix(block).ok()?;
-        let sound = header.magic.get() == WRITE_MAGIC
+        let valid = header.magic.get() == WRITE_MAGIC
             && header.sequence.get() == sequence.0
             && header.crc.get() == crc32c::crc32c_append(seed, &header.as_bytes()[8..]);
-        sound.then(|| TurnInfo {
-            turn: WalWriteNumber(header.turn.get()),
+        valid.then(|| TurnInfo {
+            turn: WalWriteNumber(header.write_number.get()),
             durable: WalWriteNumber(header.durable.get()),
             body_len: header.body_len.get(),
             frames: header.frames.get(),

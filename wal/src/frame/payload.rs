@@ -214,12 +214,12 @@ impl<'a> PlacedBatch<'a> {
         if !is_name || position > i64::MAX.unsigned_abs() {
             return Err(PayloadError);
         }
-        let place = Place { segment_base, position, len };
-        let middle = place.middle_of_batch();
+        let location = Place { segment_base, position, len };
+        let middle = location.middle_of_batch();
         let ends_len = (len as usize).checked_sub(middle.len()).ok_or(PayloadError)?;
         if middle.is_empty() || reader.0.len() != ends_len {
             return Err(PayloadError);
         }
-        Ok(Self { directory, place, ends: reader.0.split_at(middle.start) })
+        Ok(Self { directory, place: location, ends: reader.0.split_at(middle.start) })
     }
 }

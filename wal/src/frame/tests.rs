@@ -43,8 +43,8 @@ fn the_layout_of_the_headers_is_fixed() {
         frames: 3,
         frames_crc: 0x0a0b_0c0d,
     };
-    let turn = TurnHeader::new(1, WalSeq(4), &info);
-    let bytes = turn.as_bytes();
+    let wal_write = TurnHeader::new(1, WalSeq(4), &info);
+    let bytes = wal_write.as_bytes();
     assert_eq!(&bytes[..4], b"turn");
     assert_eq!(bytes[8..32], [8, 0, 0, 0, 0, 0, 0, 0, 7, 0, 0, 0, 0, 0, 0, 0, 4, 0, 0, 0, 0, 0, 0, 0]);
     assert_eq!(bytes[32..48], [2, 1, 0, 0, 3, 0, 0, 0, 13, 12, 11, 10, 0, 0, 0, 0]);
@@ -106,8 +106,8 @@ fn every_bit_of_a_frame_is_covered() {
         let mut bad = frame.clone();
         bad[bit / 8] ^= 1 << (bit % 8);
         let read = FrameHeader::read(&bad);
-        let sound = read.is_some_and(|(header, info)| header.verifies(77, &info, &bad[FRAME_HEADER..]));
-        assert!(!sound, "bit {bit}");
+        let valid = read.is_some_and(|(header, info)| header.verifies(77, &info, &bad[FRAME_HEADER..]));
+        assert!(!valid, "bit {bit}");
     }
 }
 
@@ -197,10 +197,10 @@ proptest! {
 
 #[test]
 fn direct_write_payload_round_trips_and_invalid_ones_are_rejected() {
-    let place = Place { segment_base: KafkaOffset(70), position: 10_000, len: 20_000 };
-    assert_eq!((place.middle(), place.middle_of_batch()), (12_288..28_672, 2_288..18_672));
+    let location = Place { segment_base: KafkaOffset(70), position: 10_000, len: 20_000 };
+    assert_eq!((location.middle(), location.middle_of_batch()), (12_288..28_672, 2_288..18_672));
     let ends = (&[1; 2_288][..], &[2; 1_328][..]);
-    let batch = PlacedBatch { directory: "orders-3", place, ends };
+    let batch = PlacedBatch { directory: "orders-3", place: location, ends };
     let payload = batch.encode();
     assert_eq!(PlacedBatch::decode(&payload), Ok(batch.clone()));
     for len in 0..payload.len() {
@@ -211,7 +211,7 @@ fn direct_write_payload_round_trips_and_invalid_ones_are_rejected() {
         assert_eq!(PlacedBatch::decode(&payload), Err(PayloadError), "{directory}");
     }
     // This batch is too short to contain a whole block after its header.
-    let short = Place { len: 3_000, ..place };
+    let short = Place { len: 3_000, ..location };
     let payload = PlacedBatch { place: short, ends: (&[0; 3_000], &[]), ..batch }.encode();
     assert_eq!(PlacedBatch::decode(&payload), Err(PayloadError));
 }

@@ -22,8 +22,8 @@ use crate::placing::{Ground, PlacedBehind, PlacedFile};
 impl PartitionLog {
     /// Records which batches beyond the end of the segment were written directly. The next append writes only
     /// the gaps between these batches, and does not roll the segment until it has appended the last of them.
-    pub fn set_placed(&mut self, placed: PlacedBehind) {
-        self.placed = placed;
+    pub fn set_placed(&mut self, direct: PlacedBehind) {
+        self.direct_writes = direct;
     }
 
     /// Sets whether a new segment reuses a file from the segment pool. The part of such a file that still
@@ -85,7 +85,7 @@ impl PartitionLog {
         if self.is_busy() || self.allocated_to == 0 {
             return None;
         }
-        assert!(self.placed.is_empty(), "directly written batches are never truncated");
+        assert!(self.direct_writes.is_empty(), "directly written batches are never truncated");
         let files = Arc::clone(&self.segments.back()?.files);
         let cache = Arc::clone(&self.store.cache);
         let from = self.written().position;
@@ -97,7 +97,7 @@ impl PartitionLog {
     #[must_use]
     pub fn ground(&self, policy: &RollPolicy) -> Option<Ground> {
         let Segment { files, shape, .. } = self.segments.back().filter(|_| self.allocated_to > 0)?;
-        let patience_ms = policy.segment_ms.saturating_sub(policy.jitter_ms);
+        let timeout_ms = policy.segment_ms.saturating_sub(policy.jitter_ms);
         let first_ms = shape.first_timestamp.filter(|first| *first != NO_TIMESTAMP);
         Some(Ground {
             file: Arc::new(PlacedFile {
@@ -110,7 +110,7 @@ impl PartitionLog {
             allocated_to: self.allocated_to,
             stale_to: files.stale_to(),
             bytes_max: policy.segment_bytes,
-            timestamp_max: first_ms.map_or(i64::MAX, |first_ms| first_ms.saturating_add(patience_ms)),
+            timestamp_max: first_ms.map_or(i64::MAX, |first_ms| first_ms.saturating_add(timeout_ms)),
             offset_max: files.base_offset.plus(OFFSET_SPAN_MAX),
         })
     }

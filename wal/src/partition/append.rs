@@ -73,7 +73,7 @@ pub(super) struct Plan<'a> {
     /// batch follows, it represents them and they are never stored.
     pub(super) held: Vec<LogEntry>,
     /// Batches whose whole blocks were already written directly to the active segment, in index order.
-    pub(super) placed: PlacedBehind,
+    pub(super) direct_writes: PlacedBehind,
     /// Whether blocks are preallocated beyond the end of `segments[0]`.
     pub(super) is_allocated_ahead: bool,
 }
@@ -101,7 +101,7 @@ impl<'a> Plan<'a> {
             continues: false,
             may_roll: false,
             held: Vec::new(),
-            placed: PlacedBehind::default(),
+            direct_writes: PlacedBehind::default(),
             is_allocated_ahead: false,
         }
     }
@@ -234,7 +234,7 @@ impl<'a> Plan<'a> {
         let shape = self.active().shape;
         // Do not roll until all directly written batches have been appended, because their bytes are already
         // in this segment's file (core/docs/large-batches.md).
-        let is_behind = self.placed.end > shape.log_bytes;
+        let is_behind = self.direct_writes.end > shape.log_bytes;
         if is_behind && !is_planted(Bug::PlacedLeftBehind) {
             return false;
         }
@@ -265,7 +265,7 @@ impl<'a> Plan<'a> {
         let end = self.seal();
         self.snapshots.extend(snapshot(end.next_offset));
         self.create(&end);
-        self.placed = PlacedBehind::default();
+        self.direct_writes = PlacedBehind::default();
     }
 
     /// Seals the active segment.
@@ -298,18 +298,22 @@ impl<'a> Plan<'a> {
             true => entry.data.clone(),
             false => removed::with_entry_count(&entry.data, entry_count),
         };
-        let placed =
-            self.placed.batches.iter().find(|placed| placed.index == entry.index).map(|placed| placed.place);
+        let direct = self
+            .direct_writes
+            .batches
+            .iter()
+            .find(|direct| direct.index == entry.index)
+            .map(|direct| direct.place);
         let segment = self.active();
         let shape = &mut segment.shape;
-        if let Some(place) = placed {
+        if let Some(location) = direct {
             let here = (shape.head.base_offset, shape.log_bytes, shape.log_bytes + header.size_bytes as u64);
             assert_eq!(
-                (place.segment_base, place.position, place.end()),
+                (location.segment_base, location.position, location.end()),
                 here,
                 "a batch is appended at the position of its direct write"
             );
-            segment.write.in_place.push(place.middle());
+            segment.write.in_place.push(location.middle());
         }
         if entry.term > shape.last_term {
             let run = TermRun { first_index, term: entry.term, first_offset: entry.base_offset };
@@ -349,7 +353,7 @@ impl<'a> Plan<'a> {
     }
 
     /// Returns the job that writes the added entries.
-    pub(super) fn job(&mut self, make: Option<PartitionIdentity>, past_cache: bool) -> AppendJob {
+    pub(super) fn job(&mut self, create: Option<PartitionIdentity>, past_cache: bool) -> AppendJob {
         self.add_held();
         let writes = self
             .segments
@@ -361,7 +365,7 @@ impl<'a> Plan<'a> {
             .collect();
         AppendJob {
             dir: self.dir.clone(),
-            make,
+            create,
             cache: Arc::clone(self.cache),
             writes,
             snapshots: self.snapshots.clone(),

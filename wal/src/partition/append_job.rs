@@ -45,7 +45,7 @@ pub(super) struct SegmentWrite {
 pub(super) struct AppendJob {
     pub(super) dir: PathBuf,
     /// The partition whose directory must be created; `None` if it already exists.
-    pub(super) make: Option<PartitionIdentity>,
+    pub(super) create: Option<PartitionIdentity>,
     pub(super) cache: Arc<FileCache>,
     pub(super) writes: Vec<(Arc<SegmentFiles>, bool, SegmentWrite)>,
     pub(super) snapshots: Vec<ProducerSnapshot>,
@@ -84,7 +84,7 @@ impl AppendJob {
     /// Checks that the directory does not belong to a deleted topic of the same name, which a helper thread
     /// may not have renamed yet.
     fn check_vacant(&self, disk: &dyn Disk) -> Result<(), FilesError> {
-        let Some(identity) = &self.make else { return Ok(()) };
+        let Some(identity) = &self.create else { return Ok(()) };
         match topic_id_in(disk, &self.dir) {
             Some(id) if id != topic_id_text(identity.topic_id) => {
                 Err(FilesError::Occupied { dir: self.dir.clone() })
@@ -94,7 +94,7 @@ impl AppendJob {
     }
 
     fn write(&self, disk: &dyn Disk) -> Result<(), FilesError> {
-        if let Some(identity) = &self.make {
+        if let Some(identity) = &self.create {
             let failed = |error| FilesError::write(&self.dir, "creating the directory", error);
             disk.create_dir_all(&self.dir).map_err(failed)?;
             write_whole(disk, &self.dir.join(METADATA_FILE), identity.metadata_text().as_bytes())?;

@@ -32,11 +32,11 @@ fn begins_blank(file: &dyn DiskFile, position: u64) -> std::io::Result<bool> {
 /// writer.
 pub fn dump_log(disk: &dyn Disk, path: &Path, detail: Detail, out: &mut dyn Write) -> Result<(), FilesError> {
     let failed = |error| FilesError::read(path, error);
-    let told = |error| FilesError::write(path, "writing the dump", error);
+    let result = |error| FilesError::write(path, "writing the dump", error);
     let file = disk.open(path, OpenMode::Read).map_err(failed)?;
     let bytes = file.len().map_err(failed)?;
     if bytes == 0 {
-        return writeln!(out, "{} is empty", path.display()).map_err(told);
+        return writeln!(out, "{} is empty", path.display()).map_err(result);
     }
     let len = usize::try_from(bytes).map_err(|_| failed(std::io::ErrorKind::OutOfMemory.into()))?;
     let map = MappedLog::new(file.map(len).map_err(failed)?, &Arc::default());
@@ -47,7 +47,7 @@ pub fn dump_log(disk: &dyn Disk, path: &Path, detail: Detail, out: &mut dyn Writ
         if begins_blank(&*file, position).map_err(failed)? {
             let rest = bytes - position;
             return writeln!(out, "position {position}: {rest} bytes without a committed batch")
-                .map_err(told);
+                .map_err(result);
         }
         let info = log.header(position, next_offset)?;
         let crc = match log.checked(position, &info) {
@@ -78,11 +78,11 @@ pub fn dump_log(disk: &dyn Disk, path: &Path, detail: Detail, out: &mut dyn Writ
             info.size_bytes,
             info.crc,
         )
-        .map_err(told)?;
+        .map_err(result)?;
         if detail == Detail::Records
             && let Ok(batch) = log.checked(position, &info)
         {
-            write_records(batch, out).map_err(told)?;
+            write_records(batch, out).map_err(result)?;
         }
         position += info.size_bytes as u64;
         next_offset = info.next_offset();

@@ -123,7 +123,7 @@ impl FilesError {
     }
 
     /// Creates an error for corrupt data.
-    pub(super) fn damaged(path: &Path, position: u64, what: impl Into<String>) -> Self {
+    pub(super) fn corrupt(path: &Path, position: u64, what: impl Into<String>) -> Self {
         Self::Damaged { path: path.into(), position, what: what.into() }
     }
 }

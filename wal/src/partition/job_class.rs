@@ -58,7 +58,7 @@ impl FileJob {
             | Work::Snapshot(_)
             | Work::Drop(_)
             | Work::Replace(_)
-            | Work::Settle(_)
+            | Work::Finalize(_)
             | Work::Delete { .. }
             | Work::SetAside(_) => JobClass::Write,
         }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use super::ahead::AllocateJob;
 use super::append_job::AppendJob;
 use super::cache::FileCache;
-use super::compact::{Compaction, CompactionStep, Discard, ReplaceJob, SettleJob};
+use super::compact::{Compaction, CompactionStep, Discard, FinalizeJob, ReplaceJob};
 use super::error::FilesError;
 use super::names::{DELETED, EPOCHS_FILE, Part, SegmentFiles, topic_id_in, topic_id_text};
 use super::pool::PoolJob;
@@ -32,7 +32,7 @@ pub(super) enum Work {
     Drop(DropJob),
     Compact(Box<Compaction>),
     Replace(ReplaceJob),
-    Settle(SettleJob),
+    Finalize(FinalizeJob),
     Discard(Discard),
     Unlink(Vec<PathBuf>),
     Delete {
@@ -126,7 +126,7 @@ impl FileJob {
                 FileDone::Compacted(round, step)
             }
             Work::Replace(job) => FileDone::Replaced(job.run(patient)),
-            Work::Settle(job) => FileDone::Settled(job.run(patient)),
+            Work::Finalize(job) => FileDone::Settled(job.run(patient)),
             Work::Discard(files) => {
                 files.run(patient);
                 FileDone::Unlinked(Ok(()))
@@ -177,7 +177,7 @@ impl std::fmt::Debug for FileJob {
             Work::Drop(_) => "FileJob::Drop",
             Work::Compact(_) => "FileJob::Compact",
             Work::Replace(_) => "FileJob::Replace",
-            Work::Settle(_) => "FileJob::Settle",
+            Work::Finalize(_) => "FileJob::Settle",
             Work::Discard(_) => "FileJob::Discard",
             Work::Unlink(_) => "FileJob::Unlink",
             Work::Delete { .. } => "FileJob::Delete",
@@ -204,7 +204,7 @@ pub(super) struct SyncJob {
     /// Whether files were created in the directory.
     pub(super) names: bool,
     /// Whether the directory itself was created.
-    pub(super) made: bool,
+    pub(super) is_created: bool,
     /// New contents of `leader-epoch-checkpoint`.
     pub(super) epochs: Option<String>,
 }
@@ -243,7 +243,7 @@ impl SyncJob {
         if self.names {
             disk.sync_dir(&self.dir).map_err(|error| fatal(&self.dir, "fsync of the directory", error))?;
         }
-        if self.made {
+        if self.is_created {
             disk::sync_parent(disk, &self.dir)
                 .map_err(|error| fatal(&self.dir, "fsync of its parent", error))?;
         }

@@ -158,7 +158,7 @@ pub struct PartitionLog {
     /// The segments, oldest first. The last one is the active segment.
     segments: VecDeque<Segment>,
     /// Whether the directory and its `partition.metadata` have been created.
-    made: bool,
+    is_created: bool,
     dirty: Dirty,
     synced: FlushPoint,
     pending: Option<Pending>,
@@ -181,7 +181,7 @@ pub struct PartitionLog {
     /// Position up to which the active segment is preallocated; 0 for no preallocation.
     allocated_to: u64,
     /// Batches that were written directly beyond the end of the active segment.
-    placed: PlacedBehind,
+    direct_writes: PlacedBehind,
 }
 
 impl PartitionLog {
@@ -196,7 +196,7 @@ impl PartitionLog {
             dir,
             start,
             segments: VecDeque::new(),
-            made: false,
+            is_created: false,
             dirty: Dirty::default(),
             synced: FlushPoint::default(),
             pending: None,
@@ -208,7 +208,7 @@ impl PartitionLog {
             closes_segment: false,
             unsettled: None,
             allocated_to: 0,
-            placed: PlacedBehind::default(),
+            direct_writes: PlacedBehind::default(),
         };
         log.synced = log.written();
         log

@@ -62,8 +62,8 @@ impl PartitionIdentity {
     /// Returns `<topic>-<partition>.<topic id><suffix>`, shortened in the same way.
     pub(super) fn name_with_id(&self, suffix: &str) -> String {
         let tail = format!("-{}.{}{suffix}", self.partition, topic_id_text(self.topic_id));
-        let room = NAME_BYTES_MAX - tail.len();
-        let mut end = self.topic.len().min(room);
+        let free_bytes = NAME_BYTES_MAX - tail.len();
+        let mut end = self.topic.len().min(free_bytes);
         while !self.topic.is_char_boundary(end) {
             end -= 1;
         }
@@ -115,7 +115,7 @@ pub(super) fn topic_id_text(id: [u8; 16]) -> String {
     // 128 bits are 21 six-bit digits plus two bits, which become the high bits of the last digit.
     let number = u128::from_be_bytes(id);
     let digit = |bits: u128| char::from(ALPHABET[(bits & 63) as usize]);
-    let mut text: String = (0..21).map(|place| digit(number >> (122 - 6 * place))).collect();
+    let mut text: String = (0..21).map(|index| digit(number >> (122 - 6 * index))).collect();
     text.push(digit(number << 4));
     text
 }

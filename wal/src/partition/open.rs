@@ -61,7 +61,7 @@ pub struct Opened {
 impl PartitionLog {
     /// Opens the files of a partition and truncates them to `checkpoint`. Without a checkpoint nothing was
     /// ever durable, so all segments are removed. `start` is the log start from the Raft group's state;
-    /// segments entirely below it are removed. `placed` lists the directly written batches beyond the
+    /// segments entirely below it are removed. `direct` lists the directly written batches beyond the
     /// checkpoint. Their whole blocks exist only in these files, not in the WAL.
     ///
     /// # Errors
@@ -72,7 +72,7 @@ impl PartitionLog {
         store: &FileStore,
         identity: PartitionIdentity,
         checkpoint: Option<FlushPoint>,
-        placed: PlacedBehind,
+        direct: PlacedBehind,
         start: LogStart,
         limits: FileLimits,
     ) -> Result<Opened, FilesError> {
@@ -80,16 +80,16 @@ impl PartitionLog {
         // A checkpoint at or below the log start refers to entries that were removed.
         let point = checkpoint.filter(|point| point.index > start.index);
         let segment = point.map(|point| point.segment_base);
-        if let Some(odd) = placed.batches.iter().find(|placed| Some(placed.place.segment_base) != segment) {
+        if let Some(odd) = direct.batches.iter().find(|direct| Some(direct.place.segment_base) != segment) {
             let path = log_path(&log.dir, odd.place.segment_base);
             let what = format!(
                 "raft index {} was written directly to this segment, but the checkpoint does not refer \
                      to the segment",
                 odd.index
             );
-            return Err(FilesError::damaged(&path, odd.place.position, what));
+            return Err(FilesError::corrupt(&path, odd.place.position, what));
         }
-        log.placed = placed;
+        log.direct_writes = direct;
         let found = disk.exists(&log.dir).map_err(|error| FilesError::read(&log.dir, error))?;
         match point {
             None if !found => Ok(Opened { log, snapshot: None, replay_from: start.base_offset }),
@@ -99,7 +99,7 @@ impl PartitionLog {
                     "the directory is missing, including the partition log up to offset {}",
                     point.next_offset
                 );
-                Err(FilesError::damaged(&log.dir, 0, what))
+                Err(FilesError::corrupt(&log.dir, 0, what))
             }
             Some(point) => open_at(disk, log, point),
         }
@@ -151,21 +151,21 @@ fn open_empty(disk: &dyn Disk, mut log: PartitionLog) -> Result<Opened, FilesErr
     let snapshot = newest_snapshot(disk, &log)?;
     // If snapshots were kept, the next append must not rewrite `partition.metadata`. A crash during the
     // rewrite could leave the snapshots without that file.
-    log.made = !log.snapshots.is_empty();
-    log.dirty.made = log.made;
+    log.is_created = !log.snapshots.is_empty();
+    log.dirty.is_created = log.is_created;
     let replay_from = snapshot.as_ref().map_or(log.start.base_offset, |snapshot| snapshot.offset);
     Ok(Opened { log, snapshot, replay_from })
 }
 
 fn open_at(disk: &dyn Disk, mut log: PartitionLog, point: FlushPoint) -> Result<Opened, FilesError> {
     log.identity.check(disk, &log.dir).map_err(|error| missing(error, 0))?;
-    log.made = true;
+    log.is_created = true;
     finish_replacements(disk, &log.dir)?;
     let listing = Listing::read(disk, &log.dir)?;
     let (kept, gone) = listing.split(point.segment_base, log.start.base_offset);
     if kept.last() != Some(&point.segment_base) {
         let path = log.dir.join(file_name(point.segment_base, "log"));
-        return Err(FilesError::damaged(&path, 0, "the segment that the checkpoint refers to is missing"));
+        return Err(FilesError::corrupt(&path, 0, "the segment that the checkpoint refers to is missing"));
     }
 
     for base in kept {
@@ -197,7 +197,7 @@ fn open_at(disk: &dyn Disk, mut log: PartitionLog, point: FlushPoint) -> Result<
     let (index, term) = (RaftIndex(head.first_index.0 - 1), head.previous_term);
     log.start = LogStart { index, term, offset: log.start.offset, base_offset: head.base_offset };
     log.synced = point;
-    log.allocated_to = log.placed.end;
+    log.allocated_to = log.direct_writes.end;
     assert_eq!(log.written(), point, "the files end at the checkpoint");
     log.snapshots = listing.snapshots;
     let snapshot = newest_snapshot(disk, &log)?;
@@ -224,7 +224,7 @@ fn check_follows(log: &PartitionLog, segment: &Segment) -> Result<(), FilesError
         "it begins at raft index {} and offset {}: the segment before it is missing or shorter than it was",
         head.first_index, head.base_offset
     );
-    Err(FilesError::damaged(&segment.files.path(Part::Raft), 0, what))
+    Err(FilesError::corrupt(&segment.files.path(Part::Raft), 0, what))
 }
 
 /// The names in a partition's directory.
@@ -285,7 +285,7 @@ fn newest_snapshot(disk: &dyn Disk, log: &PartitionLog) -> Result<Option<Produce
         let path = snapshot_path(&log.dir, *offset);
         let bytes = disk::read_file(disk, &path, SNAPSHOT_BYTES_MAX);
         match bytes {
-            Ok(bytes) if is_good_snapshot(&bytes) => {
+            Ok(bytes) if is_valid_snapshot(&bytes) => {
                 return Ok(Some(ProducerSnapshot { offset: *offset, bytes: Bytes::from(bytes) }));
             }
             // An older snapshot, or a replay of the partition log, yields the same state.
@@ -300,7 +300,7 @@ fn newest_snapshot(disk: &dyn Disk, log: &PartitionLog) -> Result<Option<Produce
 
 /// Verifies the checksum of a producer snapshot. Kafka's format begins with a version (i16) and a CRC-32C
 /// (u32) of the rest of the file, both big-endian.
-fn is_good_snapshot(bytes: &[u8]) -> bool {
+fn is_valid_snapshot(bytes: &[u8]) -> bool {
     match bytes.get(2..6) {
         Some(crc) => crc == crc32c::crc32c(&bytes[6..]).to_be_bytes(),
         None => false,

@@ -46,7 +46,7 @@ impl Opener<'_> {
                 "the file belongs to base offset {} and Raft group {}",
                 file.header.base_offset, file.header.group
             );
-            return Err(FilesError::damaged(&path, 0, what));
+            return Err(FilesError::corrupt(&path, 0, what));
         }
         Ok(file)
     }
@@ -55,7 +55,7 @@ impl Opener<'_> {
         let path = files.path(Part::Log);
         let bytes = self.disk.file_len(&path).map_err(|error| missing(FilesError::read(&path, error), 0))?;
         if bytes < wanted {
-            return Err(FilesError::damaged(
+            return Err(FilesError::corrupt(
                 &path,
                 bytes,
                 format!("the file ends here, but {wanted} bytes were durable"),
@@ -71,19 +71,19 @@ impl Opener<'_> {
         let file = self.raft_file(&files, |_| true)?;
         let Some(RaftRecord::Seal(seal)) = file.records.last() else {
             let what = "the seal is missing or does not verify";
-            return Err(FilesError::damaged(&files.path(Part::Raft), file.good_bytes, what));
+            return Err(FilesError::corrupt(&files.path(Part::Raft), file.valid_bytes, what));
         };
         let seal = *seal;
         let (others, terms) = sort_records(&file);
-        let shape = SegmentSummary::sealed(file.header, &seal, file.good_bytes, others.len() as u32);
+        let shape = SegmentSummary::sealed(file.header, &seal, file.valid_bytes, others.len() as u32);
         self.log_bytes(&files, seal.log_bytes)?;
-        if !self.has_good_index(&files, &shape)? {
+        if !self.has_valid_index(&files, &shape)? {
             self.rebuild(&files, &shape, &seal, &others)?;
         }
         Ok(Segment { files, shape, others: Arc::new(others), terms: Arc::new(terms) })
     }
 
-    fn has_good_index(&self, files: &SegmentFiles, shape: &SegmentSummary) -> Result<bool, FilesError> {
+    fn has_valid_index(&self, files: &SegmentFiles, shape: &SegmentSummary) -> Result<bool, FilesError> {
         let path = files.path(Part::Index);
         let check = || -> std::io::Result<bool> {
             let file = self.disk.open(&path, OpenMode::Read)?;
@@ -118,7 +118,7 @@ impl Opener<'_> {
         let found = Seal { index_count: seal.index_count, appended_ms: seal.appended_ms, ..shape.seal() };
         if found != *seal {
             let what = format!("the segment holds {found:?} where its seal says {seal:?}");
-            return Err(FilesError::damaged(&files.path(Part::Log), shape.log_bytes, what));
+            return Err(FilesError::corrupt(&files.path(Part::Log), shape.log_bytes, what));
         }
         self.write_index(files, &shape, 0, &index, true)
     }
@@ -141,18 +141,18 @@ impl Opener<'_> {
                 "the index records {others_before} non-batch entries before this position, which does not \
                  match this file"
             );
-            return Err(FilesError::damaged(&files.path(Part::Raft), file.good_bytes, what));
+            return Err(FilesError::corrupt(&files.path(Part::Raft), file.valid_bytes, what));
         }
         let index = self.scan(&files, &mut shape, &others[others_before..], point.position)?;
         check_end(&files, &file, &shape, point)?;
-        shape.raft_bytes = file.good_bytes;
+        shape.raft_bytes = file.valid_bytes;
         if point.position > 0 {
             shape.first_timestamp =
                 Some(self.view(&files, point.position)?.header(0, self.base)?.max_timestamp);
         }
 
         self.write_index(&files, &shape, kept, &index, false)?;
-        let placed_to = self.log.placed.end;
+        let placed_to = self.log.direct_writes.end;
         let end = if is_planted(Bug::PlacedCutOff) { point.position } else { point.position.max(placed_to) };
         // A file from the segment pool is always a whole number of blocks long, so only a file of such a
         // length can hold stale bytes. Only these files are synced, because syncing every file would slow
@@ -164,9 +164,9 @@ impl Opener<'_> {
         if log_bytes > end {
             self.cut(&files, Part::Log, end, may_be_stale)?;
         }
-        self.cut(&files, Part::Raft, file.good_bytes, false)?;
-        let made = shape.index_count - kept;
-        Ok((Segment { files, shape, others: Arc::new(others), terms: Arc::new(terms) }, made))
+        self.cut(&files, Part::Raft, file.valid_bytes, false)?;
+        let created = shape.index_count - kept;
+        Ok((Segment { files, shape, others: Arc::new(others), terms: Arc::new(terms) }, created))
     }
 
     /// Sets `shape` to the segment's state at the last index entry below `end`. Returns the number of index
@@ -179,14 +179,14 @@ impl Opener<'_> {
         terms: &[TermRun],
     ) -> Result<u32, FilesError> {
         let path = files.path(Part::Index);
-        let look = || -> std::io::Result<_> {
+        let read = || -> std::io::Result<_> {
             let file = self.disk.open(&path, OpenMode::Read)?;
             match IndexReader::new(file, shape.index_origin(), u32::MAX)? {
                 Some(reader) => reader.last_where(|entry| entry.position < end),
                 None => Ok((0, None)),
             }
         };
-        match look() {
+        match read() {
             Ok((number, Some(mark))) => {
                 let before = terms.iter().rev().find(|run| run.first_index < mark.index);
                 let term_before = before.map_or(shape.head.previous_term, |run| run.term);
@@ -265,7 +265,7 @@ impl Opener<'_> {
         let path = files.path(Part::Log);
         let clear = || {
             let file = self.disk.open(&path, OpenMode::ReadWrite)?;
-            let middles = self.log.placed.batches.iter().map(|placed| placed.place.middle());
+            let middles = self.log.direct_writes.batches.iter().map(|direct| direct.place.middle());
             let mut at = range.start;
             for middle in middles.chain(std::iter::once(range.end..range.end)) {
                 let gap_end = middle.start.min(range.end);
@@ -309,7 +309,7 @@ fn check_end(
             "entries up to raft index {} were durable, but the last one found is {}",
             point.index, shape.last_index
         );
-        return Err(FilesError::damaged(&files.path(Part::Raft), raft.good_bytes, what));
+        return Err(FilesError::corrupt(&files.path(Part::Raft), raft.valid_bytes, what));
     }
     let found = (shape.last_index, shape.last_term, shape.next_offset);
     let wanted = (point.index, point.term, point.next_offset);
@@ -318,7 +318,7 @@ fn check_end(
     }
     let what =
         format!("the segment ends with (index, term, next offset) {found:?}, the checkpoint says {wanted:?}");
-    Err(FilesError::damaged(&files.path(Part::Log), shape.log_bytes, what))
+    Err(FilesError::corrupt(&files.path(Part::Log), shape.log_bytes, what))
 }
 
 /// Returns the non-batch entries and the term changes in a `.raft` file.
@@ -349,7 +349,7 @@ pub(super) fn sort_records(file: &RaftFile) -> (Vec<NonBatchEntry>, Vec<TermRun>
 /// was lost.
 pub(super) fn missing(error: FilesError, position: u64) -> FilesError {
     match error {
-        FilesError::Gone { path } => FilesError::damaged(&path, position, "the file is missing"),
+        FilesError::Gone { path } => FilesError::corrupt(&path, position, "the file is missing"),
         other => other,
     }
 }

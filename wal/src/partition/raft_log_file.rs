@@ -128,17 +128,17 @@ impl RaftFileHeader {
 
     fn decode(path: &Path, file: &[u8]) -> Result<Self, FilesError> {
         let Some(bytes) = file.first_chunk::<HEADER_BYTES>() else {
-            return Err(FilesError::damaged(
+            return Err(FilesError::corrupt(
                 path,
                 0,
                 format!("the file has only {} bytes, too few for a header", file.len()),
             ));
         };
         if &bytes[..8] != MAGIC {
-            return Err(FilesError::damaged(path, 0, "it does not begin with CHRNRAFT"));
+            return Err(FilesError::corrupt(path, 0, "it does not begin with CHRNRAFT"));
         }
         if u32_at(bytes, 12) != crc_around(bytes) {
-            return Err(FilesError::damaged(path, 0, "the header's checksum is wrong"));
+            return Err(FilesError::corrupt(path, 0, "the header's checksum is wrong"));
         }
         let version = u16::from_le_bytes([bytes[8], bytes[9]]);
         if version > COMPACTED {
@@ -243,7 +243,7 @@ pub(super) struct RaftFile {
     pub(super) header: RaftFileHeader,
     pub(super) records: Vec<RaftRecord>,
     /// Length of the file up to the end of the last record in `records`, in bytes.
-    pub(super) good_bytes: u64,
+    pub(super) valid_bytes: u64,
 }
 
 impl RaftFile {
@@ -267,7 +267,7 @@ impl RaftFile {
             good_bytes += bytes as u64;
             rest = rest.slice(bytes..);
         }
-        Ok(Self { header, records, good_bytes })
+        Ok(Self { header, records, valid_bytes: good_bytes })
     }
 }
 

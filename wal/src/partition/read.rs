@@ -74,9 +74,9 @@ impl SegmentView {
         if self.files.is_dropped() { error } else { super::open_segment::missing(error, 0) }
     }
 
-    /// Returns the last term that `has_begun`.
-    pub(super) fn term_where(&self, has_begun: impl Fn(&TermRun) -> bool) -> Term {
-        self.terms[..self.terms.partition_point(has_begun)]
+    /// Returns the last term that `has_started`.
+    pub(super) fn term_where(&self, has_started: impl Fn(&TermRun) -> bool) -> Term {
+        self.terms[..self.terms.partition_point(has_started)]
             .last()
             .map_or(self.shape.head.previous_term, |run| run.term)
     }
@@ -107,7 +107,7 @@ impl SegmentView {
             return log.checked(cursor.position, info).map(drop);
         };
         Err(log
-            .damaged(cursor.position, format!("the batch's {field} differs from the one that was written")))
+            .corrupt(cursor.position, format!("the batch's {field} differs from the one that was written")))
     }
 
     pub(super) fn log(&self, disk: &dyn Disk) -> Result<LogView, FilesError> {
@@ -133,14 +133,14 @@ impl SegmentView {
             return Ok(start);
         }
         let path = self.files.path(Part::Index);
-        let look = || {
+        let read = || {
             let file = self.cache.reader(disk, &self.files, Part::Index)?;
             match IndexReader::new(file, self.shape.index_origin(), self.shape.index_count)? {
                 Some(reader) => Ok(reader.last_where(before)?.1),
                 None => Ok(None),
             }
         };
-        let found = look().map_err(|error: std::io::Error| self.read_error(&path, error))?;
+        let found = read().map_err(|error: std::io::Error| self.read_error(&path, error))?;
         Ok(match found {
             Some(entry) if entry.position < self.shape.log_bytes => {
                 Cursor { position: entry.position, index: entry.index, offset: entry.offset }
@@ -275,7 +275,7 @@ impl SegmentView {
             if info.max_timestamp >= timestamp && info.next_offset() > from {
                 let batch = log.checked(cursor.position, &info)?;
                 let found = find_timestamp(batch, timestamp, from);
-                let found = found.map_err(|error| log.damaged(cursor.position, error.to_string()))?;
+                let found = found.map_err(|error| log.corrupt(cursor.position, error.to_string()))?;
                 if found.is_some() {
                     return Ok(found.filter(|(offset, _)| *offset < up_to));
                 }

@@ -184,7 +184,7 @@ impl ReadBuffers {
     /// that extends beyond `wanted` is kept.
     fn take_ahead(&self, segment: u64, wanted: &Range<u64>) -> Option<Loaded> {
         let mut ahead = lock(&self.ahead);
-        let place = ahead.pieces.iter().position(|piece| {
+        let index = ahead.pieces.iter().position(|piece| {
             let range = &piece.loaded.range;
             let end = range.end.min(wanted.end);
             let at_hand = end.saturating_sub(wanted.start);
@@ -195,9 +195,9 @@ impl ReadBuffers {
             };
             piece.segment == segment && range.contains(&wanted.start) && (end == wanted.end || has_batch())
         })?;
-        let loaded = ahead.pieces[place].loaded.clone();
+        let loaded = ahead.pieces[index].loaded.clone();
         if loaded.range.end <= wanted.end {
-            ahead.pieces.remove(place);
+            ahead.pieces.remove(index);
         }
         Some(loaded)
     }
@@ -249,7 +249,7 @@ impl Drop for Lent {
 }
 
 /// A request to read part of a mapped file.
-pub(super) struct Wanted<'a> {
+pub(super) struct ReadRequest<'a> {
     /// The id of the segment.
     pub(super) segment: u64,
     pub(super) map: &'a MappedLog,
@@ -260,7 +260,7 @@ pub(super) struct Wanted<'a> {
     pub(super) end: u64,
 }
 
-impl Wanted<'_> {
+impl ReadRequest<'_> {
     /// Reads the range bypassing the page cache. Returns `None` if it is better read through the mapping.
     pub(super) fn load(self, open: impl FnOnce() -> io::Result<Arc<dyn DiskFile>>) -> Option<Loaded> {
         if self.range.end - self.range.start < UNCACHED_READ_BYTES_MIN as u64 {

@@ -178,7 +178,7 @@ impl PartitionLog {
         self.dirty.epochs = true;
         if self.segments.is_empty() {
             self.allocated_to = 0;
-            self.placed = PlacedBehind::default();
+            self.direct_writes = PlacedBehind::default();
             self.synced = self.written();
         }
     }

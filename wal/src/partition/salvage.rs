@@ -256,7 +256,7 @@ impl Walk<'_> {
         };
         let walked = scan.run();
         let mut shape = scan.shape;
-        shape.raft_bytes = file.good_bytes;
+        shape.raft_bytes = file.valid_bytes;
         if let Err(error) = walked {
             let kept = match self.has_all_raft_records(&file, &files.path(Part::Raft), active)? {
                 true => Some(shape),
@@ -265,7 +265,7 @@ impl Walk<'_> {
             return self.ends_with(error, kept.map(|shape| (base, shape)));
         }
         if have < should {
-            let error = FilesError::damaged(
+            let error = FilesError::corrupt(
                 &path,
                 have,
                 format!("the file ends here, but {should} bytes were durable"),
@@ -289,7 +289,7 @@ impl Walk<'_> {
         let bytes = bytes.map_err(|error| FilesError::read(path, error))?;
         let len = bytes.len() as u64;
         let all = RaftFile::decode(path, bytes, |_| true)?;
-        Ok(all.good_bytes == len || (active && all.good_bytes > file.good_bytes))
+        Ok(all.valid_bytes == len || (active && all.valid_bytes > file.valid_bytes))
     }
 
     fn to_is_in(&self, base: KafkaOffset) -> bool {
@@ -323,7 +323,7 @@ impl Walk<'_> {
                      and offset {}",
                     shape.last_index, shape.next_offset
                 );
-                let error = FilesError::damaged(&path, file.good_bytes, what);
+                let error = FilesError::corrupt(&path, file.valid_bytes, what);
                 // An older copy of the newest segment has every batch, and lacks only later elections.
                 let has_all_batches = active
                     && shape.next_offset == offset
@@ -342,7 +342,7 @@ impl Walk<'_> {
             None => {
                 let path = self.raft_path(base);
                 let error =
-                    FilesError::damaged(&path, file.good_bytes, "the seal is missing or does not verify");
+                    FilesError::corrupt(&path, file.valid_bytes, "the seal is missing or does not verify");
                 let kept = self.up_to_last_record(base, file)?;
                 self.ends_with(error, kept.map(|shape| (base, shape)))
             }
@@ -391,7 +391,7 @@ impl Walk<'_> {
         };
         (!follows).then(|| {
             let what = format!("a segment before offset {} is missing", head.base_offset);
-            FilesError::damaged(path, 0, what)
+            FilesError::corrupt(path, 0, what)
         })
     }
 

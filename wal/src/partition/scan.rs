@@ -41,7 +41,7 @@ impl Scan<'_> {
             Some(other) => {
                 let (found, after) = (other.entry.index, self.shape.last_index);
                 let what = format!("batches are missing: raft index {found} directly follows index {after}");
-                Err(self.log.damaged(self.shape.log_bytes, what))
+                Err(self.log.corrupt(self.shape.log_bytes, what))
             }
         }
     }
@@ -54,7 +54,7 @@ impl Scan<'_> {
             if other.entry.base_offset < self.shape.next_offset {
                 let (found, written) = (self.shape.next_offset, other.entry.base_offset);
                 let what = format!("the batches end at offset {found}, but were written up to {written}");
-                return Err(self.log.damaged(self.shape.log_bytes, what));
+                return Err(self.log.corrupt(self.shape.log_bytes, what));
             }
             self.others = rest;
             self.shape.other_count += 1;
@@ -74,7 +74,7 @@ impl Scan<'_> {
                 "a batch has leader epoch {}, which is below the preceding term {}",
                 info.leader_epoch, self.shape.last_term
             );
-            return Err(self.log.damaged(position, what));
+            return Err(self.log.corrupt(position, what));
         };
         if let Some(runs) = self.exact {
             let index = self.shape.last_index.next();
@@ -87,7 +87,7 @@ impl Scan<'_> {
                     "a batch has (base offset, term) {:?}, but {wanted:?} was written",
                     (info.base_offset, term)
                 );
-                return Err(self.log.damaged(position, what));
+                return Err(self.log.corrupt(position, what));
             }
         }
         let entry_count = self.log.entry_count(position, &info)?;

@@ -124,9 +124,9 @@ impl ReleaseJob {
             }
             return destroy::remove_directory(disk, &self.dir, Reason::Rebuilt).map(drop).map_err(failed);
         };
-        let mut begun = bases.range(self.from..).filter(|base| **base <= copied);
-        let Some(&last) = begun.next_back() else { return Ok(()) };
-        for base in begun {
+        let mut started = bases.range(self.from..).filter(|base| **base <= copied);
+        let Some(&last) = started.next_back() else { return Ok(()) };
+        for base in started {
             destroy::remove_file(disk, &log_path(&self.dir, *base), Reason::Rebuilt).map_err(failed)?;
         }
         match free_prefix(disk, &log_path(&self.dir, last), last, copied) {

@@ -57,7 +57,7 @@ impl SegmentView {
         let file = disk.open(&path, OpenMode::Read).map_err(failed)?;
         let len = file.len().map_err(failed)?;
         if len < self.shape.log_bytes {
-            return Err(FilesError::damaged(
+            return Err(FilesError::corrupt(
                 &path,
                 len,
                 format!("the file ends here, but {} bytes were written", self.shape.log_bytes),
@@ -86,9 +86,9 @@ impl SegmentView {
         }
         let bytes = disk::read_file(disk, &path, RAFT_FILE_BYTES_MAX)
             .map_err(|error| self.read_error(&path, error))?;
-        let good_bytes = RaftFile::decode(&path, bytes, |_| true).map_or(0, |file| file.good_bytes);
+        let good_bytes = RaftFile::decode(&path, bytes, |_| true).map_or(0, |file| file.valid_bytes);
         match good_bytes < self.shape.raft_bytes {
-            true => Err(FilesError::damaged(&path, good_bytes, "a record is missing or does not verify")),
+            true => Err(FilesError::corrupt(&path, good_bytes, "a record is missing or does not verify")),
             false => Ok(()),
         }
     }

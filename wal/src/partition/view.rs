@@ -14,7 +14,7 @@ use bytes::Bytes;
 
 use super::error::FilesError;
 use super::mapped::{Held, MappedLog};
-use super::read_past::{Loaded, ReadBuffers, Wanted};
+use super::read_past::{Loaded, ReadBuffers, ReadRequest};
 use crate::batch::{BatchInfo, HEADER_BYTES, check_crc, peek};
 use crate::disk::DiskFile;
 use crate::types::KafkaOffset;
@@ -56,7 +56,7 @@ impl LogView {
         bytes: usize,
     ) {
         let (end, range) = (self.end, position..self.end.min(position + bytes as u64));
-        self.loaded = Wanted { segment, map: &self.map, buffers, range, end }.load(open);
+        self.loaded = ReadRequest { segment, map: &self.map, buffers, range, end }.load(open);
     }
 
     /// Serves a range from bytes that the caller has read.
@@ -89,13 +89,13 @@ impl LogView {
     pub(super) fn header(&mut self, position: u64, offset_min: KafkaOffset) -> Result<BatchInfo, FilesError> {
         let header = self.end.min(position + HEADER_BYTES as u64);
         let parsed = peek(self.bytes(position..header)?);
-        let info = parsed.map_err(|error| self.damaged(position, error.to_string()))?;
+        let info = parsed.map_err(|error| self.corrupt(position, error.to_string()))?;
         if position + info.size_bytes as u64 > self.end {
             let what = format!(
                 "a batch of {} bytes extends beyond the end of the segment at byte {}",
                 info.size_bytes, self.end
             );
-            return Err(self.damaged(position, what));
+            return Err(self.corrupt(position, what));
         }
         if info.base_offset < offset_min || info.leader_epoch.term().is_none() {
             let what = format!(
@@ -103,7 +103,7 @@ impl LogView {
                  a non-negative epoch were expected",
                 info.base_offset, info.leader_epoch
             );
-            return Err(self.damaged(position, what));
+            return Err(self.corrupt(position, what));
         }
         Ok(info)
     }
@@ -123,7 +123,7 @@ impl LogView {
     pub(super) fn checked(&mut self, position: u64, info: &BatchInfo) -> Result<&[u8], FilesError> {
         let range = position..position + info.size_bytes as u64;
         if let Err(error) = check_crc(self.bytes(range.clone())?) {
-            return Err(self.damaged(position, error.to_string()));
+            return Err(self.corrupt(position, error.to_string()));
         }
         self.bytes(range)
     }
@@ -151,8 +151,8 @@ impl LogView {
     }
 
     /// Creates a corruption error for this file.
-    pub(super) fn damaged(&self, position: u64, what: impl Into<String>) -> FilesError {
-        FilesError::damaged(&self.path, position, what)
+    pub(super) fn corrupt(&self, position: u64, what: impl Into<String>) -> FilesError {
+        FilesError::corrupt(&self.path, position, what)
     }
 
     fn bytes(&mut self, range: Range<u64>) -> Result<&[u8], FilesError> {

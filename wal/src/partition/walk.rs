@@ -50,11 +50,11 @@ impl<'a> EntryWalk<'a> {
             if position >= self.log.end() {
                 return Err(self
                     .log
-                    .damaged(position, format!("the batch of raft index {index} is missing")));
+                    .corrupt(position, format!("the batch of raft index {index} is missing")));
             }
             let info = self.log.header(position, self.cursor.offset)?;
             let Some(term) = info.leader_epoch.term() else {
-                return Err(self.log.damaged(position, "the batch has no leader epoch"));
+                return Err(self.log.corrupt(position, "the batch has no leader epoch"));
             };
             let removed = self.log.entry_count(position, &info)? - 1 - self.passed;
             if removed > 0 {

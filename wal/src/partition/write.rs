@@ -48,7 +48,7 @@ pub(super) enum Pending {
         unlink_at_ms: u64,
         snapshots: Vec<KafkaOffset>,
     },
-    Settle,
+    Finalize,
     Replace {
         at: usize,
         count: usize,
@@ -64,7 +64,7 @@ pub(super) struct Dirty {
     pub(super) segments: Vec<DirtySegment>,
     pub(super) snapshots: Vec<PathBuf>,
     pub(super) names: bool,
-    pub(super) made: bool,
+    pub(super) is_created: bool,
     pub(super) epochs: bool,
 }
 
@@ -98,7 +98,7 @@ impl PartitionLog {
         assert!(!self.is_busy(), "one job that changes files at a time");
         let end = self.end().log_bytes;
         // Directly written batches are already in the active segment's file, and must be appended first.
-        let rolls = self.closes_segment && end > 0 && self.placed.end <= end;
+        let rolls = self.closes_segment && end > 0 && self.direct_writes.end <= end;
         if entries.is_empty() && !rolls {
             return None;
         }
@@ -114,7 +114,7 @@ impl PartitionLog {
             continues: false,
             may_roll: true,
             held: Vec::new(),
-            placed: self.placed.clone(),
+            direct_writes: self.direct_writes.clone(),
             is_allocated_ahead: self.allocated_to > 0,
         };
         match self.segments.back() {
@@ -136,12 +136,12 @@ impl PartitionLog {
         // Do not rewrite an existing snapshot, because a failed job removes the files that it wrote.
         plan.snapshots.retain(|snapshot| !self.snapshots.contains(&snapshot.offset));
         plan.snapshots.dedup_by_key(|snapshot| snapshot.offset);
-        let make = (!self.made).then(|| self.identity.clone());
-        let mut job = plan.job(make, self.past_cache);
+        let create = (!self.is_created).then(|| self.identity.clone());
+        let mut job = plan.job(create, self.past_cache);
         job.pooled_bytes_max = if self.uses_pool { policy.segment_bytes } else { 0 };
         let snapshots = plan.snapshots.iter().map(|snapshot| snapshot.offset).collect();
         let (segments, continues) = (plan.segments, plan.continues);
-        self.pending = Some(Pending::Append { segments, continues, snapshots, made: !self.made });
+        self.pending = Some(Pending::Append { segments, continues, snapshots, made: !self.is_created });
         Some(FileJob(Work::Append(job)))
     }
 
@@ -185,7 +185,7 @@ impl PartitionLog {
         }
         dirty.segments.retain(|segment| segment.index_entries > 0);
         let epochs = dirty.epochs.then(|| self.epoch_table().encode());
-        let others = if dirty.made { vec![self.dir.join(names::METADATA_FILE)] } else { Vec::new() };
+        let others = if dirty.is_created { vec![self.dir.join(names::METADATA_FILE)] } else { Vec::new() };
         let job = SyncJob {
             cache: Arc::clone(&self.store.cache),
             dir: self.dir.clone(),
@@ -193,7 +193,7 @@ impl PartitionLog {
             active,
             others: others.into_iter().chain(dirty.snapshots).collect(),
             names: dirty.names,
-            made: dirty.made,
+            is_created: dirty.is_created,
             epochs,
         };
         self.dirty.segments = dirty.segments;
@@ -228,7 +228,7 @@ impl PartitionLog {
     /// the older snapshots must have been synced.
     #[must_use]
     pub fn may_keep_snapshot(&self, offset: KafkaOffset) -> bool {
-        let is_synced = self.made && !self.dirty.made && self.dirty.snapshots.is_empty();
+        let is_synced = self.is_created && !self.dirty.is_created && self.dirty.snapshots.is_empty();
         let is_newest = self.snapshots.last().is_none_or(|newest| *newest <= offset);
         !self.is_busy() && is_synced && is_newest && self.kept != Some(offset)
     }
@@ -268,10 +268,10 @@ impl PartitionLog {
         let pending = self.pending.take().expect("a job that changes files is in flight");
         result?;
         match pending {
-            Pending::Append { segments, continues, snapshots, made } => {
-                self.made = true;
-                self.dirty.made |= made;
-                self.dirty.names |= made || !snapshots.is_empty();
+            Pending::Append { segments, continues, snapshots, made: created } => {
+                self.is_created = true;
+                self.dirty.is_created |= created;
+                self.dirty.names |= created || !snapshots.is_empty();
                 let paths = snapshots.iter().map(|offset| snapshot_path(&self.dir, *offset));
                 self.dirty.snapshots.extend(paths);
                 self.snapshots.extend(snapshots);
@@ -290,7 +290,7 @@ impl PartitionLog {
                 self.dropped(start, count, &snapshots);
                 self.unlinks.push_back((unlink_at_ms, renamed));
             }
-            Pending::Settle => {}
+            Pending::Finalize => {}
             Pending::Replace { at, count, segment, renamed, unlink_at_ms } => {
                 self.replaced(at, count, segment);
                 self.unlinks.push_back((unlink_at_ms, renamed));
@@ -304,7 +304,7 @@ impl PartitionLog {
             if planned.created {
                 self.closes_segment = false;
                 self.allocated_to = planned.files.stale_to();
-                self.placed = PlacedBehind::default();
+                self.direct_writes = PlacedBehind::default();
             }
             let before = if planned.created { SegmentSummary::empty(planned.shape.head) } else { self.end() };
             self.dirty.epochs |= !planned.new_terms.is_empty();

@@ -147,13 +147,13 @@ impl Ground {
             return Ok(None);
         }
         let len = u32::try_from(entry.data.len()).map_err(|_| Ended)?;
-        let place = Place { segment_base: self.segment_base, position: self.position, len };
+        let location = Place { segment_base: self.segment_base, position: self.position, len };
         let header = peek(&entry.data).map_err(|_| Ended)?;
-        let is_within = place.end() <= self.bytes_max
+        let is_within = location.end() <= self.bytes_max
             && header.max_timestamp <= self.timestamp_max
             && header.next_offset() <= self.offset_max;
-        self.position = place.end();
-        if is_within { Ok(Some(place)) } else { Err(Ended) }
+        self.position = location.end();
+        if is_within { Ok(Some(location)) } else { Err(Ended) }
     }
 }
 
@@ -162,12 +162,12 @@ struct Ended;
 
 #[derive(Debug, Default)]
 struct GroupDirectWrites {
-    ground: Option<Ground>,
+    region: Option<Ground>,
     /// The base offset of the segment that received the last direct write, and the position in that segment
     /// from which no block has been written directly.
     fresh: (KafkaOffset, u64),
     /// The live directly written batches that write-behind has not completed yet, in index order.
-    placed: VecDeque<Placed>,
+    direct_writes: VecDeque<Placed>,
     /// The end position of the replaced batches, and the number of the WAL write that replaces them. The
     /// number is `None` until the replacing entry is assigned to a WAL write.
     replaced: Option<(u64, Option<WalWriteNumber>)>,
@@ -181,7 +181,7 @@ pub(crate) struct DirectWriteTracker {
 
 /// A batch that is to be written directly.
 pub(crate) struct PlannedDirectWrite {
-    pub(crate) place: Place,
+    pub(crate) location: Place,
     pub(crate) file: Arc<PlacedFile>,
     /// Number of zero bytes to write after the batch's middle, in whole blocks (core/docs/safety.md, rule
     /// 34).
@@ -199,37 +199,38 @@ impl DirectWriteTracker {
     ) -> Option<PlannedDirectWrite> {
         let own = self.groups.get_mut(&group)?;
         // Remove the batches that this entry replaces.
-        while let Some(replaced) = own.placed.back().copied().filter(|last| last.index >= entry.index) {
-            own.placed.pop_back();
+        while let Some(replaced) = own.direct_writes.back().copied().filter(|last| last.index >= entry.index)
+        {
+            own.direct_writes.pop_back();
             let end = own.replaced.map_or(0, |(end, _)| end).max(replaced.place.end());
             own.replaced = Some((end, None));
         }
-        let ground = own.ground.as_mut()?;
-        let Ok(place) = ground.advance(entry) else {
-            own.ground = None;
+        let region = own.region.as_mut()?;
+        let Ok(location) = region.advance(entry) else {
+            own.region = None;
             return None;
         };
-        let place =
-            place.filter(|place| entry.data.len() >= bytes_min && place.end() <= ground.allocated_to)?;
-        let middle = place.middle();
+        let location = location
+            .filter(|location| entry.data.len() >= bytes_min && location.end() <= region.allocated_to)?;
+        let middle = location.middle();
         if middle.is_empty() || middle.start < own.fresh.1 && !is_planted(Bug::PlacedTwice) {
             return None;
         }
-        let mark = end_mark(place.end(), ground.stale_to);
+        let mark = end_mark(location.end(), region.stale_to);
         own.fresh.1 = if mark.is_empty() { middle.end } else { mark.end };
-        own.placed.push_back(Placed { index: entry.index, place });
+        own.direct_writes.push_back(Placed { index: entry.index, place: location });
         Some(PlannedDirectWrite {
-            place,
-            file: ground.file.clone(),
+            location,
+            file: region.file.clone(),
             zeros_len: (own.fresh.1 - middle.end) as usize,
         })
     }
 
-    /// Records that the last appended entry is part of WAL write `turn`. The batches that it replaced stay
+    /// Records that the last appended entry is part of WAL write `write_number`. The batches that it replaced stay
     /// live until that write is durable.
-    pub(crate) fn put_with(&mut self, group: RaftGroupId, turn: WalWriteNumber) {
+    pub(crate) fn put_with(&mut self, group: RaftGroupId, write_number: WalWriteNumber) {
         if let Some((_, by @ None)) = self.groups.get_mut(&group).and_then(|own| own.replaced.as_mut()) {
-            *by = Some(turn);
+            *by = Some(write_number);
         }
     }
 
@@ -238,56 +239,56 @@ impl DirectWriteTracker {
     pub(crate) fn give<'a>(
         &mut self,
         group: RaftGroupId,
-        mut ground: Ground,
+        mut region: Ground,
         pending: impl Iterator<Item = &'a LogEntry>,
     ) {
         for entry in pending {
-            if ground.advance(entry).is_err() {
+            if region.advance(entry).is_err() {
                 return;
             }
         }
         let own = self.groups.entry(group).or_default();
-        if own.fresh.0 != ground.segment_base {
-            own.fresh = (ground.segment_base, 0);
+        if own.fresh.0 != region.segment_base {
+            own.fresh = (region.segment_base, 0);
         }
-        own.ground = Some(ground);
+        own.region = Some(region);
     }
 
     /// Records that the group's direct-write region is preallocated up to `allocated_to`.
     pub(crate) fn extend(&mut self, group: RaftGroupId, allocated_to: u64) {
-        if let Some(ground) = self.groups.get_mut(&group).and_then(|own| own.ground.as_mut()) {
-            ground.allocated_to = ground.allocated_to.max(allocated_to);
+        if let Some(region) = self.groups.get_mut(&group).and_then(|own| own.region.as_mut()) {
+            region.allocated_to = region.allocated_to.max(allocated_to);
         }
     }
 
     /// Returns the group's direct-write region, if it has one.
-    pub(crate) fn ground(&self, group: RaftGroupId) -> Option<&Ground> {
-        self.groups.get(&group)?.ground.as_ref()
+    pub(crate) fn region(&self, group: RaftGroupId) -> Option<&Ground> {
+        self.groups.get(&group)?.region.as_ref()
     }
 
     /// Withdraws a group's direct-write region. Batches that were already written directly stay valid.
     pub(crate) fn take_back(&mut self, group: RaftGroupId) {
         if let Some(own) = self.groups.get_mut(&group) {
-            own.ground = None;
+            own.region = None;
         }
     }
 
     /// Restores the directly written batches that recovery found for a group.
-    pub(crate) fn restore(&mut self, group: RaftGroupId, placed: Vec<Placed>) {
-        let Some(last) = placed.last().map(|last| last.place) else { return };
+    pub(crate) fn restore(&mut self, group: RaftGroupId, direct: Vec<Placed>) {
+        let Some(last) = direct.last().map(|last| last.place) else { return };
         let fresh = (last.segment_base, last.end().next_multiple_of(BLOCK as u64));
         self.groups.insert(
             group,
-            GroupDirectWrites { fresh, placed: placed.into(), ..GroupDirectWrites::default() },
+            GroupDirectWrites { fresh, direct_writes: direct.into(), ..GroupDirectWrites::default() },
         );
     }
 
     /// Returns the directly written batches that write-behind has not completed yet. `durable` is the number
     /// of the newest durable WAL write.
-    pub(crate) fn placed(&self, group: RaftGroupId, durable: WalWriteNumber) -> PlacedBehind {
+    pub(crate) fn direct_writes(&self, group: RaftGroupId, durable: WalWriteNumber) -> PlacedBehind {
         let Some(own) = self.groups.get(&group) else { return PlacedBehind::default() };
-        let replaced = own.replaced.filter(|(_, by)| by.is_none_or(|turn| turn > durable));
-        PlacedBehind::new(own.placed.iter().copied().collect(), replaced.map_or(0, |(end, _)| end))
+        let replaced = own.replaced.filter(|(_, by)| by.is_none_or(|write_number| write_number > durable));
+        PlacedBehind::new(own.direct_writes.iter().copied().collect(), replaced.map_or(0, |(end, _)| end))
     }
 
     /// Records that the group's files are complete up to `index`. Returns how many of the newly completed
@@ -295,9 +296,9 @@ impl DirectWriteTracker {
     pub(crate) fn written(&mut self, group: RaftGroupId, index: RaftIndex) -> u64 {
         let Some(own) = self.groups.get_mut(&group) else { return 0 };
         let mut bytes = 0;
-        while let Some(placed) = own.placed.front().copied().filter(|first| first.index <= index) {
-            own.placed.pop_front();
-            let middle = placed.place.middle();
+        while let Some(direct) = own.direct_writes.front().copied().filter(|first| first.index <= index) {
+            own.direct_writes.pop_front();
+            let middle = direct.place.middle();
             bytes += middle.end - middle.start;
         }
         bytes

@@ -60,7 +60,7 @@ struct Life {
     checkpoint: Option<(WalWriteNumber, KafkaOffset)>,
     rng: SmallRng,
     /// Number of direct writes.
-    placed: usize,
+    direct_writes: usize,
 }
 
 impl Life {
@@ -79,15 +79,15 @@ impl Life {
         }
         assert!(recovered.damage.is_empty(), "{:?}", recovered.damage);
         let durable = known.keys().next().copied().unwrap_or_default();
-        let last_turn = recovered.last_turn;
-        assert!(last_turn >= durable, "WAL write {durable} was durable, but {last_turn} is the last");
+        let last_write = recovered.last_turn;
+        assert!(last_write >= durable, "WAL write {durable} was durable, but {last_write} is the last");
         // Later WAL writes are lost permanently, even if this startup fails.
-        let expected = known.range(..=last_turn).next_back().map_or_else(Vec::new, |(_, log)| log.clone());
-        *known = BTreeMap::from([(last_turn, expected.clone())]);
+        let expected = known.range(..=last_write).next_back().map_or_else(Vec::new, |(_, log)| log.clone());
+        *known = BTreeMap::from([(last_write, expected.clone())]);
         let mut wal = ShardWal::open(&disk, config.clone(), &mut recovered).map_err(|_| Stopped)?;
         let found = recovered.groups.remove(&GROUP).unwrap_or_default();
-        let placed = found.placed();
-        let behind = PlacedBehind::new(placed.clone(), 0);
+        let direct = found.placed();
+        let behind = PlacedBehind::new(direct.clone(), 0);
         let (start, limits) = (LogStart::default(), FileLimits::default());
         let opened = PartitionLog::open(&disk, &store(), identity(), found.flushed, behind, start, limits);
         let files = match opened {
@@ -95,7 +95,7 @@ impl Life {
             Err(_) if disk.has_crashed() => return Err(Stopped),
             Err(error) => panic!("{error}"),
         };
-        wal.restore_placed(GROUP, placed);
+        wal.restore_placed(GROUP, direct);
         let mut log: Vec<LogEntry> = expected[..files.written().index.0 as usize].to_vec();
         let mut reader = EntryReader::new(&disk, &config);
         for location in &found.entries {
@@ -107,15 +107,26 @@ impl Life {
         }
         let names =
             |log: &[LogEntry]| -> Vec<_> { log.iter().map(|entry| (entry.index, entry.term)).collect() };
-        assert_eq!(names(&log), names(&expected), "after WAL write {last_turn}");
+        assert_eq!(names(&log), names(&expected), "after WAL write {last_write}");
         assert!(log == expected, "an entry has different bytes");
         let term = Term(log.last().map_or(1, |entry| entry.term.0));
         let after = BTreeMap::from([(wal.durable_turn(), log.clone())]);
         assert!(found.commit <= committed && files.written().index <= committed);
         let rng = SmallRng::seed_from_u64(seed);
         let (in_flight, checkpoint) = (None, None);
-        let life =
-            Self { disk, wal, files, log, term, committed, after, in_flight, checkpoint, rng, placed: 0 };
+        let life = Self {
+            disk,
+            wal,
+            files,
+            log,
+            term,
+            committed,
+            after,
+            in_flight,
+            checkpoint,
+            rng,
+            direct_writes: 0,
+        };
         life.check_files();
         Ok(life)
     }
@@ -181,10 +192,10 @@ impl Life {
                     self.prepare()?;
                     self.put(RaftIndex(at + 1));
                     self.put(RaftIndex(at + 2));
-                    (0..3).try_for_each(|_| self.turn())?;
+                    (0..3).try_for_each(|_| self.write_wal())?;
                 }
             }
-            5 | 6 => self.turn()?,
+            5 | 6 => self.write_wal()?,
             7 => {
                 let durable = self.durable();
                 if durable > self.committed {
@@ -198,12 +209,16 @@ impl Life {
         Ok(())
     }
 
-    fn turn(&mut self) -> Result<(), Stopped> {
-        if let Some(turn) = self.in_flight.take() {
-            write_turn_blocking(&self.disk, &turn).map_err(|_| Stopped)?;
-            self.wal.turn_done(turn.turn);
+    fn write_wal(&mut self) -> Result<(), Stopped> {
+        if let Some(wal_write) = self.in_flight.take() {
+            write_turn_blocking(&self.disk, &wal_write).map_err(|_| Stopped)?;
+            self.wal.turn_done(wal_write.turn);
             self.after = self.after.split_off(
-                &self.after.range(..=turn.turn).next_back().map_or(WalWriteNumber(0), |(turn, _)| *turn),
+                &self
+                    .after
+                    .range(..=wal_write.turn)
+                    .next_back()
+                    .map_or(WalWriteNumber(0), |(wal_write, _)| *wal_write),
             );
         }
         while let Some(job) = self.wal.next_job(u64::MAX / 2) {
@@ -211,7 +226,7 @@ impl Life {
             self.wal.job_done(done, u64::MAX / 2).map_err(|_| Stopped)?;
         }
         self.in_flight = self.wal.start_turn();
-        self.placed += self.in_flight.as_ref().map_or(0, |turn| turn.placed.len());
+        self.direct_writes += self.in_flight.as_ref().map_or(0, |wal_write| wal_write.placed.len());
         Ok(())
     }
 
@@ -240,12 +255,12 @@ impl Life {
         if synced.segment_base != written.segment_base || synced.position == 0 {
             return self.files.sync().map_or(Ok(()), |job| self.run(job));
         }
-        let Some((turn, _)) = self.checkpoint.filter(|(_, base)| *base == written.segment_base) else {
+        let Some((wal_write, _)) = self.checkpoint.filter(|(_, base)| *base == written.segment_base) else {
             self.wal.put_checkpoint(&[(GROUP, synced)]);
             self.checkpoint = Some((self.wal.filling_turn(), synced.segment_base));
             return Ok(());
         };
-        if turn > self.wal.durable_turn() {
+        if wal_write > self.wal.durable_turn() {
             return Ok(());
         }
         if let Some(job) = self.files.allocate_ahead(100 << 10) {
@@ -254,8 +269,8 @@ impl Life {
         match self.wal.ground(GROUP) {
             Some(_) => self.wal.extend_ground(GROUP, self.files.allocated_to()),
             None => {
-                let ground = self.files.ground(&POLICY).expect("blocks are allocated");
-                self.wal.give_ground(GROUP, ground, self.log[written.index.0 as usize..].iter());
+                let region = self.files.ground(&POLICY).expect("blocks are allocated");
+                self.wal.give_ground(GROUP, region, self.log[written.index.0 as usize..].iter());
             }
         }
         Ok(())
@@ -321,25 +336,25 @@ impl Drop for Seed {
 fn lives(seed: u64) -> usize {
     let _seed = Seed(seed);
     let mut rng = SmallRng::seed_from_u64(seed);
-    let (mut disk, mut placed, mut committed) = (SimDisk::new(seed), 0, RaftIndex(0));
+    let (mut disk, mut direct, mut committed) = (SimDisk::new(seed), 0, RaftIndex(0));
     let mut known = BTreeMap::new();
     for _ in 0..6 {
         disk.crash_after(rng.random_range(5..400));
         if let Ok(mut life) = Life::begin(disk.clone(), rng.random(), &mut known, committed) {
             while life.step().is_ok() {}
             assert!(life.disk.has_crashed(), "only a crash ends a run");
-            (known, placed, committed) = (life.after, placed + life.placed, life.committed);
+            (known, direct, committed) = (life.after, direct + life.direct_writes, life.committed);
         }
-        let survival = [Survival::SyncedOnly, Survival::Random, Survival::All][rng.random_range(0..3)];
-        disk = disk.crash(survival);
+        let crash_policy = [Survival::SyncedOnly, Survival::Random, Survival::All][rng.random_range(0..3)];
+        disk = disk.crash(crash_policy);
     }
-    placed
+    direct
 }
 
 #[test]
 fn durable_entries_survive_a_crash_at_any_write() {
-    let placed: usize = (0..SEEDS).map(lives).sum();
-    assert!(placed > 100, "{placed} batches were written directly");
+    let direct: usize = (0..SEEDS).map(lives).sum();
+    assert!(direct > 100, "{direct} batches were written directly");
 }
 
 #[test]

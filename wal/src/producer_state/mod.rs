@@ -36,7 +36,7 @@ use self::producer::{
     push_with_exact_capacity,
 };
 pub use self::snapshot::SnapshotError;
-use self::transactions::Admission;
+use self::transactions::Verification;
 pub use self::transactions::{AbortedTransaction, MarkerRefusal};
 use crate::batch::{BatchInfo, NO_SEQUENCE};
 use crate::planted::{Bug, is_planted};
@@ -136,8 +136,8 @@ pub struct ProducerTable {
     /// fetch.
     aborted_span_max: i64,
     /// On the leader: pending and granted transaction verifications, by producer id.
-    admissions: BTreeMap<i64, Admission>,
-    admission_count: u64,
+    verifications: BTreeMap<i64, Verification>,
+    verification_count: u64,
 }
 
 /// The applied state of a producer.
@@ -209,7 +209,7 @@ impl ProducerTable {
             ProducerCheck::New if !self.is_admitted(info.producer_id, info.producer_epoch) => {
                 ProducerCheck::NotAdmitted
             }
-            judged => judged,
+            validated => validated,
         }
     }
 
@@ -277,7 +277,7 @@ impl ProducerTable {
         }
         let is_transactional = info.is_transactional();
         if is_transactional {
-            self.admissions.remove(&info.producer_id);
+            self.verifications.remove(&info.producer_id);
         }
         let what = InFlightKind::Batch {
             sequences: SequenceRange::of(info),
@@ -288,12 +288,16 @@ impl ProducerTable {
         self.push_in_flight(info.producer_id, InFlight { epoch: info.producer_epoch, index, term, what });
     }
 
-    fn push_in_flight(&mut self, producer_id: i64, flying: InFlight) {
+    fn push_in_flight(&mut self, producer_id: i64, in_flight: InFlight) {
         if let Some((newest, _)) = self.in_flight.last_key_value() {
-            assert!(*newest < flying.index, "proposed at index {}, after one at {newest}", flying.index);
+            assert!(
+                *newest < in_flight.index,
+                "proposed at index {}, after one at {newest}",
+                in_flight.index
+            );
         }
-        self.in_flight.insert(flying.index, producer_id);
-        push_with_exact_capacity(&mut self.producer_mut(producer_id).in_flight, flying);
+        self.in_flight.insert(in_flight.index, producer_id);
+        push_with_exact_capacity(&mut self.producer_mut(producer_id).in_flight, in_flight);
     }
 
     /// Applies a committed batch. Called on every replica in log order, including during replay. `wall_ms` is
@@ -302,7 +306,7 @@ impl ProducerTable {
     /// A batch that is already part of the state has no effect, so a replay may begin before the offset of a
     /// snapshot.
     pub fn apply(&mut self, info: &BatchInfo, index: RaftIndex, wall_ms: i64) {
-        self.settle_in_flight(index);
+        self.remove_in_flight(index);
         if info.base_offset < self.as_of || !is_tracked(info) {
             return;
         }
@@ -363,7 +367,7 @@ impl ProducerTable {
 
     /// Forgets every batch in flight, after a loss of leadership.
     pub fn abandon_in_flight(&mut self) {
-        self.admissions.clear();
+        self.verifications.clear();
         self.abandon_in_flight_from(RaftIndex(0));
     }
 
@@ -502,7 +506,7 @@ impl ProducerTable {
     }
 
     /// Removes the in-flight entries at or below `index`.
-    fn settle_in_flight(&mut self, index: RaftIndex) {
+    fn remove_in_flight(&mut self, index: RaftIndex) {
         while let Some(first) = self.in_flight.first_entry() {
             if *first.key() > index {
                 return;

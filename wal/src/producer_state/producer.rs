@@ -125,19 +125,19 @@ impl Producer {
     }
 
     pub(super) fn newest_epoch(&self) -> i16 {
-        self.in_flight.back().map_or(self.epoch, |flying| flying.epoch)
+        self.in_flight.back().map_or(self.epoch, |in_flight| in_flight.epoch)
     }
 
     /// Returns the last sequence range of the newest epoch, or `None` if no batch of that epoch is kept.
     fn newest_sequences(&self) -> Option<SequenceRange> {
         let epoch = self.newest_epoch();
-        let of_epoch = self.in_flight.iter().rev().take_while(|flying| flying.epoch == epoch);
-        let mut flying = of_epoch.filter_map(|flying| match flying.what {
+        let of_epoch = self.in_flight.iter().rev().take_while(|in_flight| in_flight.epoch == epoch);
+        let mut in_flight = of_epoch.filter_map(|in_flight| match in_flight.what {
             InFlightKind::Batch { sequences, .. } => sequences,
             InFlightKind::Marker(_) => None,
         });
         let applied = || self.batches.back().filter(|_| self.epoch == epoch).map(|batch| batch.sequences);
-        flying.next().or_else(applied)
+        in_flight.next().or_else(applied)
     }
 
     /// Returns the next expected base sequence in the newest epoch, or 0 if no batch of that epoch is kept.
@@ -147,7 +147,7 @@ impl Producer {
 
     /// Whether a transaction will be open once all in-flight entries are applied.
     pub(super) fn is_in_transaction(&self) -> bool {
-        let newest = self.in_flight.iter().rev().find_map(|flying| match flying.what {
+        let newest = self.in_flight.iter().rev().find_map(|in_flight| match in_flight.what {
             InFlightKind::Marker(_) => Some(false),
             InFlightKind::Batch { is_transactional, .. } => is_transactional.then_some(true),
         });
@@ -156,7 +156,7 @@ impl Producer {
 
     /// Returns the epoch of the newest coordinator that has ended one of this producer's transactions.
     pub(super) fn newest_coordinator_epoch(&self) -> i32 {
-        let newest = self.in_flight.iter().rev().find_map(|flying| match flying.what {
+        let newest = self.in_flight.iter().rev().find_map(|in_flight| match in_flight.what {
             InFlightKind::Marker(marker) => Some(marker.coordinator_epoch),
             InFlightKind::Batch { .. } => None,
         });
@@ -176,11 +176,11 @@ impl Producer {
         }
         // Newest first, because a retry nearly always repeats a recent batch.
         let in_flight = self.in_flight.iter().rev();
-        for flying in in_flight.take_while(|flying| flying.epoch == info.producer_epoch) {
-            if let InFlightKind::Batch { sequences, base_offset, timestamp, .. } = flying.what
+        for pending in in_flight.take_while(|pending| pending.epoch == info.producer_epoch) {
+            if let InFlightKind::Batch { sequences, base_offset, timestamp, .. } = pending.what
                 && sequences == wanted
             {
-                let (index, term) = (flying.index, flying.term);
+                let (index, term) = (pending.index, pending.term);
                 return Some(ProducerCheck::DuplicateInFlight { index, term, base_offset, timestamp });
             }
         }

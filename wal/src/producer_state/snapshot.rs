@@ -196,15 +196,15 @@ impl ProducerTable {
         let (entries, aborted) = checked_entries(bytes)?;
         let mut table = Self::new(limits);
         let mut activity = Vec::new();
-        for (place, entry) in entries.iter().enumerate() {
+        for (index, entry) in entries.iter().enumerate() {
             let producer_id = entry.producer_id.get();
             if producer_id < 0 || entry.epoch.get() < 0 {
                 return Err(SnapshotError::BadEntry {
-                    entry: place,
+                    entry: index,
                     reason: "negative producer id or epoch",
                 });
             }
-            let batch = entry.batch().map_err(|reason| SnapshotError::BadEntry { entry: place, reason })?;
+            let batch = entry.batch().map_err(|reason| SnapshotError::BadEntry { entry: index, reason })?;
             let (offset, timestamp) = (KafkaOffset(entry.last_offset.get()), entry.timestamp.get());
             if batch.is_none() && entry.offset_delta.get() == ACTIVITY_DELTA {
                 activity.push((offset, timestamp));

@@ -42,7 +42,7 @@ pub enum MarkerRefusal {
 
 /// A pending or granted verification that a producer may start a transaction in this partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Admission {
+pub(super) struct Verification {
     number: u64,
     epoch: i16,
     is_granted: bool,
@@ -55,7 +55,10 @@ impl ProducerTable {
     pub fn is_admitted(&self, producer_id: i64, epoch: i16) -> bool {
         let is_open = |producer: &Producer| producer.is_in_transaction() && producer.newest_epoch() == epoch;
         self.producers.get(&producer_id).is_some_and(is_open)
-            || self.admissions.get(&producer_id).is_some_and(|known| known.is_granted && known.epoch == epoch)
+            || self
+                .verifications
+                .get(&producer_id)
+                .is_some_and(|known| known.is_granted && known.epoch == epoch)
     }
 
     /// Whether the producer has an open transaction here, batches in flight included.
@@ -76,26 +79,26 @@ impl ProducerTable {
     /// Records that a verification request is about to be sent to the coordinator. Returns the number of the
     /// request.
     pub fn ask_admission(&mut self, producer_id: i64, epoch: i16) -> u64 {
-        self.admission_count += 1;
-        let number = self.admission_count;
-        self.admissions.insert(producer_id, Admission { number, epoch, is_granted: false });
+        self.verification_count += 1;
+        let number = self.verification_count;
+        self.verifications.insert(producer_id, Verification { number, epoch, is_granted: false });
         number
     }
 
     /// Records that the coordinator verified the transaction. Returns false if the reply is stale because the
     /// transaction has already ended.
     pub fn grant_admission(&mut self, producer_id: i64, number: u64) -> bool {
-        let asked = self.admissions.get_mut(&producer_id).filter(|asked| asked.number == number);
-        asked.is_some_and(|asked| {
-            asked.is_granted = true;
+        let pending = self.verifications.get_mut(&producer_id).filter(|pending| pending.number == number);
+        pending.is_some_and(|pending| {
+            pending.is_granted = true;
             true
         })
     }
 
     /// Records that the coordinator rejected the verification or did not reply.
     pub fn drop_admission(&mut self, producer_id: i64, number: u64) {
-        if self.admissions.get(&producer_id).is_some_and(|asked| asked.number == number) {
-            self.admissions.remove(&producer_id);
+        if self.verifications.get(&producer_id).is_some_and(|pending| pending.number == number) {
+            self.verifications.remove(&producer_id);
         }
     }
 
@@ -138,12 +141,13 @@ impl ProducerTable {
         index: RaftIndex,
         term: Term,
     ) {
-        let is_next = |asked: &Admission| version >= 2 && asked.epoch == info.producer_epoch;
-        if !self.admissions.get(&info.producer_id).is_some_and(is_next) {
-            self.admissions.remove(&info.producer_id);
+        let is_next = |pending: &Verification| version >= 2 && pending.epoch == info.producer_epoch;
+        if !self.verifications.get(&info.producer_id).is_some_and(is_next) {
+            self.verifications.remove(&info.producer_id);
         }
-        let flying = InFlight { epoch: info.producer_epoch, index, term, what: InFlightKind::Marker(marker) };
-        self.push_in_flight(info.producer_id, flying);
+        let in_flight =
+            InFlight { epoch: info.producer_epoch, index, term, what: InFlightKind::Marker(marker) };
+        self.push_in_flight(info.producer_id, in_flight);
     }
 
     /// Whether any marker is in flight.
@@ -151,7 +155,7 @@ impl ProducerTable {
     pub fn has_marker_in_flight(&self) -> bool {
         let mut producers = self.in_flight.values().filter_map(|id| self.producers.get(id));
         producers.any(|producer| {
-            producer.in_flight.iter().any(|flying| matches!(flying.what, InFlightKind::Marker(_)))
+            producer.in_flight.iter().any(|in_flight| matches!(in_flight.what, InFlightKind::Marker(_)))
         })
     }
 

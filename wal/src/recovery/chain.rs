@@ -17,16 +17,22 @@ use crate::types::{RaftGroupId, RaftIndex, WalSeq, WalWriteNumber};
 
 /// A slot with a valid header.
 #[derive(Clone, Copy)]
-struct Sound<'a> {
+struct Valid<'a> {
     slot: &'a Slot,
     len: u64,
-    has_places: bool,
+    has_direct_writes: bool,
 }
 
-impl Sound<'_> {
+impl Valid<'_> {
     /// Returns this slot as a live segment that is valid up to `end`.
     fn live(&self, sequence: WalSeq, end: u64) -> LiveSegment {
-        LiveSegment { sequence, slot: self.slot.number, len: self.len, end, has_places: self.has_places }
+        LiveSegment {
+            sequence,
+            slot: self.slot.number,
+            len: self.len,
+            end,
+            has_direct_writes: self.has_direct_writes,
+        }
     }
 }
 
@@ -34,9 +40,9 @@ struct Replay<'a> {
     identity: WalIdentity,
     /// The disk and directory of the partition files, for reading directly written batches.
     partitions: (&'a dyn Disk, &'a Path),
-    sound: BTreeMap<WalSeq, Sound<'a>>,
+    valid: BTreeMap<WalSeq, Valid<'a>>,
     builder: GroupBuilder,
-    damage: CorruptGroups,
+    corrupt_groups: CorruptGroups,
     live: Vec<LiveSegment>,
     /// Losses that a later startup could not detect from the segments in `live` alone. Each item holds the
     /// number of live segments before the loss and, if known, the sequence number of the missing segment.
@@ -54,9 +60,9 @@ pub(super) fn replay(slots: &[Slot], identity: &WalIdentity, partitions: (&dyn D
     let mut replay = Replay {
         identity: *identity,
         partitions,
-        sound: BTreeMap::new(),
+        valid: BTreeMap::new(),
         builder: GroupBuilder::default(),
-        damage: CorruptGroups::default(),
+        corrupt_groups: CorruptGroups::default(),
         live: Vec::new(),
         gaps: Vec::new(),
         last: WalWriteNumber(0),
@@ -69,19 +75,19 @@ pub(super) fn replay(slots: &[Slot], identity: &WalIdentity, partitions: (&dyn D
         let Ok(info) = slot.header else { continue };
         oldest_live = oldest_live.max(info.oldest_live);
         if replay
-            .sound
-            .insert(info.sequence, Sound { slot, len: info.len, has_places: info.has_places })
+            .valid
+            .insert(info.sequence, Valid { slot, len: info.len, has_direct_writes: info.has_places })
             .is_some()
         {
             replay
-                .damage
+                .corrupt_groups
                 .mark_all_corrupt(format!("two segments have the sequence number {}", info.sequence));
         }
     }
     let newest_claimed = slots.iter().filter_map(|slot| slot.claimed).max();
     replay.run(oldest_live, newest_claimed);
-    let newest = replay.sound.keys().next_back().copied().max(newest_claimed).unwrap_or_default();
-    let (groups, ledger) = replay.builder.finish(&mut replay.damage);
+    let newest = replay.valid.keys().next_back().copied().max(newest_claimed).unwrap_or_default();
+    let (groups, ledger) = replay.builder.finish(&mut replay.corrupt_groups);
     // A gap's sequence number is never assigned to a real segment, so every later startup finds that segment
     // missing.
     let unused = WalSeq(newest.max(oldest_live).0.saturating_add(1));
@@ -89,7 +95,7 @@ pub(super) fn replay(slots: &[Slot], identity: &WalIdentity, partitions: (&dyn D
     Recovered {
         groups,
         gaps: replay.gaps.iter().map(|(at, sequence)| (*at, sequence.unwrap_or(unused))).collect(),
-        damage: replay.damage,
+        damage: replay.corrupt_groups,
         last_turn: replay.last,
         torn_tail: replay.torn_tail,
         has_lost_cache: false,
@@ -98,7 +104,7 @@ pub(super) fn replay(slots: &[Slot], identity: &WalIdentity, partitions: (&dyn D
         slots: Vec::new(),
         ledger,
         next_sequence: WalSeq(unused.0.saturating_add(is_taken.into())),
-        next_turn: WalWriteNumber(replay.newest_seen.max(replay.last).0.saturating_add(1)),
+        next_write: WalWriteNumber(replay.newest_seen.max(replay.last).0.saturating_add(1)),
     }
 }
 
@@ -129,15 +135,15 @@ impl Replay<'_> {
     /// Records a loss after the segments replayed so far.
     fn gap(&mut self, reason: String) {
         self.incomplete.get_or_insert_with(|| reason.clone());
-        self.damage.mark_all_corrupt(reason);
+        self.corrupt_groups.mark_all_corrupt(reason);
         self.gaps.push((self.live.len(), None));
     }
 
     /// Returns the newest live segment that begins with an `Opened` frame, and that frame's list of earlier
     /// segments.
     fn newest_opened(&mut self, oldest_live: WalSeq) -> Option<(WalSeq, Vec<OpenedSegment>)> {
-        for (&sequence, sound) in self.sound.range(oldest_live..).rev() {
-            let mut scan = SegmentScan::new(sound.slot.file.as_ref(), &self.identity, sequence, sound.len);
+        for (&sequence, valid) in self.valid.range(oldest_live..).rev() {
+            let mut scan = SegmentScan::new(valid.slot.file.as_ref(), &self.identity, sequence, valid.len);
             if let Some((_, payload)) = scan.first_frame(FrameKind::Opened) {
                 return decode_opened(&payload).ok().map(|before| (sequence, before));
             }
@@ -146,10 +152,10 @@ impl Replay<'_> {
     }
 
     fn first_without_opened(&mut self, oldest_live: WalSeq) -> Option<WalSeq> {
-        if self.sound.contains_key(&oldest_live) {
+        if self.valid.contains_key(&oldest_live) {
             return Some(oldest_live);
         }
-        let (&first, _) = self.sound.range(oldest_live..).next()?;
+        let (&first, _) = self.valid.range(oldest_live..).next()?;
         self.gap(format!("segment {oldest_live}, the oldest live segment, is missing"));
         Some(first)
     }
@@ -158,8 +164,8 @@ impl Replay<'_> {
     /// is corruption.
     fn accepted_segment(&mut self, accepted: &OpenedSegment) {
         let sequence = accepted.sequence;
-        let Some(&sound) = self.sound.get(&sequence) else {
-            self.damage.mark_all_corrupt(format!(
+        let Some(&valid) = self.valid.get(&sequence) else {
+            self.corrupt_groups.mark_all_corrupt(format!(
                 "segment {sequence} is missing, or is a placeholder for a loss that an earlier startup \
                      found"
             ));
@@ -169,30 +175,30 @@ impl Replay<'_> {
             self.gaps.push((self.live.len(), Some(sequence)));
             return;
         };
-        let live = sound.live(sequence, accepted.end.min(sound.len));
-        self.replay_segment(live, sound, WalWriteNumber(u64::MAX));
+        let live = valid.live(sequence, accepted.end.min(valid.len));
+        self.replay_segment(live, valid, WalWriteNumber(u64::MAX));
         self.live.push(live);
     }
 
     /// Replays a segment written since the last recovery, and returns its successor.
     fn segment_and_successor(&mut self, sequence: WalSeq) -> Option<WalSeq> {
-        let sound = self.sound[&sequence];
+        let valid = self.valid[&sequence];
         let marks: Vec<(WalSeq, WalWriteNumber)> = self
-            .sound
+            .valid
             .range(WalSeq(sequence.0.saturating_add(1))..)
-            .map(|(&later, sound)| {
-                let scan = SegmentScan::new(sound.slot.file.as_ref(), &self.identity, later, sound.len);
+            .map(|(&later, valid)| {
+                let scan = SegmentScan::new(valid.slot.file.as_ref(), &self.identity, later, valid.len);
                 (later, scan.first_mark())
             })
             .collect();
         let newest_mark = marks.iter().map(|(_, mark)| *mark).max().unwrap_or_default();
-        let mut live = sound.live(sequence, sound.len);
-        let (end, ended) = self.replay_segment(live, sound, newest_mark);
+        let mut live = valid.live(sequence, valid.len);
+        let (end, ended) = self.replay_segment(live, valid, newest_mark);
         live.end = end;
         self.live.push(live);
         if ended {
             let next = WalSeq(sequence.0.saturating_add(1));
-            if self.sound.contains_key(&next) {
+            if self.valid.contains_key(&next) {
                 return Some(next);
             }
             self.gap(format!("segment {sequence} has an end frame, but segment {next} is missing"));
@@ -210,36 +216,39 @@ impl Replay<'_> {
     fn replay_segment(
         &mut self,
         live: LiveSegment,
-        sound: Sound<'_>,
+        valid: Valid<'_>,
         durable: WalWriteNumber,
     ) -> (u64, bool) {
-        let mut scan = SegmentScan::new(sound.slot.file.as_ref(), &self.identity, live.sequence, live.end);
+        let mut scan = SegmentScan::new(valid.slot.file.as_ref(), &self.identity, live.sequence, live.end);
         let accepted = durable == WalWriteNumber(u64::MAX);
         let mut position = FIRST_TURN;
         loop {
-            let found = match scan.look(position, self.last) {
-                Found::Whole(turn) if live.has_places && !accepted && durable < turn.turn => {
-                    self.verify_direct_batches(&scan, position, turn)
+            let found = match scan.read_write(position, self.last) {
+                Found::Whole(wal_write)
+                    if live.has_direct_writes && !accepted && durable < wal_write.turn =>
+                {
+                    self.verify_direct_batches(&scan, position, wal_write)
                 }
                 found => found,
             };
             let next = match found {
-                Found::Whole(turn) => {
-                    if self.apply(&scan, live, position, turn) {
-                        return (position + turn.padded_len(), true);
+                Found::Whole(wal_write) => {
+                    if self.apply(&scan, live, position, wal_write) {
+                        return (position + wal_write.padded_len(), true);
                     }
-                    Some(position + turn.padded_len())
+                    Some(position + wal_write.padded_len())
                 }
-                Found::BadFrames(turn, groups) => {
-                    self.newest_seen = self.newest_seen.max(turn.turn);
-                    let after = position + turn.padded_len();
-                    let known = durable >= turn.turn || self.later(&scan, after, turn.turn).is_some();
+                Found::BadFrames(wal_write, groups) => {
+                    self.newest_seen = self.newest_seen.max(wal_write.turn);
+                    let after = position + wal_write.padded_len();
+                    let known =
+                        durable >= wal_write.turn || self.later(&scan, after, wal_write.turn).is_some();
                     if !known {
                         self.torn_tail = true;
                         return (position, false);
                     }
-                    self.mark_write_corrupt(live, turn, groups);
-                    if self.apply(&scan, live, position, turn) {
+                    self.mark_write_corrupt(live, wal_write, groups);
+                    if self.apply(&scan, live, position, wal_write) {
                         return (after, true);
                     }
                     Some(after)
@@ -248,7 +257,7 @@ impl Replay<'_> {
                 Found::Nothing => self.skip_to_later(&scan, live, position, durable),
                 Found::Unreadable(error) => {
                     let reason = format!("segment {} cannot be read at {position}: {error}", live.sequence);
-                    self.damage.mark_all_corrupt(reason);
+                    self.corrupt_groups.mark_all_corrupt(reason);
                     let later = scan.find_later_write(position + BLOCK as u64, self.last).ok().flatten();
                     if later.is_none() && !accepted {
                         self.incomplete.get_or_insert_with(|| {
@@ -268,24 +277,24 @@ impl Replay<'_> {
 
     /// Verifies the directly written batches of a WAL write whose frames are all valid. If the next WAL write
     /// exists, the batches were durable and need no check.
-    fn verify_direct_batches(&self, scan: &SegmentScan<'_>, position: u64, turn: TurnInfo) -> Found {
-        let is_placed = |frame: &ScannedFrame<'_>| frame.info.kind == FrameKind::Placed;
-        if !scan.frames(position, turn).any(|frame| is_placed(&frame))
-            || scan.is_followed(position + turn.padded_len(), turn.turn)
+    fn verify_direct_batches(&self, scan: &SegmentScan<'_>, position: u64, wal_write: TurnInfo) -> Found {
+        let is_direct = |frame: &ScannedFrame<'_>| frame.info.kind == FrameKind::Placed;
+        if !scan.frames(position, wal_write).any(|frame| is_direct(&frame))
+            || scan.is_followed(position + wal_write.padded_len(), wal_write.turn)
         {
-            return Found::Whole(turn);
+            return Found::Whole(wal_write);
         }
         let (disk, partitions) = self.partitions;
         // Skip batches that this same WAL write replaced, because they may have been overwritten since.
         let mut counts: BTreeMap<(RaftGroupId, RaftIndex), ScannedFrame<'_>> = BTreeMap::new();
-        for frame in scan.frames(position, turn) {
+        for frame in scan.frames(position, wal_write) {
             let (group, index) = (frame.info.group, frame.info.index);
             match frame.info.kind {
                 FrameKind::Entry | FrameKind::Placed => counts.retain(|at, _| at.0 != group || at.1 < index),
                 FrameKind::Removed => counts.retain(|at, _| at.0 != group),
                 _ => {}
             }
-            if is_placed(&frame) {
+            if is_direct(&frame) {
                 counts.insert((group, index), frame);
             }
         }
@@ -297,12 +306,12 @@ impl Replay<'_> {
                 // A missing file means that the partition was deleted; its removal frame may be in the next
                 // WAL write. An unreadable file is corruption of that partition only, and is detected when
                 // the partition is opened.
-                Ok(Ok(Whole::Sound(_) | Whole::NoFile) | Err(_)) => {}
+                Ok(Ok(Whole::Valid(_) | Whole::NoFile) | Err(_)) => {}
                 Ok(Ok(Whole::Missing)) if is_planted(Bug::PlacedUnchecked) => {}
                 Ok(Ok(Whole::Missing)) | Err(_) => missing.push(frame.info.group),
             }
         }
-        if missing.is_empty() { Found::Whole(turn) } else { Found::BadFrames(turn, Some(missing)) }
+        if missing.is_empty() { Found::Whole(wal_write) } else { Found::BadFrames(wal_write, Some(missing)) }
     }
 
     /// Handles a position without a valid WAL write. Normally the WAL ends here. If a later write proves that
@@ -322,41 +331,54 @@ impl Replay<'_> {
                 "segment {}: the WAL write after write {after}, at position {position}, is corrupt",
                 live.sequence
             );
-            self.damage.mark_all_corrupt(reason);
+            self.corrupt_groups.mark_all_corrupt(reason);
         }
         later
     }
 
-    /// Returns the position of a WAL write at or after `from` whose durable mark shows that write `turn` was
+    /// Returns the position of a WAL write at or after `from` whose durable mark shows that write `wal_write` was
     /// durable.
-    fn later(&mut self, scan: &SegmentScan<'_>, from: u64, turn: WalWriteNumber) -> Option<u64> {
-        match scan.find_later_write(from, WalWriteNumber(turn.0.saturating_sub(1))) {
+    fn later(&mut self, scan: &SegmentScan<'_>, from: u64, wal_write: WalWriteNumber) -> Option<u64> {
+        match scan.find_later_write(from, WalWriteNumber(wal_write.0.saturating_sub(1))) {
             Ok(position) => position,
             Err(error) => {
                 let reason = format!("segment {} cannot be read beyond {from}: {error}", scan.sequence);
-                self.damage.mark_all_corrupt(reason);
+                self.corrupt_groups.mark_all_corrupt(reason);
                 None
             }
         }
     }
 
-    fn mark_write_corrupt(&mut self, live: LiveSegment, turn: TurnInfo, groups: Option<Vec<RaftGroupId>>) {
-        let reason = format!("WAL write {} in segment {} is corrupt", turn.turn, live.sequence);
+    fn mark_write_corrupt(
+        &mut self,
+        live: LiveSegment,
+        wal_write: TurnInfo,
+        groups: Option<Vec<RaftGroupId>>,
+    ) {
+        let reason = format!("WAL write {} in segment {} is corrupt", wal_write.turn, live.sequence);
         match groups {
-            Some(groups) => groups.into_iter().for_each(|group| self.damage.damage(group, reason.clone())),
-            None => self.damage.mark_all_corrupt(reason),
+            Some(groups) => {
+                groups.into_iter().for_each(|group| self.corrupt_groups.mark_corrupt(group, reason.clone()))
+            }
+            None => self.corrupt_groups.mark_all_corrupt(reason),
         }
     }
 
     /// Replays the valid frames of a WAL write. Returns true if the write ends the segment.
-    fn apply(&mut self, scan: &SegmentScan<'_>, live: LiveSegment, position: u64, turn: TurnInfo) -> bool {
+    fn apply(
+        &mut self,
+        scan: &SegmentScan<'_>,
+        live: LiveSegment,
+        position: u64,
+        wal_write: TurnInfo,
+    ) -> bool {
         let mut ends = false;
-        for frame in scan.frames(position, turn) {
+        for frame in scan.frames(position, wal_write) {
             ends |= frame.info.kind == FrameKind::End;
-            self.builder.apply(&live, turn.turn, &frame, &mut self.damage);
+            self.builder.apply(&live, wal_write.turn, &frame, &mut self.corrupt_groups);
         }
-        self.last = turn.turn;
-        self.newest_seen = self.newest_seen.max(turn.turn);
+        self.last = wal_write.turn;
+        self.newest_seen = self.newest_seen.max(wal_write.turn);
         ends
     }
 }

@@ -64,27 +64,31 @@ pub fn dump_segment(
     let mut scan = SegmentScan::new(&*file, &owner, info.sequence, limit);
     let (mut position, mut last) = (FIRST_TURN, WalWriteNumber(0));
     loop {
-        let turn = match scan.look(position, last) {
-            Found::Whole(turn) => turn,
-            Found::BadFrames(turn, groups) => {
-                writeln!(out, "turn {} at {position}: frames of {groups:?} are corrupt", turn.turn)
+        let wal_write = match scan.read_write(position, last) {
+            Found::Whole(wal_write) => wal_write,
+            Found::BadFrames(wal_write, groups) => {
+                writeln!(out, "turn {} at {position}: frames of {groups:?} are corrupt", wal_write.turn)
                     .map_err(failed)?;
-                turn
+                wal_write
             }
             Found::Nothing => return writeln!(out, "no further turn at {position}").map_err(failed),
             Found::Unreadable(error) => return Err(failed(error)),
         };
-        writeln!(out, "turn {} at {position}, {} durable, {} frames", turn.turn, turn.durable, turn.frames)
-            .map_err(failed)?;
-        for frame in scan.frames(position, turn) {
+        writeln!(
+            out,
+            "turn {} at {position}, {} durable, {} frames",
+            wal_write.turn, wal_write.durable, wal_write.frames
+        )
+        .map_err(failed)?;
+        for frame in scan.frames(position, wal_write) {
             writeln!(out, "  {}", line(&frame)).map_err(failed)?;
             let is_entry = matches!(frame.info.kind, FrameKind::Entry | FrameKind::Rewritten);
             if detail == Detail::Records && is_entry && frame.info.entry_kind == EntryKind::Batch {
                 write_records(frame.payload, out).map_err(failed)?;
             }
         }
-        position += turn.padded_len();
-        last = turn.turn;
+        position += wal_write.padded_len();
+        last = wal_write.turn;
     }
 }
 
@@ -158,14 +162,14 @@ mod tests {
         assert!(is_segment(&rig.disk, &path));
         let text = dump(&rig.disk, &path).unwrap();
         assert!(text.starts_with("segment 1 of node "), "{text}");
-        for told in
+        for reported in
             ["\nturn 1 at 4096, 0 durable, ", "\n  state group ", "\n  entry group ", "\nno further turn at "]
         {
-            assert!(text.contains(told), "{told}: {text}");
+            assert!(text.contains(reported), "{reported}: {text}");
         }
-        let turns = text.lines().filter(|line| line.starts_with("turn ")).count();
+        let wal_writes = text.lines().filter(|line| line.starts_with("turn ")).count();
         let frames = text.lines().filter(|line| line.starts_with("  ")).count();
-        assert!(turns > 2 && frames >= turns, "{turns} turns, {frames} frames");
+        assert!(wal_writes > 2 && frames >= wal_writes, "{wal_writes} turns, {frames} frames");
     }
 
     #[test]
@@ -177,10 +181,10 @@ mod tests {
         let mut bytes = vec![0; usize::try_from(file.len().unwrap()).unwrap()];
         file.read_exact_at(&mut bytes, 0).unwrap();
         let planted = |at: usize| {
-            let mut damaged = bytes.clone();
-            damaged[at] ^= 1;
+            let mut corrupt = bytes.clone();
+            corrupt[at] ^= 1;
             let disk = crate::disk::SimDisk::new(0);
-            disk.plant(&path, damaged);
+            disk.plant(&path, corrupt);
             disk
         };
         // Corrupt the payload of the second write's first frame. The dump reports it and continues.

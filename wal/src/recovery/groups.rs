@@ -43,43 +43,43 @@ impl GroupBuilder {
     pub(super) fn apply(
         &mut self,
         segment: &LiveSegment,
-        turn: WalWriteNumber,
+        write_number: WalWriteNumber,
         frame: &ScannedFrame<'_>,
-        damage: &mut CorruptGroups,
+        corruption: &mut CorruptGroups,
     ) {
         let group = frame.info.group;
         match frame.info.kind {
-            FrameKind::Entry | FrameKind::Rewritten => self.entry(segment, turn, frame, None),
+            FrameKind::Entry | FrameKind::Rewritten => self.entry(segment, write_number, frame, None),
             FrameKind::Placed | FrameKind::PlacedAgain => match PlacedBatch::decode(frame.payload) {
-                Ok(batch) => self.entry(segment, turn, frame, Some(batch.place)),
-                Err(error) => damage.damage(
+                Ok(batch) => self.entry(segment, write_number, frame, Some(batch.place)),
+                Err(error) => corruption.mark_corrupt(
                     group,
-                    format!("invalid frame of a directly written batch in WAL write {turn}: {error}"),
+                    format!("invalid frame of a directly written batch in WAL write {write_number}: {error}"),
                 ),
             },
             FrameKind::State => match decode_state(frame.payload) {
                 Ok(state) => {
-                    self.ledger.state(segment.sequence, turn, group, &state);
+                    self.ledger.state(segment.sequence, write_number, group, &state);
                     let building = self.groups.entry(group).or_default();
                     building.commit = building.commit.max(state.hard.commit);
                     building.start_log_at(&state.log_start);
                     building.state = Some(state);
                 }
-                Err(error) => {
-                    damage.damage(group, format!("invalid Raft group state in WAL write {turn}: {error}"))
-                }
+                Err(error) => corruption.mark_corrupt(
+                    group,
+                    format!("invalid Raft group state in WAL write {write_number}: {error}"),
+                ),
             },
             FrameKind::Removed => {
-                self.ledger.removed(turn, group);
+                self.ledger.removed(write_number, group);
                 self.groups.remove(&group);
                 self.flushed.remove(&group);
-                damage.reset(group);
+                corruption.reset(group);
             }
             FrameKind::Checkpoint => match decode_checkpoint(frame.payload) {
                 Ok(points) => self.checkpoint(points),
-                Err(error) => {
-                    damage.mark_all_corrupt(format!("invalid checkpoint in WAL write {turn}: {error}"))
-                }
+                Err(error) => corruption
+                    .mark_all_corrupt(format!("invalid checkpoint in WAL write {write_number}: {error}")),
             },
             FrameKind::End | FrameKind::Close | FrameKind::Opened => {}
         }
@@ -88,9 +88,9 @@ impl GroupBuilder {
     fn entry(
         &mut self,
         segment: &LiveSegment,
-        turn: WalWriteNumber,
+        write_number: WalWriteNumber,
         frame: &ScannedFrame<'_>,
-        place: Option<Place>,
+        direct_location: Option<Place>,
     ) {
         let info = &frame.info;
         let Ok(position) = u32::try_from(frame.position) else { return };
@@ -98,7 +98,7 @@ impl GroupBuilder {
         building.commit = building.commit.max(info.commit);
         if matches!(info.kind, FrameKind::Entry | FrameKind::Placed) {
             truncate(&mut building.entries, info.index);
-            self.ledger.entry(segment.sequence, turn, info.group, info.index);
+            self.ledger.entry(segment.sequence, write_number, info.group, info.index);
         } else {
             self.ledger.rewritten(segment.sequence, info.group, info.index);
         }
@@ -111,7 +111,7 @@ impl GroupBuilder {
             len: info.len,
             slot: segment.slot,
             kind: info.entry_kind,
-            place,
+            place: direct_location,
         };
         building.entries.insert(info.index, location);
     }
@@ -141,7 +141,7 @@ impl GroupBuilder {
     /// Returns the groups as of the end of the WAL. A gap in a group's entries is corruption.
     pub(super) fn finish(
         mut self,
-        damage: &mut CorruptGroups,
+        corruption: &mut CorruptGroups,
     ) -> (BTreeMap<RaftGroupId, RecoveredGroup>, Ledger) {
         for group in self.flushed.keys() {
             self.groups.entry(*group).or_default();
@@ -149,7 +149,7 @@ impl GroupBuilder {
         let mut groups = BTreeMap::new();
         for (group, building) in self.groups {
             let flushed = self.flushed.get(&group).copied();
-            let recovered = finish_group(group, building, flushed, damage);
+            let recovered = finish_group(group, building, flushed, corruption);
             groups.insert(group, recovered);
         }
         (groups, self.ledger)
@@ -166,7 +166,7 @@ fn finish_group(
     group: RaftGroupId,
     building: Building,
     flushed: Option<FlushPoint>,
-    damage: &mut CorruptGroups,
+    corruption: &mut CorruptGroups,
 ) -> RecoveredGroup {
     let log_start = building.state.as_ref().map_or(RaftIndex(0), |state| state.log_start.index);
     let before = flushed.map_or(RaftIndex(0), |point| point.index).max(log_start);
@@ -183,7 +183,7 @@ fn finish_group(
         }
         if index.0 != last.0.saturating_add(1) {
             let reason = format!("entries are missing from the WAL: index {index} follows index {last}");
-            damage.damage(group, reason);
+            corruption.mark_corrupt(group, reason);
             stranded.push(location);
             continue;
         }

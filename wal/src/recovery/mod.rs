@@ -99,8 +99,8 @@ impl RecoveredGroup {
     /// Returns the directly written entries and their locations in the partition's files.
     #[must_use]
     pub fn placed(&self) -> Vec<Placed> {
-        let placed = |entry: &EntryLocation| Some(Placed { index: entry.index, place: entry.place? });
-        self.entries.iter().filter_map(placed).collect()
+        let direct = |entry: &EntryLocation| Some(Placed { index: entry.index, place: entry.place? });
+        self.entries.iter().filter_map(direct).collect()
     }
 }
 
@@ -139,7 +139,7 @@ impl CorruptGroups {
         self.all.get_or_insert(reason);
     }
 
-    fn damage(&mut self, group: RaftGroupId, reason: String) {
+    fn mark_corrupt(&mut self, group: RaftGroupId, reason: String) {
         tracing::error!(group = group.0, reason, "WAL corruption: the Raft group may have lost data");
         self.groups.entry(group).or_insert(reason);
     }
@@ -173,7 +173,7 @@ pub struct Recovered {
     pub(crate) slots: Vec<Slot>,
     pub(crate) ledger: Ledger,
     pub(crate) next_sequence: WalSeq,
-    pub(crate) next_turn: WalWriteNumber,
+    pub(crate) next_write: WalWriteNumber,
 }
 
 impl Recovered {
@@ -206,7 +206,7 @@ impl Recovered {
             slots: Vec::new(),
             ledger: Ledger::default(),
             next_sequence: WalSeq(1),
-            next_turn: WalWriteNumber(1),
+            next_write: WalWriteNumber(1),
         }
     }
 }
@@ -219,7 +219,7 @@ pub(crate) struct LiveSegment {
     pub(crate) len: u64,
     pub(crate) end: u64,
     /// Whether the segment may refer to directly written batches.
-    pub(crate) has_places: bool,
+    pub(crate) has_direct_writes: bool,
 }
 
 /// A slot's file and the contents of its header block.

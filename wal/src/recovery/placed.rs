@@ -11,7 +11,7 @@ use crate::partition::log_path;
 /// The result of reading a directly written batch.
 pub(super) enum Whole {
     /// The complete, valid batch.
-    Sound(Vec<u8>),
+    Valid(Vec<u8>),
     /// The partition file does not hold the batch.
     Missing,
     /// The partition file does not exist.
@@ -51,5 +51,5 @@ pub(super) fn read_direct_batch(
     let tail_at = whole.len() - tail.len();
     file.read_exact_at(&mut whole[head.len()..tail_at], middle.start)?;
     whole[tail_at..].copy_from_slice(tail);
-    Ok(if batch_is_valid(&whole) { Whole::Sound(whole) } else { Whole::Missing })
+    Ok(if batch_is_valid(&whole) { Whole::Valid(whole) } else { Whole::Missing })
 }

@@ -61,7 +61,7 @@ impl<'a> EntryReader<'a> {
         let EntryFrame { info, payload } = self.frame(group, location)?;
         let data = match location.place {
             None => payload,
-            Some(_) => self.placed(&payload).map_err(|why| self.error(group, location, why))?,
+            Some(_) => self.direct_writes(&payload).map_err(|reason| self.error(group, location, reason))?,
         };
         Ok(LogEntry {
             index: info.index,
@@ -72,9 +72,9 @@ impl<'a> EntryReader<'a> {
         })
     }
 
-    fn error(&self, group: RaftGroupId, location: &EntryLocation, why: String) -> WalError {
+    fn error(&self, group: RaftGroupId, location: &EntryLocation, reason: String) -> WalError {
         let path = slot_path(&self.directory, location.slot);
-        WalError::Entry { group: group.0, index: location.index.0, path, why }
+        WalError::Entry { group: group.0, index: location.index.0, path, why: reason }
     }
 
     /// Reads the frame of the entry at `location`. For a directly written batch, the payload holds only the
@@ -93,7 +93,7 @@ impl<'a> EntryReader<'a> {
                 file
             }
         };
-        let fail = |why: String| self.error(group, location, why);
+        let fail = |reason: String| self.error(group, location, reason);
         let mut frame = vec![0; FRAME_HEADER + location.len as usize];
         file.read_exact_at(&mut frame, u64::from(location.position))
             .map_err(|error| fail(error.to_string()))?;
@@ -107,11 +107,11 @@ impl<'a> EntryReader<'a> {
         Ok(EntryFrame { info, payload: Bytes::from(frame).slice(FRAME_HEADER..) })
     }
 
-    fn placed(&self, payload: &[u8]) -> Result<Bytes, String> {
+    fn direct_writes(&self, payload: &[u8]) -> Result<Bytes, String> {
         let batch = PlacedBatch::decode(payload).map_err(|error| error.to_string())?;
         let file = || format!("the file of segment {} in {}", batch.place.segment_base, batch.directory);
         match read_direct_batch(self.disk, &self.partitions, &batch, false) {
-            Ok(Whole::Sound(data)) => Ok(data.into()),
+            Ok(Whole::Valid(data)) => Ok(data.into()),
             Ok(Whole::Missing) => Err(format!("{} does not contain the batch", file())),
             Ok(Whole::NoFile) => Err(format!("{} is missing", file())),
             Err(error) => Err(format!("{}: {error}", file())),

@@ -123,7 +123,7 @@ impl<'a> SegmentScan<'a> {
     }
 
     /// Reads the WAL write at `position`. Only a write numbered above `last` is accepted.
-    pub(super) fn look(&mut self, position: u64, last: WalWriteNumber) -> Found {
+    pub(super) fn read_write(&mut self, position: u64, last: WalWriteNumber) -> Found {
         let mut block = [0; TURN_HEADER];
         if position + BLOCK as u64 > self.limit {
             return Found::Nothing;
@@ -134,31 +134,33 @@ impl<'a> SegmentScan<'a> {
         } else if let Err(error) = self.file.read_exact_at(&mut block, position) {
             return Found::Unreadable(error);
         }
-        let Some(turn) = TurnHeader::read(&block, self.seed, self.sequence) else { return Found::Nothing };
+        let Some(wal_write) = TurnHeader::read(&block, self.seed, self.sequence) else {
+            return Found::Nothing;
+        };
         // The header's checksum covers the length. Also check it against the segment size before allocating.
-        if turn.turn <= last || position + turn.padded_len() > self.limit {
+        if wal_write.turn <= last || position + wal_write.padded_len() > self.limit {
             return Found::Nothing;
         }
-        if self.bring_in(&(position..position + turn.padded_len())) {
+        if self.bring_in(&(position..position + wal_write.padded_len())) {
             let start = position + TURN_HEADER as u64;
-            self.body = Body::Window(start..start + u64::from(turn.body_len));
+            self.body = Body::Window(start..start + u64::from(wal_write.body_len));
         } else {
-            let mut body = vec![0; turn.body_len as usize];
+            let mut body = vec![0; wal_write.body_len as usize];
             if let Err(error) = self.file.read_exact_at(&mut body, position + TURN_HEADER as u64) {
                 return Found::Unreadable(error);
             }
             self.body = Body::Own(body);
         }
-        self.judge(turn)
+        self.verify(wal_write)
     }
 
-    fn judge(&self, turn: TurnInfo) -> Found {
+    fn verify(&self, wal_write: TurnInfo) -> Found {
         let mut headers_crc = self.seed;
         let mut bad = Vec::new();
         let mut at = 0;
-        for _ in 0..turn.frames {
+        for _ in 0..wal_write.frames {
             let Some((header, info, payload)) = self.frame_at(at) else {
-                return Found::BadFrames(turn, None);
+                return Found::BadFrames(wal_write, None);
             };
             headers_crc = crc32c::crc32c_append(headers_crc, header.as_bytes());
             if !header.verifies(self.seed, &info, payload) {
@@ -166,10 +168,10 @@ impl<'a> SegmentScan<'a> {
             }
             at += FRAME_HEADER + payload.len();
         }
-        if headers_crc != turn.frames_crc || at != self.body().len() {
-            return Found::BadFrames(turn, None);
+        if headers_crc != wal_write.frames_crc || at != self.body().len() {
+            return Found::BadFrames(wal_write, None);
         }
-        if bad.is_empty() { Found::Whole(turn) } else { Found::BadFrames(turn, Some(bad)) }
+        if bad.is_empty() { Found::Whole(wal_write) } else { Found::BadFrames(wal_write, Some(bad)) }
     }
 
     fn frame_at(&self, at: usize) -> Option<(FrameHeader, FrameInfo, &[u8])> {
@@ -180,9 +182,13 @@ impl<'a> SegmentScan<'a> {
     }
 
     /// Returns the valid frames of the most recently read WAL write, which is at `position`.
-    pub(super) fn frames(&self, position: u64, turn: TurnInfo) -> impl Iterator<Item = ScannedFrame<'_>> {
+    pub(super) fn frames(
+        &self,
+        position: u64,
+        wal_write: TurnInfo,
+    ) -> impl Iterator<Item = ScannedFrame<'_>> {
         let mut at = 0;
-        (0..turn.frames).filter_map(move |_| {
+        (0..wal_write.frames).filter_map(move |_| {
             let (header, info, payload) = self.frame_at(at)?;
             let frame_position = position + (TURN_HEADER + at) as u64;
             at += FRAME_HEADER + payload.len();
@@ -203,8 +209,8 @@ impl<'a> SegmentScan<'a> {
             let chunk = &mut buffer[..usize::try_from(whole).unwrap_or(BLOCK)];
             self.file.read_exact_at(chunk, at)?;
             for (number, block) in chunk.chunks_exact(BLOCK).enumerate() {
-                let turn = TurnHeader::read(block, self.seed, self.sequence);
-                if turn.is_some_and(|turn| turn.turn > last && turn.durable > last) {
+                let wal_write = TurnHeader::read(block, self.seed, self.sequence);
+                if wal_write.is_some_and(|wal_write| wal_write.turn > last && wal_write.durable > last) {
                     return Ok(Some(at + (number * BLOCK) as u64));
                 }
             }
@@ -216,9 +222,9 @@ impl<'a> SegmentScan<'a> {
     /// Returns the payload of the segment's first frame, if its WAL write is complete and the frame is of
     /// this kind.
     pub(super) fn first_frame(&mut self, kind: FrameKind) -> Option<(TurnInfo, Vec<u8>)> {
-        let Found::Whole(turn) = self.look(FIRST_TURN, WalWriteNumber(0)) else { return None };
-        let frame = self.frames(FIRST_TURN, turn).next()?;
-        (frame.info.kind == kind).then(|| (turn, frame.payload.to_vec()))
+        let Found::Whole(wal_write) = self.read_write(FIRST_TURN, WalWriteNumber(0)) else { return None };
+        let frame = self.frames(FIRST_TURN, wal_write).next()?;
+        (frame.info.kind == kind).then(|| (wal_write, frame.payload.to_vec()))
     }
 
     /// Returns the highest durable mark in the headers of this segment's first two WAL writes.
@@ -227,15 +233,17 @@ impl<'a> SegmentScan<'a> {
     /// recovery, there is no second write. If it was corrupted later, the second write provides the mark.
     pub(super) fn first_mark(&self) -> WalWriteNumber {
         let first = self.header_at(FIRST_TURN);
-        let second = self.header_at(FIRST_TURN + first.map_or(BLOCK as u64, |turn| turn.padded_len()));
-        let mark = |turn: Option<TurnInfo>| turn.map_or(WalWriteNumber(0), |turn| turn.durable);
+        let second =
+            self.header_at(FIRST_TURN + first.map_or(BLOCK as u64, |wal_write| wal_write.padded_len()));
+        let mark =
+            |wal_write: Option<TurnInfo>| wal_write.map_or(WalWriteNumber(0), |wal_write| wal_write.durable);
         mark(first).max(mark(second))
     }
 
-    /// Whether a WAL write with a number above `turn` begins at `position`. Such a write was started only
+    /// Whether a WAL write with a number above `wal_write` begins at `position`. Such a write was started only
     /// after all earlier writes were durable.
-    pub(super) fn is_followed(&self, position: u64, turn: WalWriteNumber) -> bool {
-        self.header_at(position).is_some_and(|next| next.turn > turn && next.durable >= turn)
+    pub(super) fn is_followed(&self, position: u64, wal_write: WalWriteNumber) -> bool {
+        self.header_at(position).is_some_and(|next| next.turn > wal_write && next.durable >= wal_write)
     }
 
     fn header_at(&self, position: u64) -> Option<TurnInfo> {

@@ -17,11 +17,11 @@ const B: RaftGroupId = RaftGroupId(2);
 
 /// Recovers, and asserts that the result is the WAL's content after write `acked` or after the following
 /// write.
-fn recover_whole_turns(disk: &SimDisk, rig: &Rig, acked: WalWriteNumber) -> Model {
+fn recover_whole_writes(disk: &SimDisk, rig: &Rig, acked: WalWriteNumber) -> Model {
     let recovered = recover(disk, &small_config()).unwrap();
     assert!(recovered.damage.is_empty(), "{:?}", recovered.damage);
     let model = found(disk, &small_config(), &recovered);
-    let acceptable = [acked, WalWriteNumber(acked.0 + 1)].map(|turn| rig.model_at(turn));
+    let acceptable = [acked, WalWriteNumber(acked.0 + 1)].map(|wal_write| rig.model_at(wal_write));
     assert!(
         acceptable.contains(&model),
         "WAL write {acked} was acknowledged, write {} was found\n{}",
@@ -67,14 +67,14 @@ fn a_crash_at_any_write_loses_nothing_acknowledged() {
             rig.disk.crash_after(step);
             assert!(rig.script(ROUNDS).is_err(), "step {step} of {steps} crashed");
             let acked = rig.wal.durable_turn();
-            let survival = [Survival::SyncedOnly, Survival::Random, Survival::All][(step % 3) as usize];
-            let disk = rig.disk.crash(survival);
-            let model = recover_whole_turns(&disk, &rig, acked);
+            let crash_policy = [Survival::SyncedOnly, Survival::Random, Survival::All][(step % 3) as usize];
+            let disk = rig.disk.crash(crash_policy);
+            let model = recover_whole_writes(&disk, &rig, acked);
             crash_in_the_next_start(&disk, &rig, acked, step);
             let mut rig = Rig::open(&disk, small_config(), model, seed + step).unwrap();
             rig.script(5).unwrap();
             let acked = rig.wal.durable_turn();
-            recover_whole_turns(&disk.crash(Survival::SyncedOnly), &rig, acked);
+            recover_whole_writes(&disk.crash(Survival::SyncedOnly), &rig, acked);
         }
     }
 }
@@ -83,7 +83,7 @@ fn crash_in_the_next_start(disk: &SimDisk, rig: &Rig, acked: WalWriteNumber, ste
     let disk = disk.crash(Survival::All);
     disk.crash_after(1 + step % 9);
     let _ = Rig::open(&disk, small_config(), Model::new(), step);
-    recover_whole_turns(&disk.crash(Survival::Random), rig, acked);
+    recover_whole_writes(&disk.crash(Survival::Random), rig, acked);
 }
 
 /// Recovery syncs what it reads. A killed process leaves its last WAL write in the drive's cache. Once a
@@ -92,9 +92,9 @@ fn crash_in_the_next_start(disk: &SimDisk, rig: &Rig, acked: WalWriteNumber, ste
 fn what_recovery_saw_survives_a_power_cut() {
     let mut rig = Rig::fresh(9);
     rig.append(A, 100);
-    let turn = rig.wal.start_turn().unwrap();
-    let file = rig.disk.open(&turn.path, OpenMode::ReadWrite).unwrap();
-    file.write_all_at(&turn.encode(), turn.position).unwrap();
+    let wal_write = rig.wal.start_turn().unwrap();
+    let file = rig.disk.open(&wal_write.path, OpenMode::ReadWrite).unwrap();
+    file.write_all_at(&wal_write.encode(), wal_write.position).unwrap();
     let killed = rig.disk.crash(Survival::SyncedOnly);
     assert!(
         recover(&killed, &small_config()).unwrap().groups.is_empty(),
@@ -124,8 +124,8 @@ fn writes_after_a_killed_process_survive_a_power_cut() {
         disk.revive();
         let mut rig = start(&disk).unwrap();
         rig.append(A, 100);
-        let turn = rig.wal.start_turn().unwrap();
-        crate::shard_wal::write_turn_blocking(&rig.disk, &turn).unwrap();
+        let wal_write = rig.wal.start_turn().unwrap();
+        crate::shard_wal::write_turn_blocking(&rig.disk, &wal_write).unwrap();
         let after = recover(&rig.disk.crash(Survival::SyncedOnly), &small_config()).unwrap();
         assert_eq!(after.groups.get(&A).map(|group| group.entries.len()), Some(1), "killed at step {step}");
         if !killed {
@@ -136,14 +136,14 @@ fn writes_after_a_killed_process_survive_a_power_cut() {
 }
 
 /// Performs three WAL writes in one segment, and returns their positions.
-fn three_turns(rig: &mut Rig) -> Vec<u64> {
+fn three_writes(rig: &mut Rig) -> Vec<u64> {
     let mut positions = Vec::new();
     for group in [A, B, A] {
         rig.append(group, 700);
-        let turn = rig.wal.start_turn().unwrap();
-        positions.push(turn.position);
-        crate::shard_wal::write_turn_blocking(&rig.disk, &turn).unwrap();
-        rig.wal.turn_done(turn.turn);
+        let wal_write = rig.wal.start_turn().unwrap();
+        positions.push(wal_write.position);
+        crate::shard_wal::write_turn_blocking(&rig.disk, &wal_write).unwrap();
+        rig.wal.turn_done(wal_write.turn);
     }
     positions
 }
@@ -156,7 +156,7 @@ fn slot(number: u32) -> PathBuf {
 fn invalid_last_write_is_a_torn_tail() {
     for byte in [0, 8, 60, 110, 180, 800] {
         let mut rig = Rig::fresh(10);
-        let positions = three_turns(&mut rig);
+        let positions = three_writes(&mut rig);
         rig.disk.flip_bit(&slot(0), positions[2] + byte, 3);
         let recovered = recover(&rig.disk, &small_config()).unwrap();
         assert!(recovered.damage.is_empty(), "byte {byte}: {:?}", recovered.damage);
@@ -170,7 +170,7 @@ fn invalid_last_write_is_a_torn_tail() {
 fn invalid_write_below_a_durable_mark_is_corruption() {
     for byte in [0, 8, 60, 110, 180, 800] {
         let mut rig = Rig::fresh(11);
-        let positions = three_turns(&mut rig);
+        let positions = three_writes(&mut rig);
         assert!(!rig.wal.idle_tick(0));
         assert!(rig.wal.idle_tick(100));
         rig.drain().unwrap();
@@ -184,7 +184,7 @@ fn invalid_write_below_a_durable_mark_is_corruption() {
 #[test]
 fn corrupt_batch_in_the_middle_affects_only_its_group() {
     let mut rig = Rig::fresh(12);
-    let positions = three_turns(&mut rig);
+    let positions = three_writes(&mut rig);
     rig.disk.flip_bit(&slot(0), positions[1] + 300, 0);
     let recovered = recover(&rig.disk, &small_config()).unwrap();
     assert!(recovered.damage.reason(B).is_some() && recovered.damage.reason(A).is_none());
@@ -194,7 +194,7 @@ fn corrupt_batch_in_the_middle_affects_only_its_group() {
 #[test]
 fn corrupt_turn_header_in_the_middle_affects_all_groups() {
     let mut rig = Rig::fresh(13);
-    let positions = three_turns(&mut rig);
+    let positions = three_writes(&mut rig);
     rig.disk.flip_bit(&slot(0), positions[1] + 20, 0);
     let recovered = recover(&rig.disk, &small_config()).unwrap();
     assert!(recovered.damage.all.is_some());
@@ -206,7 +206,7 @@ fn corrupt_turn_header_in_the_middle_affects_all_groups() {
 #[test]
 fn corruption_is_reported_until_the_group_is_removed() {
     let mut rig = Rig::fresh(14);
-    let positions = three_turns(&mut rig);
+    let positions = three_writes(&mut rig);
     rig.disk.flip_bit(&slot(0), positions[1] + 20, 0);
     let mut rig = Rig::open(&rig.disk, small_config(), Model::new(), 1).unwrap();
     assert!(recover(&rig.disk, &small_config()).unwrap().damage.reason(A).is_some());
@@ -223,7 +223,7 @@ fn corruption_is_reported_until_the_group_is_removed() {
 #[test]
 fn torn_tail_stays_discarded_after_further_writes() {
     let mut rig = Rig::fresh(15);
-    let positions = three_turns(&mut rig);
+    let positions = three_writes(&mut rig);
     rig.disk.flip_bit(&slot(0), positions[2] + 800, 3);
     let mut rig = Rig::open(&rig.disk, small_config(), Model::new(), 1).unwrap();
     rig.append(RaftGroupId(9), 50);
@@ -294,9 +294,9 @@ fn invalid_opening_write_is_corruption_once_later_writes_exist() {
         let opened = rig.wal.start_turn();
         assert!(opened.is_none(), "`ShardWal::open` has already written the `Opened` frame");
         rig.append(B, 10);
-        let turn = rig.wal.start_turn().unwrap();
-        crate::shard_wal::write_turn_blocking(&rig.disk, &turn).unwrap();
-        rig.disk.flip_bit(&turn.path, FIRST_TURN + byte, 1);
+        let wal_write = rig.wal.start_turn().unwrap();
+        crate::shard_wal::write_turn_blocking(&rig.disk, &wal_write).unwrap();
+        rig.disk.flip_bit(&wal_write.path, FIRST_TURN + byte, 1);
         let recovered = recover(&rig.disk, &small_config()).unwrap();
         assert!(recovered.damage.all.is_some(), "byte {byte}");
     }
@@ -318,17 +318,17 @@ fn lost_segment_or_segment_end_is_detected_by_every_later_startup() {
         }
         rig.disk.flip_bit(&slot(number), if is_header { 17 } else { end - BLOCK as u64 + 20 }, 1);
         for starts in 0..3 {
-            let damage = recover(&rig.disk, &small_config()).unwrap().damage;
+            let corruption = recover(&rig.disk, &small_config()).unwrap().damage;
             assert!(
-                damage.reason(B).is_some(),
+                corruption.reason(B).is_some(),
                 "slot {number}, header corrupted: {is_header}, after {starts} startups"
             );
             rig = start(&rig.disk);
         }
         rig.remove(B);
         rig.drain().unwrap();
-        let damage = recover(&start(&rig.disk).disk, &small_config()).unwrap().damage;
-        assert!(damage.reason(B).is_none() && damage.reason(A).is_some(), "{damage:?}");
+        let corruption = recover(&start(&rig.disk).disk, &small_config()).unwrap().damage;
+        assert!(corruption.reason(B).is_none() && corruption.reason(A).is_some(), "{corruption:?}");
     }
 }
 
@@ -356,7 +356,7 @@ fn corrupt_header_of_an_unused_slot_is_harmless() {
 #[test]
 fn unreadable_sector_affects_all_groups() {
     let mut rig = Rig::fresh(19);
-    three_turns(&mut rig);
+    three_writes(&mut rig);
     let mut struck = 0;
     for _ in 0..30 {
         rig.disk.set_faults(SimFaults { read_error: 0.1, ..SimFaults::default() });
@@ -435,7 +435,7 @@ fn gap_in_a_groups_entries_is_corruption() {
 
 fn sample_image() -> Vec<u8> {
     let mut rig = Rig::fresh(24);
-    three_turns(&mut rig);
+    three_writes(&mut rig);
     rig.state(B, 3, crate::entry::LogStart::default());
     rig.wal.put_checkpoint(&[(A, FlushPoint { index: RaftIndex(1), ..FlushPoint::default() })]);
     let _ = rig.wal.filling_turn();

@@ -44,9 +44,9 @@ impl ShardWal {
     /// collect more batches.
     #[must_use]
     pub fn can_wait(&self) -> bool {
-        !self.filling.frames.is_empty()
+        !self.open_write.frames.is_empty()
             && self.sealed.is_empty()
             && self.pending_bytes() < self.config.cache_bytes / 8
-            && self.cache.holds_all(self.filling.turn, self.filling.frames.len())
+            && self.cache.holds_all(self.open_write.write_number, self.open_write.frames.len())
     }
 }

@@ -65,7 +65,7 @@ pub struct WalConfig {
 /// The WAL format splits such a batch at 4 KiB block boundaries. With larger pages, the directly written part
 /// would share a page with the buffered writes around it, and Linux would fail the next fdatasync. On such
 /// machines, every batch goes through the WAL.
-fn placed_bytes_min(page_bytes: usize) -> usize {
+fn direct_bytes_min(page_bytes: usize) -> usize {
     // Below 64 KiB, because a client with a batch size of 64 KiB rarely fills its batches completely.
     if page_bytes <= BLOCK { 48 << 10 } else { usize::MAX }
 }
@@ -87,7 +87,7 @@ impl WalConfig {
             turn_bytes_max: 4 << 20,
             reserve_bytes: 4 << 20,
             segments_kept: 2,
-            placed_bytes_min: placed_bytes_min(rustix::param::page_size()),
+            placed_bytes_min: direct_bytes_min(rustix::param::page_size()),
             idle_ms: 200,
             retry_ms: 1000,
             cache_bytes: 8 << 20,
@@ -239,11 +239,11 @@ impl WalError {
 
 #[cfg(test)]
 mod tests {
-    use super::placed_bytes_min;
+    use super::direct_bytes_min;
 
     #[test]
     fn batches_are_written_directly_only_where_a_block_is_a_whole_page() {
-        assert!(placed_bytes_min(4 << 10) < 64 << 10);
-        assert_eq!([16 << 10, 64 << 10].map(placed_bytes_min), [usize::MAX; 2]);
+        assert!(direct_bytes_min(4 << 10) < 64 << 10);
+        assert_eq!([16 << 10, 64 << 10].map(direct_bytes_min), [usize::MAX; 2]);
     }
 }

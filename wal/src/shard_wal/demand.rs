@@ -49,7 +49,7 @@ impl ShardWal {
 
     /// Returns the number of bytes that Produce requests leave free in the prepared segments.
     pub(super) fn reserve_bytes(&self) -> u64 {
-        let is_short = self.config.busy_bytes > 0 && self.filling.segment_len < self.config.segment_bytes;
+        let is_short = self.config.busy_bytes > 0 && self.open_write.segment_len < self.config.segment_bytes;
         let most = if is_short { self.config.first_segment_bytes / 4 } else { u64::MAX };
         self.config.reserve_bytes.min(most)
     }
@@ -57,7 +57,7 @@ impl ShardWal {
     /// Returns the length of a segment that is prepared in advance, following a segment of `previous_len`.
     pub(super) fn len_ahead(&self, previous_len: u64, is_new_slot: bool) -> u64 {
         let WalConfig { segment_bytes, first_segment_bytes, busy_bytes, .. } = self.config;
-        let may_stay_short = !self.demand.is_busy || (self.demand.is_disk_low && !self.is_hurried.get());
+        let may_stay_short = !self.demand.is_busy || (self.demand.is_disk_low && !self.is_urgent.get());
         match (is_new_slot, busy_bytes) {
             (_, 0) | (false, _) => segment_bytes,
             _ if may_stay_short => first_segment_bytes,
@@ -72,8 +72,8 @@ impl ShardWal {
     pub(super) fn lookahead_bytes(&self) -> u64 {
         match self.config.busy_bytes {
             0 => self.config.segment_bytes,
-            _ if self.demand.is_disk_low && !self.is_hurried.get() => self.config.first_segment_bytes,
-            _ => self.config.segment_bytes.min(self.filling.segment_len),
+            _ if self.demand.is_disk_low && !self.is_urgent.get() => self.config.first_segment_bytes,
+            _ => self.config.segment_bytes.min(self.open_write.segment_len),
         }
     }
 }

@@ -46,12 +46,12 @@ impl Ledger {
         self.segments.remove(&segment);
     }
 
-    /// Records an entry added to `segment` in WAL write `turn`. It becomes the last entry of the group's Raft
+    /// Records an entry added to `segment` in WAL write `write_number`. It becomes the last entry of the group's Raft
     /// log, and replaces any entries at or above its index.
     pub(crate) fn entry(
         &mut self,
         segment: WalSeq,
-        turn: WalWriteNumber,
+        write_number: WalWriteNumber,
         group: RaftGroupId,
         index: RaftIndex,
     ) {
@@ -59,20 +59,20 @@ impl Ledger {
         let truncates = index <= track.last;
         track.last = index;
         if truncates {
-            self.truncate(turn, group, index);
+            self.truncate(write_number, group, index);
         }
         let range = self.segments.entry(segment).or_default().entries.entry(group).or_insert((index, index));
         range.0 = range.0.min(index);
         range.1 = range.1.max(index);
     }
 
-    fn truncate(&mut self, turn: WalWriteNumber, group: RaftGroupId, from: RaftIndex) {
+    fn truncate(&mut self, write_number: WalWriteNumber, group: RaftGroupId, from: RaftIndex) {
         for held in self.segments.values_mut() {
             let Some(range) = held.entries.get_mut(&group) else { continue };
             if range.1 < from {
                 continue;
             }
-            held.superseded_by = turn;
+            held.superseded_by = write_number;
             if range.0 >= from {
                 held.entries.remove(&group);
             } else {
@@ -90,12 +90,12 @@ impl Ledger {
         range.1 = range.1.max(index);
     }
 
-    /// Records that WAL write `turn` rewrote the entries `first..=last`. If this range includes the group's
+    /// Records that WAL write `write_number` rewrote the entries `first..=last`. If this range includes the group's
     /// last entry in segment `old`, only the entries below `first` remain live in that segment.
     pub(crate) fn supersede(
         &mut self,
         old: WalSeq,
-        turn: WalWriteNumber,
+        write_number: WalWriteNumber,
         group: RaftGroupId,
         (first, last): (RaftIndex, RaftIndex),
     ) {
@@ -104,7 +104,7 @@ impl Ledger {
         if last < range.1 || first > range.1 {
             return;
         }
-        held.superseded_by = turn;
+        held.superseded_by = write_number;
         if first <= range.0 {
             held.entries.remove(&group);
         } else {
@@ -112,11 +112,11 @@ impl Ledger {
         }
     }
 
-    /// Records a group state added to `segment` in WAL write `turn`. The previous state becomes obsolete.
+    /// Records a group state added to `segment` in WAL write `write_number`. The previous state becomes obsolete.
     pub(crate) fn state(
         &mut self,
         segment: WalSeq,
-        turn: WalWriteNumber,
+        write_number: WalWriteNumber,
         group: RaftGroupId,
         state: &GroupState,
     ) {
@@ -127,21 +127,21 @@ impl Ledger {
         track.log_start = track.log_start.max(log_start);
         if let Some(held) = before.filter(|&old| old != segment).and_then(|old| self.segments.get_mut(&old)) {
             held.states.remove(&group);
-            held.superseded_by = turn;
+            held.superseded_by = write_number;
         }
         if start_moved {
-            self.drop_below(turn, group, log_start);
+            self.drop_below(write_number, group, log_start);
         }
         self.segments.entry(segment).or_default().states.insert(group);
     }
 
-    fn drop_below(&mut self, turn: WalWriteNumber, group: RaftGroupId, log_start: RaftIndex) {
+    fn drop_below(&mut self, write_number: WalWriteNumber, group: RaftGroupId, log_start: RaftIndex) {
         for held in self.segments.values_mut() {
             let Some(range) = held.entries.get_mut(&group) else { continue };
             if range.0 > log_start {
                 continue;
             }
-            held.superseded_by = turn;
+            held.superseded_by = write_number;
             if range.1 <= log_start {
                 held.entries.remove(&group);
             } else {
@@ -150,14 +150,14 @@ impl Ledger {
         }
     }
 
-    /// Records that WAL write `turn` removed the group.
-    pub(crate) fn removed(&mut self, turn: WalWriteNumber, group: RaftGroupId) {
+    /// Records that WAL write `write_number` removed the group.
+    pub(crate) fn removed(&mut self, write_number: WalWriteNumber, group: RaftGroupId) {
         self.groups.remove(&group);
         for held in self.segments.values_mut() {
             let entries = held.entries.remove(&group).is_some();
             let state = held.states.remove(&group);
             if entries || state {
-                held.superseded_by = turn;
+                held.superseded_by = write_number;
             }
         }
     }

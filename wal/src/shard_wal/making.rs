@@ -39,11 +39,11 @@ pub(super) struct SegmentPreparation {
     /// The value that `filled` will have after the running job.
     running_to: Option<u64>,
     /// Free space in the preceding segments when preparation began, in bytes.
-    room_at_first: u64,
+    free_bytes_at_start: u64,
 }
 
 impl SegmentPreparation {
-    pub(super) fn new(segment: Segment, free: FreeSlot, retired: Vec<Segment>, room: u64) -> Self {
+    pub(super) fn new(segment: Segment, free: FreeSlot, retired: Vec<Segment>, free_bytes: u64) -> Self {
         let filled = free.filled.unwrap_or(0).min(segment.len);
         Self {
             segment,
@@ -53,14 +53,14 @@ impl SegmentPreparation {
             filled,
             filled_at_first: filled,
             running_to: None,
-            room_at_first: room,
+            free_bytes_at_start: free_bytes,
         }
     }
 
-    /// Returns how far preparation lags behind the use of the preceding segments, which have `room` bytes left.
+    /// Returns how far preparation lags behind the use of the preceding segments, which have `free_bytes` bytes left.
     /// At 100 or more, it needs the whole disk.
-    pub(super) fn backlog_percent(&self, room: u64) -> u64 {
-        let used_percent = 100 - (room * 100 / self.room_at_first.max(1)).min(100);
+    pub(super) fn backlog_percent(&self, free_bytes: u64) -> u64 {
+        let used_percent = 100 - (free_bytes * 100 / self.free_bytes_at_start.max(1)).min(100);
         let filled_percent = self.filled * 100 / self.segment.len;
         // The aim is to be ready when three quarters of the space are used.
         if self.is_waited_for { 100 } else { 4 * used_percent.saturating_sub(filled_percent * 3 / 4) }
@@ -71,11 +71,16 @@ impl SegmentPreparation {
     }
 
     /// Returns the job that writes the next piece.
-    pub(super) fn next_job(&mut self, config: &WalConfig, oldest_live: WalSeq, has_places: bool) -> WalJob {
+    pub(super) fn next_job(
+        &mut self,
+        config: &WalConfig,
+        oldest_live: WalSeq,
+        has_direct_writes: bool,
+    ) -> WalJob {
         let Segment { sequence, slot, len } = self.segment;
         let to = len.min(self.filled + config.piece_bytes);
         self.running_to = Some(to);
-        let info = SegmentInfo { sequence, oldest_live, len, has_places };
+        let info = SegmentInfo { sequence, oldest_live, len, has_places: has_direct_writes };
         let path = |slot| slot_path(&config.directory, slot);
         WalJob {
             path: path(slot),
@@ -123,10 +128,14 @@ impl WalJob {
         segment: Segment,
         free: FreeSlot,
         oldest_live: WalSeq,
-        has_places: bool,
+        has_direct_writes: bool,
     ) -> Self {
         let config = WalConfig { piece_bytes: segment.len, ..config.clone() };
-        SegmentPreparation::new(segment, free, Vec::new(), 0).next_job(&config, oldest_live, has_places)
+        SegmentPreparation::new(segment, free, Vec::new(), 0).next_job(
+            &config,
+            oldest_live,
+            has_direct_writes,
+        )
     }
 
     /// Runs the job, blocking.
@@ -198,12 +207,12 @@ mod tests {
                 disk.crash_after(crash_at);
                 let segment = Segment { sequence: WalSeq(12), slot, len };
                 let free = FreeSlot { slot, filled: Some(old_len) };
-                let made = WalJob::whole(&config, segment, free, oldest, false).run(&disk);
+                let created = WalJob::whole(&config, segment, free, oldest, false).run(&disk);
                 let left = disk.crash(crate::disk::sim::Survival::Random);
                 let left = left.contents(&slot_path(&config.directory, slot)).unwrap();
                 let found = SegmentHeader::read(&left[..BLOCK], &IDENTITY).map(|info| info.sequence);
                 assert!(found.is_ok_and(|found| found == WalSeq(11) || found == WalSeq(12)), "{found:?}");
-                if made.is_ok() {
+                if created.is_ok() {
                     assert_eq!((found, left.len() as u64 >= len), (Ok(WalSeq(12)), true));
                     break;
                 }

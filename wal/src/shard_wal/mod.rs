@@ -67,19 +67,19 @@ use turn::Frame;
 /// A WAL write whose contents and position are final.
 #[derive(Debug)]
 struct SealedWrite {
-    turn: WalWriteNumber,
+    write_number: WalWriteNumber,
     sequence: WalSeq,
     position: u64,
     frames: Vec<Frame>,
     body_len: usize,
-    placed: Vec<PlacedWrite>,
-    placed_len: usize,
+    direct_writes: Vec<PlacedWrite>,
+    direct_len: usize,
 }
 
 /// The WAL write that is being filled, and its position.
 #[derive(Debug)]
-struct Filling {
-    turn: WalWriteNumber,
+struct OpenWrite {
+    write_number: WalWriteNumber,
     sequence: WalSeq,
     /// Length of the segment `sequence` in bytes.
     segment_len: u64,
@@ -87,8 +87,8 @@ struct Filling {
     frames: Vec<Frame>,
     body_len: usize,
     /// The direct writes to partition files, and their total size in bytes.
-    placed: Vec<PlacedWrite>,
-    placed_len: usize,
+    direct_writes: Vec<PlacedWrite>,
+    direct_len: usize,
 }
 
 /// The WAL of one shard. See the module documentation.
@@ -98,16 +98,16 @@ pub struct ShardWal {
     segments: Segments,
     demand: Demand,
     ledger: Ledger,
-    places: DirectWriteTracker,
+    direct_writes: DirectWriteTracker,
     cache: WriteCache,
-    filling: Filling,
+    open_write: OpenWrite,
     sealed: VecDeque<SealedWrite>,
     sealed_bytes: usize,
     in_flight: Option<WalWriteNumber>,
     /// Whether the in-flight WAL write failed with a transient error and is being retried.
-    refused: bool,
+    is_retrying: bool,
     /// Whether a request has waited for WAL space since the last segment was prepared.
-    is_hurried: Cell<bool>,
+    is_urgent: Cell<bool>,
     durable: WalWriteNumber,
     /// Whether the newest WAL write ends with a close frame and nothing was added since.
     closed: bool,
@@ -124,8 +124,8 @@ impl ShardWal {
         if self.in_flight.is_some() {
             return None;
         }
-        let sequence = self.sealed.front().map_or(self.filling.sequence, |turn| turn.sequence);
-        let something_waits = !self.sealed.is_empty() || !self.filling.frames.is_empty();
+        let sequence = self.sealed.front().map_or(self.open_write.sequence, |wal_write| wal_write.sequence);
+        let something_waits = !self.sealed.is_empty() || !self.open_write.frames.is_empty();
         if !something_waits || !self.segments.advance_to(sequence) || self.end_must_wait() {
             return None;
         }
@@ -133,51 +133,51 @@ impl ShardWal {
             self.seal();
         }
         let sealed = self.sealed.pop_front().expect("just sealed");
-        self.sealed_bytes -= sealed.body_len + sealed.placed_len;
+        self.sealed_bytes -= sealed.body_len + sealed.direct_len;
         // ORDER: one WAL write at a time. The existence of write n proves that write n − 1 was durable (rule
         // 1).
-        self.in_flight = Some(sealed.turn);
+        self.in_flight = Some(sealed.write_number);
         let segment = self.segments.current();
         assert!(
             segment.sequence == sealed.sequence
                 && sealed.position + padded_turn_len(sealed.body_len) as u64 <= segment.len,
             "a WAL write lies within the segment it was planned for"
         );
-        Some(self.turn_write(segment, sealed))
+        Some(self.build_write(segment, sealed))
     }
 
-    fn turn_write(&self, segment: &Segment, sealed: SealedWrite) -> TurnWrite {
+    fn build_write(&self, segment: &Segment, sealed: SealedWrite) -> TurnWrite {
         TurnWrite {
             path: slot_path(&self.config.directory, segment.slot),
             slot: segment.slot,
             position: sealed.position,
             padded_len: padded_turn_len(sealed.body_len),
-            turn: sealed.turn,
+            turn: sealed.write_number,
             sequence: sealed.sequence,
             durable: self.durable,
             identity: self.config.identity,
             frames: sealed.frames,
             body_len: sealed.body_len,
-            placed: sealed.placed,
+            placed: sealed.direct_writes,
         }
     }
 
     /// Records that the in-flight WAL write is durable.
     ///
     /// # Panics
-    /// If `turn` is not the write in flight.
-    pub fn turn_done(&mut self, turn: WalWriteNumber) {
-        assert_eq!(self.in_flight, Some(turn), "the completed WAL write is the one in flight");
+    /// If `wal_write` is not the write in flight.
+    pub fn turn_done(&mut self, wal_write: WalWriteNumber) {
+        assert_eq!(self.in_flight, Some(wal_write), "the completed WAL write is the one in flight");
         self.in_flight = None;
-        self.refused = false;
-        self.durable = turn;
+        self.is_retrying = false;
+        self.durable = wal_write;
         self.idle_since_ms = None;
     }
 
     /// Records that the in-flight WAL write failed for lack of disk space or a file descriptor. It is retried
     /// until it succeeds, and until then the WAL reports no free space.
     pub fn turn_refused(&mut self) {
-        self.refused = self.in_flight.is_some();
+        self.is_retrying = self.in_flight.is_some();
     }
 
     /// Returns the newest durable WAL write. All earlier writes are durable too.
@@ -195,21 +195,21 @@ impl ShardWal {
     /// Whether there are frames whose WAL write has not started yet.
     #[must_use]
     pub fn has_pending(&self) -> bool {
-        !self.sealed.is_empty() || !self.filling.frames.is_empty()
+        !self.sealed.is_empty() || !self.open_write.frames.is_empty()
     }
 
     /// Returns the number of bytes whose WAL write has not started yet.
     #[must_use]
     pub fn pending_bytes(&self) -> usize {
-        self.sealed_bytes + self.filling.body_len + self.filling.placed_len
+        self.sealed_bytes + self.open_write.body_len + self.open_write.direct_len
     }
 
     /// Returns the size of the live segments up to the position of the next WAL write, which is how much a
     /// restart would read.
     #[must_use]
     pub fn used_bytes(&self) -> u64 {
-        let filling = self.filling.sequence;
-        self.segments.full_bytes(filling) + self.filling.position
+        let filling = self.open_write.sequence;
+        self.segments.full_bytes(filling) + self.open_write.position
     }
 
     /// Returns the directory of the WAL's segments.
@@ -229,12 +229,12 @@ impl ShardWal {
     /// and metadata are exempt from this check.
     #[must_use]
     pub fn has_room(&self, bytes: usize) -> bool {
-        if self.refused || self.is_overdrawn() {
+        if self.is_retrying || self.is_overdrawn() {
             return false;
         }
         let need = padded_turn_len(bytes + FRAME_HEADER) as u64 + self.reserve_bytes();
-        let filling = &self.filling;
-        let beyond = self.segments.room_beyond(filling.sequence);
+        let filling = &self.open_write;
+        let beyond = self.segments.free_bytes_beyond(filling.sequence);
         let taken = filling.position + padded_turn_len(filling.body_len) as u64 + BLOCK as u64;
         let rest = filling.segment_len.saturating_sub(taken);
         beyond.is_some_and(|beyond| rest >= need || beyond >= need)
@@ -242,7 +242,7 @@ impl ShardWal {
 
     /// Records that a request is waiting for WAL space, so that the next segment is prepared at full speed.
     pub fn hurry(&self) {
-        self.is_hurried.set(true);
+        self.is_urgent.set(true);
     }
 
     /// Adds a close frame if nothing was written for `idle_ms`. Returns true if a WAL write should be
@@ -279,8 +279,8 @@ impl ShardWal {
         let len = frame_len(&payload);
         self.put_frame(FrameInfo::bare(FrameKind::Checkpoint, len), payload);
         let flushed = points.iter().map(|(group, point)| (*group, point.index)).collect();
-        let (turn, sequence) = (self.filling.turn, self.filling.sequence);
-        self.checkpoint = Some(CheckpointMark { turn, sequence, flushed });
+        let (wal_write, sequence) = (self.open_write.write_number, self.open_write.sequence);
+        self.checkpoint = Some(CheckpointMark { write_number: wal_write, sequence, flushed });
     }
 
     /// Rewrites uncommitted entries of a group that are in the oldest segment. They must be consecutive and
@@ -297,13 +297,13 @@ impl ShardWal {
         let mut range = None;
         for (info, payload) in frames {
             self.put_frame(info, payload);
-            self.ledger.rewritten(self.filling.sequence, group, info.index);
+            self.ledger.rewritten(self.open_write.sequence, group, info.index);
             range = Some((range.map_or(info.index, |(first, _)| first), info.index));
         }
         if let Some(range) = range {
             let oldest = self.segments.oldest().sequence;
-            assert!(oldest < self.filling.sequence, "a segment still being written is not recycled");
-            self.ledger.supersede(oldest, self.filling.turn, group, range);
+            assert!(oldest < self.open_write.sequence, "a segment still being written is not recycled");
+            self.ledger.supersede(oldest, self.open_write.write_number, group, range);
         }
     }
 
@@ -311,7 +311,7 @@ impl ShardWal {
     /// state frame would also carry the commit index, but can be large because it may hold a metadata image.
     pub fn put_commit(&mut self, group: RaftGroupId, commit: RaftIndex, entry: &LogEntry) {
         self.put_frame(entry_info(FrameKind::Rewritten, group, commit, entry), entry.data.clone());
-        self.ledger.rewritten(self.filling.sequence, group, entry.index);
+        self.ledger.rewritten(self.open_write.sequence, group, entry.index);
     }
 
     /// Adds a frame to the WAL write that is being filled, or to a new WAL write if the frame does not fit.
@@ -319,22 +319,22 @@ impl ShardWal {
     fn put_frame(&mut self, info: FrameInfo, payload: Bytes) {
         assert!(payload.len() <= PAYLOAD_MAX, "the size limits keep payloads within PAYLOAD_MAX");
         let frame = Frame { info, payload };
-        self.make_room(frame.len(), 0);
+        self.reserve(frame.len(), 0);
         self.push_frame(frame);
     }
 
     /// Adds a frame that is known to fit.
     fn push_frame(&mut self, frame: Frame) {
-        self.filling.body_len += frame.len();
-        self.filling.frames.push(frame);
+        self.open_write.body_len += frame.len();
+        self.open_write.frames.push(frame);
         self.closed = false;
     }
 
     /// Ensures that the WAL write that is being filled has space for `frames_len` bytes of frames and
-    /// `placed_len` bytes of direct writes. Starts a new WAL write if necessary.
-    fn make_room(&mut self, frames_len: usize, placed_len: usize) {
-        let grown = self.filling.body_len + self.filling.placed_len + frames_len + placed_len;
-        if !self.filling.frames.is_empty() && grown > self.config.turn_bytes_max {
+    /// `direct_len` bytes of direct writes. Starts a new WAL write if necessary.
+    fn reserve(&mut self, frames_len: usize, direct_len: usize) {
+        let grown = self.open_write.body_len + self.open_write.direct_len + frames_len + direct_len;
+        if !self.open_write.frames.is_empty() && grown > self.config.turn_bytes_max {
             self.seal();
         }
         // Segments that are already prepared may be too short for these frames. Such segments are skipped and
@@ -345,7 +345,7 @@ impl ShardWal {
     }
 
     fn fits(&self, frame_len: usize) -> bool {
-        let filling = &self.filling;
+        let filling = &self.open_write;
         let end = filling.position + padded_turn_len(filling.body_len + frame_len) as u64;
         // One block stays free, so that an end frame always fits.
         end + BLOCK as u64 <= filling.segment_len
@@ -365,35 +365,35 @@ impl ShardWal {
     /// Ends the current segment. The end frame gets its own WAL write, in the block reserved for it, so that
     /// earlier frames do not wait for the next segment.
     fn end_segment(&mut self, needed: u64) {
-        if !self.filling.frames.is_empty() {
+        if !self.open_write.frames.is_empty() {
             self.seal();
         }
         let end = Frame { info: FrameInfo::bare(FrameKind::End, 0), payload: Bytes::new() };
-        self.filling.body_len += end.len();
-        self.filling.frames.push(end);
+        self.open_write.body_len += end.len();
+        self.open_write.frames.push(end);
         self.seal();
-        self.filling.sequence = WalSeq(self.filling.sequence.0 + 1);
-        self.filling.segment_len = self.segments.plan_len(self.filling.sequence, needed, &self.config);
-        self.filling.position = FIRST_TURN;
+        self.open_write.sequence = WalSeq(self.open_write.sequence.0 + 1);
+        self.open_write.segment_len = self.segments.plan_len(self.open_write.sequence, needed, &self.config);
+        self.open_write.position = FIRST_TURN;
     }
 
     fn seal(&mut self) {
-        let filling = &mut self.filling;
+        let filling = &mut self.open_write;
         self.sealed.push_back(SealedWrite {
-            turn: filling.turn,
+            write_number: filling.write_number,
             sequence: filling.sequence,
             position: filling.position,
             frames: std::mem::take(&mut filling.frames),
             body_len: filling.body_len,
-            placed: std::mem::take(&mut filling.placed),
-            placed_len: filling.placed_len,
+            direct_writes: std::mem::take(&mut filling.direct_writes),
+            direct_len: filling.direct_len,
         });
-        self.sealed_bytes += filling.body_len + filling.placed_len;
-        self.demand.window_bytes += (padded_turn_len(filling.body_len) + filling.placed_len) as u64;
-        filling.turn = WalWriteNumber(filling.turn.0 + 1);
+        self.sealed_bytes += filling.body_len + filling.direct_len;
+        self.demand.window_bytes += (padded_turn_len(filling.body_len) + filling.direct_len) as u64;
+        filling.write_number = WalWriteNumber(filling.write_number.0 + 1);
         filling.position += padded_turn_len(filling.body_len) as u64;
         filling.body_len = 0;
-        filling.placed_len = 0;
+        filling.direct_len = 0;
     }
 }
 
@@ -402,29 +402,29 @@ impl LogSink for ShardWal {
         // Cap the commit index at this entry. Later entries may not reach the disk, and startup may then fill
         // their indexes with entries from the write cache.
         let commit = commit.min(entry.index);
-        match self.place(group, entry) {
+        match self.locate_direct_write(group, entry) {
             Some(placing) => self.put_direct_batch(group, commit, entry, placing),
             None => self.put_frame(entry_info(FrameKind::Entry, group, commit, entry), entry.data.clone()),
         }
-        self.places.put_with(group, self.filling.turn);
-        self.ledger.entry(self.filling.sequence, self.filling.turn, group, entry.index);
-        self.cache.entry_put(group, entry, self.filling.turn);
+        self.direct_writes.put_with(group, self.open_write.write_number);
+        self.ledger.entry(self.open_write.sequence, self.open_write.write_number, group, entry.index);
+        self.cache.entry_put(group, entry, self.open_write.write_number);
     }
 
     fn put_state(&mut self, group: RaftGroupId, state: &GroupState) {
         let frame = state_frame(group, state);
-        self.make_room(frame.len(), 0);
+        self.reserve(frame.len(), 0);
         self.push_frame(frame);
-        self.ledger.state(self.filling.sequence, self.filling.turn, group, state);
-        self.cache.state_put(group, self.filling.turn);
+        self.ledger.state(self.open_write.sequence, self.open_write.write_number, group, state);
+        self.cache.state_put(group, self.open_write.write_number);
     }
 
     fn put_removed(&mut self, group: RaftGroupId) {
         let frame = removed_frame(group);
-        self.make_room(frame.len(), 0);
+        self.reserve(frame.len(), 0);
         self.push_frame(frame);
-        self.ledger.removed(self.filling.turn, group);
-        self.places.remove(group);
+        self.ledger.removed(self.open_write.write_number, group);
+        self.direct_writes.remove(group);
         self.cache.remove(group);
     }
 
@@ -433,19 +433,19 @@ impl LogSink for ShardWal {
     /// separate write.
     fn put_replaced(&mut self, group: RaftGroupId, state: &GroupState) {
         let (removed, new) = (removed_frame(group), state_frame(group, state));
-        self.make_room(removed.len() + new.len(), 0);
+        self.reserve(removed.len() + new.len(), 0);
         self.push_frame(removed);
-        self.ledger.removed(self.filling.turn, group);
-        self.places.remove(group);
+        self.ledger.removed(self.open_write.write_number, group);
+        self.direct_writes.remove(group);
         self.cache.restart(group);
         self.push_frame(new);
-        self.ledger.state(self.filling.sequence, self.filling.turn, group, state);
+        self.ledger.state(self.open_write.sequence, self.open_write.write_number, group, state);
     }
 
     /// Call this after adding a frame, not before, because a frame that does not fit the current WAL write
     /// goes into the next one.
     fn filling_turn(&self) -> WalWriteNumber {
-        self.filling.turn
+        self.open_write.write_number
     }
 }
 

@@ -9,7 +9,7 @@ use super::demand::Demand;
 use super::making::WalJob;
 use super::segments::{FreeSlot, Segment, Segments};
 use super::turn::{Frame, TurnWrite};
-use super::{Filling, OPENING, ShardWal, WRITE, WalConfig, WalError, frame_len, slot_path};
+use super::{OPENING, OpenWrite, ShardWal, WRITE, WalConfig, WalError, frame_len, slot_path};
 use crate::disk::{Disk, DiskFile, OpenMode, create_dirs_durably};
 use crate::frame::{
     FIRST_TURN, FRAME_HEADER, FrameInfo, FrameKind, HeaderFault, OpenedSegment, encode_opened,
@@ -49,12 +49,12 @@ impl ShardWal {
         let path = slot_path(&config.directory, segment.slot);
         // If a live segment already has the format with direct writes, earlier releases cannot read the WAL
         // anyway, so the new segment may use that format too.
-        let has_places = live.iter().any(|live| live.has_places);
-        WalJob::whole(&config, segment, slot, oldest_live, has_places)
+        let has_direct_writes = live.iter().any(|live| live.has_direct_writes);
+        WalJob::whole(&config, segment, slot, oldest_live, has_direct_writes)
             .run(disk)
             .map_err(WalError::io("preparation of a segment", &path))?;
         let first = opening_write(&config, segment, &live, recovered);
-        write_turn(disk, &path, &first)?;
+        perform_write(disk, &path, &first)?;
 
         let mut all: VecDeque<Segment> = live
             .iter()
@@ -62,28 +62,28 @@ impl ShardWal {
             .collect();
         all.push_back(segment);
         let mut segments = Segments::new(all, free, next_slot.max(slot.slot + 1), quarantined);
-        segments.direct_writes_from = has_places.then_some(segment.sequence);
+        segments.direct_writes_from = has_direct_writes.then_some(segment.sequence);
         Ok(ShardWal {
             segments,
             demand: Demand::new(&config, segment.len),
             ledger: std::mem::take(&mut recovered.ledger),
-            places: DirectWriteTracker::default(),
+            direct_writes: DirectWriteTracker::default(),
             cache: WriteCache::default(),
-            filling: Filling {
-                turn: WalWriteNumber(first.turn.0 + 1),
+            open_write: OpenWrite {
+                write_number: WalWriteNumber(first.turn.0 + 1),
                 sequence: segment.sequence,
                 segment_len: segment.len,
                 position: FIRST_TURN + first.padded_len as u64,
                 frames: Vec::new(),
                 body_len: 0,
-                placed: Vec::new(),
-                placed_len: 0,
+                direct_writes: Vec::new(),
+                direct_len: 0,
             },
             sealed: VecDeque::new(),
             sealed_bytes: 0,
             in_flight: None,
-            refused: false,
-            is_hurried: Cell::new(false),
+            is_retrying: false,
+            is_urgent: Cell::new(false),
             durable: first.turn,
             // No close frame is needed. The write with the `Opened` frame marks all earlier writes as
             // durable, and holds nothing that could be lost.
@@ -98,9 +98,9 @@ impl ShardWal {
     /// for space.
     pub(crate) fn write_pending(&mut self, disk: &dyn Disk) -> Result<(), WalError> {
         while self.has_pending() {
-            while let Some(turn) = self.start_turn() {
-                write_turn_blocking(disk, &turn)?;
-                self.turn_done(turn.turn);
+            while let Some(wal_write) = self.start_turn() {
+                write_turn_blocking(disk, &wal_write)?;
+                self.turn_done(wal_write.turn);
             }
             if let Some(job) = self.next_job(0) {
                 job.run(disk).map_err(WalError::io("preparation of a segment", self.directory()))?;
@@ -113,7 +113,7 @@ impl ShardWal {
 
 /// Returns the slots that may be overwritten, and the total size of the quarantined slots. A slot is
 /// quarantined if a repair may need its content.
-fn sort_slots(slots: &[Slot], live: &[LiveSegment], all_damaged: bool) -> (Vec<FreeSlot>, u64) {
+fn sort_slots(slots: &[Slot], live: &[LiveSegment], all_corrupt: bool) -> (Vec<FreeSlot>, u64) {
     let mut free = Vec::new();
     let mut quarantined = 0;
     for slot in slots {
@@ -122,7 +122,7 @@ fn sort_slots(slots: &[Slot], live: &[LiveSegment], all_damaged: bool) -> (Vec<F
         }
         match slot.header {
             Ok(info) => free.push(FreeSlot { slot: slot.number, filled: Some(info.len) }),
-            Err(HeaderFault::Damaged) if all_damaged => quarantined += slot.file_len,
+            Err(HeaderFault::Damaged) if all_corrupt => quarantined += slot.file_len,
             Err(_) => free.push(FreeSlot { slot: slot.number, filled: None }),
         }
     }
@@ -146,7 +146,7 @@ fn opening_write(
     live: &[LiveSegment],
     recovered: &Recovered,
 ) -> TurnWrite {
-    let (turn, durable) = (recovered.next_turn, recovered.last_turn);
+    let (wal_write, durable) = (recovered.next_write, recovered.last_turn);
     let mut before: Vec<OpenedSegment> =
         live.iter().map(|live| OpenedSegment { sequence: live.sequence, end: live.end }).collect();
     for (at, sequence) in recovered.gaps.iter().rev() {
@@ -160,7 +160,7 @@ fn opening_write(
         slot: segment.slot,
         position: FIRST_TURN,
         padded_len: padded_turn_len(body_len),
-        turn,
+        turn: wal_write,
         sequence: WalSeq(segment.sequence.0),
         durable,
         identity: config.identity,
@@ -170,12 +170,12 @@ fn opening_write(
     }
 }
 
-fn write_turn(disk: &dyn Disk, path: &Path, turn: &TurnWrite) -> Result<(), WalError> {
+fn perform_write(disk: &dyn Disk, path: &Path, wal_write: &TurnWrite) -> Result<(), WalError> {
     let open = |path: &Path| disk.open(path, OpenMode::ReadWrite).map_err(WalError::io(OPENING, path));
     let file = open(path)?;
-    file.write_all_at(&turn.encode(), turn.position).map_err(WalError::io(WRITE, path))?;
+    file.write_all_at(&wal_write.encode(), wal_write.position).map_err(WalError::io(WRITE, path))?;
     let mut written: Vec<(&PlacedFile, Arc<dyn DiskFile>)> = Vec::new();
-    for write in &turn.placed {
+    for write in &wal_write.placed {
         let path = &write.file.path;
         if written.last().is_none_or(|(last, _)| *last != &*write.file) {
             written.push((&write.file, open(path)?));
@@ -183,8 +183,8 @@ fn write_turn(disk: &dyn Disk, path: &Path, turn: &TurnWrite) -> Result<(), WalE
         let (_, into) = written.last().expect("just opened");
         into.write_all_at(&write.data, write.position).map_err(WalError::io(WRITE, path))?;
     }
-    for (placed, into) in written.into_iter().filter(|_| !is_planted(Bug::PlacedNotSynced)) {
-        into.fdatasync().map_err(WalError::io("sync", &placed.path))?;
+    for (direct, into) in written.into_iter().filter(|_| !is_planted(Bug::PlacedNotSynced)) {
+        into.fdatasync().map_err(WalError::io("sync", &direct.path))?;
     }
     file.fdatasync().map_err(WalError::io("sync", path))
 }
@@ -194,6 +194,6 @@ fn write_turn(disk: &dyn Disk, path: &Path, turn: &TurnWrite) -> Result<(), WalE
 ///
 /// # Errors
 /// If a disk operation fails, which is fatal to the process.
-pub fn write_turn_blocking(disk: &dyn Disk, turn: &TurnWrite) -> Result<(), WalError> {
-    write_turn(disk, &turn.path, turn)
+pub fn write_turn_blocking(disk: &dyn Disk, wal_write: &TurnWrite) -> Result<(), WalError> {
+    perform_write(disk, &wal_write.path, wal_write)
 }

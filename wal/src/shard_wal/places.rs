@@ -12,12 +12,17 @@ use crate::types::{RaftGroupId, RaftIndex, WalSeq};
 impl ShardWal {
     /// Returns the location of the direct write for an entry being added, or `None` if the whole entry goes
     /// through the WAL.
-    pub(super) fn place(&mut self, group: RaftGroupId, entry: &LogEntry) -> Option<PlannedDirectWrite> {
+    pub(super) fn locate_direct_write(
+        &mut self,
+        group: RaftGroupId,
+        entry: &LogEntry,
+    ) -> Option<PlannedDirectWrite> {
         // Write directly only if the segment has the newer format. In a segment of the older format, an
         // earlier release would mistake a `Placed` frame for corruption.
-        let may_place = self.segments.direct_writes_from.is_some_and(|from| self.filling.sequence >= from);
-        let bytes_min = if may_place { self.config.placed_bytes_min } else { usize::MAX };
-        self.places.put(group, entry, bytes_min)
+        let may_write_directly =
+            self.segments.direct_writes_from.is_some_and(|from| self.open_write.sequence >= from);
+        let bytes_min = if may_write_directly { self.config.placed_bytes_min } else { usize::MAX };
+        self.direct_writes.put(group, entry, bytes_min)
     }
 
     pub(super) fn put_direct_batch(
@@ -25,45 +30,45 @@ impl ShardWal {
         group: RaftGroupId,
         commit: RaftIndex,
         entry: &LogEntry,
-        PlannedDirectWrite { place, file, zeros_len }: PlannedDirectWrite,
+        PlannedDirectWrite { location, file, zeros_len }: PlannedDirectWrite,
     ) {
-        let middle = place.middle_of_batch();
+        let middle = location.middle_of_batch();
         let ends = (&entry.data[..middle.start], &entry.data[middle.end..]);
-        let payload = PlacedBatch { directory: &file.directory, place, ends }.encode();
+        let payload = PlacedBatch { directory: &file.directory, place: location, ends }.encode();
         let mut info = entry_info(FrameKind::Placed, group, commit, entry);
         info.len = frame_len(&payload);
-        self.make_room(Frame { info, payload: payload.clone() }.len(), middle.len() + zeros_len);
+        self.reserve(Frame { info, payload: payload.clone() }.len(), middle.len() + zeros_len);
         self.put_frame(info, payload);
-        self.filling.placed_len += middle.len() + zeros_len;
-        let (position, data) = (place.middle().start, entry.data.slice(middle));
+        self.open_write.direct_len += middle.len() + zeros_len;
+        let (position, data) = (location.middle().start, entry.data.slice(middle));
         let mark = (zeros_len > 0).then(|| PlacedWrite {
             file: file.clone(),
-            position: place.middle().end,
+            position: location.middle().end,
             data: zeros(zeros_len),
         });
-        self.filling.placed.push(PlacedWrite { file, position, data });
-        self.filling.placed.extend(mark);
+        self.open_write.direct_writes.push(PlacedWrite { file, position, data });
+        self.open_write.direct_writes.extend(mark);
     }
 
     /// Copies the frame of a directly written batch from another WAL. Call this only on a new WAL. The first
     /// segment of a new WAL has the older format, which cannot hold such a frame, so that segment is skipped.
-    pub(crate) fn copy_placed(&mut self, EntryFrame { info, payload }: EntryFrame) {
+    pub(crate) fn copy_direct_write(&mut self, EntryFrame { info, payload }: EntryFrame) {
         let newest = self.segments.newest();
         let from = *self.segments.direct_writes_from.get_or_insert(WalSeq(newest.0 + 1));
-        while self.filling.sequence < from {
+        while self.open_write.sequence < from {
             self.end_segment(0);
         }
         let (group, index) = (info.group, info.index);
         self.put_frame(FrameInfo { kind: FrameKind::Placed, ..info }, payload);
-        self.ledger.entry(self.filling.sequence, self.filling.turn, group, index);
+        self.ledger.entry(self.open_write.sequence, self.open_write.write_number, group, index);
     }
 
     /// Rewrites entries of a group from their stored frames. Like [`ShardWal::rewrite_entries`], but for a
     /// directly written batch only the frame is copied.
     pub fn rewrite_frames(&mut self, group: RaftGroupId, frames: &[EntryFrame]) {
         let frames = frames.iter().map(|EntryFrame { info, payload }| {
-            let is_placed = matches!(info.kind, FrameKind::Placed | FrameKind::PlacedAgain);
-            let kind = if is_placed { FrameKind::PlacedAgain } else { FrameKind::Rewritten };
+            let is_direct = matches!(info.kind, FrameKind::Placed | FrameKind::PlacedAgain);
+            let kind = if is_direct { FrameKind::PlacedAgain } else { FrameKind::Rewritten };
             (FrameInfo { kind, ..*info }, payload.clone())
         });
         self.put_again(group, frames);
@@ -77,45 +82,45 @@ impl ShardWal {
     pub fn give_ground<'a>(
         &mut self,
         group: RaftGroupId,
-        ground: Ground,
+        region: Ground,
         pending: impl Iterator<Item = &'a LogEntry>,
     ) {
         let newest = self.segments.newest();
         self.segments.direct_writes_from.get_or_insert(WalSeq(newest.0 + 1));
-        self.places.give(group, ground, pending);
+        self.direct_writes.give(group, region, pending);
     }
 
     /// Records that the group's direct-write region is preallocated up to `allocated_to`.
     pub fn extend_ground(&mut self, group: RaftGroupId, allocated_to: u64) {
-        self.places.extend(group, allocated_to);
+        self.direct_writes.extend(group, allocated_to);
     }
 
     /// Returns the group's direct-write region, if it has one.
     #[must_use]
     pub fn ground(&self, group: RaftGroupId) -> Option<&Ground> {
-        self.places.ground(group)
+        self.direct_writes.region(group)
     }
 
     /// Withdraws the group's direct-write region, so that its batches go through the WAL again.
     pub fn take_ground(&mut self, group: RaftGroupId) {
-        self.places.take_back(group);
+        self.direct_writes.take_back(group);
     }
 
     /// Returns the group's directly written batches that write-behind has not completed yet.
     #[must_use]
     pub fn placed(&self, group: RaftGroupId) -> PlacedBehind {
-        self.places.placed(group, self.durable)
+        self.direct_writes.direct_writes(group, self.durable)
     }
 
     /// Restores the directly written batches that recovery found for a group.
-    pub fn restore_placed(&mut self, group: RaftGroupId, placed: Vec<Placed>) {
-        self.places.restore(group, placed);
+    pub fn restore_placed(&mut self, group: RaftGroupId, direct: Vec<Placed>) {
+        self.direct_writes.restore(group, direct);
     }
 
     /// Records that the group's files are complete up to `index`. Returns how many of the newly completed
     /// bytes were written directly.
     pub fn written_to_files(&mut self, group: RaftGroupId, index: RaftIndex) -> u64 {
-        self.places.written(group, index)
+        self.direct_writes.written(group, index)
     }
 
     /// Returns the total size of the full segments that the WAL keeps before it recycles. This is roughly the

@@ -20,7 +20,7 @@ use crate::types::{RaftGroupId, RaftIndex, WalSeq, WalWriteNumber};
 /// A checkpoint that was added to the WAL.
 #[derive(Debug)]
 pub(crate) struct CheckpointMark {
-    pub(crate) turn: WalWriteNumber,
+    pub(crate) write_number: WalWriteNumber,
     pub(crate) sequence: WalSeq,
     pub(crate) flushed: BTreeMap<RaftGroupId, RaftIndex>,
 }
@@ -87,7 +87,7 @@ impl ShardWal {
         // The short segments of a growing WAL count by their size, because each release syncs partition files.
         let has_surplus = full > self.config.segments_kept
             && (self.config.busy_bytes == 0
-                || self.segments.full_bytes(self.filling.sequence) > self.kept_bytes());
+                || self.segments.full_bytes(self.open_write.sequence) > self.kept_bytes());
         full > 0 && (has_surplus || is_sparing || self.is_at_bound())
     }
 
@@ -97,7 +97,7 @@ impl ShardWal {
     pub fn oldest_needs(&self, progress: &dyn Fn(RaftGroupId) -> GroupProgress, limit: usize) -> Needs {
         let mut needs = Needs::default();
         let oldest = self.segments.oldest().sequence;
-        if oldest >= self.filling.sequence {
+        if oldest >= self.open_write.sequence {
             return needs;
         }
         let Some(held) = self.ledger.held(oldest) else { return needs };
@@ -128,15 +128,15 @@ impl ShardWal {
     /// The reason why the segment is still needed. Nothing is changed in that case.
     pub fn release_oldest(&mut self) -> Result<WalSeq, StillNeeded> {
         let oldest = self.segments.oldest().sequence;
-        if self.segments.live_count() == 1 || oldest >= self.filling.sequence {
+        if self.segments.live_count() == 1 || oldest >= self.open_write.sequence {
             return Err(StillNeeded::Current);
         }
         let checkpoint = self.checkpoint.as_ref().ok_or(StillNeeded::NoCheckpoint)?;
         if checkpoint.sequence <= oldest {
             return Err(StillNeeded::NoCheckpoint);
         }
-        if checkpoint.turn > self.durable {
-            return Err(StillNeeded::NotDurable(checkpoint.turn));
+        if checkpoint.write_number > self.durable {
+            return Err(StillNeeded::NotDurable(checkpoint.write_number));
         }
         let held = self.ledger.held(oldest).filter(|_| !is_planted(Bug::RecycledEarly));
         if let Some(held) = held {

@@ -99,10 +99,10 @@ impl Rig {
         Self::open(&SimDisk::new(seed), small_config(), Model::new(), seed).unwrap()
     }
 
-    /// Returns the contents that recovery must find after WAL write `turn`.
-    pub(crate) fn model_at(&self, turn: WalWriteNumber) -> Model {
+    /// Returns the contents that recovery must find after WAL write `wal_write`.
+    pub(crate) fn model_at(&self, wal_write: WalWriteNumber) -> Model {
         let mut model = self.base.clone();
-        for (_, op) in self.ops.iter().filter(|(at, _)| *at <= turn) {
+        for (_, op) in self.ops.iter().filter(|(at, _)| *at <= wal_write) {
             apply(&mut model, op);
         }
         for group in model.values_mut() {
@@ -165,18 +165,18 @@ impl Rig {
     }
 
     /// Performs and syncs one WAL write, if one can start.
-    pub(crate) fn turn(&mut self) -> Result<Option<WalWriteNumber>, WalError> {
-        let Some(turn) = self.wal.start_turn() else { return Ok(None) };
-        write_turn_blocking(&self.disk, &turn)?;
-        self.wal.turn_done(turn.turn);
-        Ok(Some(turn.turn))
+    pub(crate) fn step(&mut self) -> Result<Option<WalWriteNumber>, WalError> {
+        let Some(wal_write) = self.wal.start_turn() else { return Ok(None) };
+        write_turn_blocking(&self.disk, &wal_write)?;
+        self.wal.turn_done(wal_write.turn);
+        Ok(Some(wal_write.turn))
     }
 
     /// Performs all pending WAL writes, preparing segments as needed.
     pub(crate) fn drain(&mut self) -> Result<(), WalError> {
         loop {
             self.job()?;
-            let turned = self.turn()?.is_some();
+            let turned = self.step()?.is_some();
             if !turned && !self.wal.has_pending() {
                 return Ok(());
             }
@@ -188,16 +188,16 @@ impl Rig {
 
     /// Prepares a segment, if one is needed.
     pub(crate) fn job(&mut self) -> Result<bool, WalError> {
-        let mut is_made = false;
+        let mut is_created = false;
         while let Some(job) = self.wal.next_job(self.now_ms) {
-            is_made = true;
+            is_created = true;
             let result = job.run(&self.disk);
             self.wal.job_done(result, self.now_ms)?;
-            if self.wal.segments.making.is_none() {
+            if self.wal.segments.preparing.is_none() {
                 break;
             }
         }
-        Ok(is_made)
+        Ok(is_created)
     }
 
     /// Releases the oldest segments as the shard does, until no more recycling is wanted.
@@ -257,7 +257,7 @@ impl Rig {
                 self.script_step(group);
             }
             if self.rng.random_bool(0.5) {
-                self.turn()?;
+                self.step()?;
             } else {
                 self.drain()?;
             }

@@ -51,7 +51,7 @@ pub(crate) struct Segments {
     retired: Vec<Segment>,
     next_slot: u32,
     /// The segment that is being prepared.
-    pub(super) making: Option<SegmentPreparation>,
+    pub(super) preparing: Option<SegmentPreparation>,
     /// When to retry after the disk was full.
     retry_at_ms: Option<u64>,
     /// Total size of the unreadable slots that are kept for a repair.
@@ -81,7 +81,7 @@ impl Segments {
             free: free.into(),
             retired: Vec::new(),
             next_slot,
-            making: None,
+            preparing: None,
             retry_at_ms: None,
             quarantined,
             pinned: false,
@@ -127,13 +127,13 @@ impl Segments {
         if self.current().sequence == sequence {
             return Some(self.prepared.len());
         }
-        let place = self.prepared.iter().position(|segment| segment.sequence == sequence)?;
-        Some(self.prepared.len() - place - 1)
+        let index = self.prepared.iter().position(|segment| segment.sequence == sequence)?;
+        Some(self.prepared.len() - index - 1)
     }
 
     /// Returns the usable bytes in the segments prepared after `sequence`, or `None` if that segment is not
     /// prepared itself.
-    pub(crate) fn room_beyond(&self, sequence: WalSeq) -> Option<u64> {
+    pub(crate) fn free_bytes_beyond(&self, sequence: WalSeq) -> Option<u64> {
         self.prepared_from(sequence)?;
         let beyond = self.prepared.iter().filter(|segment| segment.sequence > sequence);
         Some(beyond.map(|segment| segment.len - 2 * BLOCK as u64).sum())
@@ -142,10 +142,10 @@ impl Segments {
     /// Returns the length that the upcoming segment `sequence` will have. `needed` is the length that the
     /// next frame requires. A segment that is prepared or being prepared keeps its length.
     pub(crate) fn plan_len(&mut self, sequence: WalSeq, needed: u64, config: &WalConfig) -> u64 {
-        let being_made = self.making.iter().map(|making| &making.segment);
-        let made = self.prepared.iter().chain(being_made).find(|segment| segment.sequence == sequence);
-        if let Some(made) = made {
-            return made.len;
+        let in_preparation = self.preparing.iter().map(|making| &making.segment);
+        let created = self.prepared.iter().chain(in_preparation).find(|segment| segment.sequence == sequence);
+        if let Some(created) = created {
+            return created.len;
         }
         if needed > config.segment_bytes {
             self.longer.insert(sequence, needed);
@@ -160,9 +160,9 @@ impl Segments {
         if self.prepared.iter().any(|segment| is_long(&segment)) {
             return true;
         }
-        let being_made = self.making.as_mut().filter(|making| is_long(&&making.segment));
-        self.wanted = Some(needed).filter(|_| being_made.is_none());
-        if let Some(making) = being_made {
+        let in_preparation = self.preparing.as_mut().filter(|making| is_long(&&making.segment));
+        self.wanted = Some(needed).filter(|_| in_preparation.is_none());
+        if let Some(making) = in_preparation {
             making.is_waited_for = true;
         }
         false
@@ -175,8 +175,8 @@ impl Segments {
 
     /// Returns the newest segment that is prepared or being prepared.
     pub(super) fn newest(&self) -> WalSeq {
-        let being_made = self.making.as_ref().map(|making| &making.segment);
-        being_made.or(self.prepared.back()).unwrap_or(self.current()).sequence
+        let in_preparation = self.preparing.as_ref().map(|making| &making.segment);
+        in_preparation.or(self.prepared.back()).unwrap_or(self.current()).sequence
     }
 
     /// Releases the oldest segment's slot.
@@ -193,7 +193,7 @@ impl Segments {
 
     /// Returns the total size of all slots in bytes.
     fn bytes(&self, config: &WalConfig) -> u64 {
-        let removed = self.making.iter().flat_map(|making| &making.retired);
+        let removed = self.preparing.iter().flat_map(|making| &making.retired);
         let going = self.retired.iter().chain(removed).map(|segment| segment.len).sum::<u64>();
         self.staying_bytes(config) + going
     }
@@ -202,9 +202,9 @@ impl Segments {
     /// is prepared. If they were counted, they alone could reach the size limit, and would then block the
     /// preparation that removes them.
     fn staying_bytes(&self, config: &WalConfig) -> u64 {
-        let made = self.live.iter().chain(&self.prepared).map(|segment| segment.len).sum::<u64>();
-        let being_made = self.making.iter().map(|making| making.segment.len).sum::<u64>();
-        made + being_made + self.free.len() as u64 * config.segment_bytes + self.quarantined
+        let created = self.live.iter().chain(&self.prepared).map(|segment| segment.len).sum::<u64>();
+        let in_preparation = self.preparing.iter().map(|making| making.segment.len).sum::<u64>();
+        created + in_preparation + self.free.len() as u64 * config.segment_bytes + self.quarantined
     }
 
     /// Returns the size limit of all slots, which is doubled while releasing is suspended.
@@ -221,8 +221,8 @@ impl Segments {
             Urgency::CheckpointWaits => return false,
         };
         let next = self.wanted.unwrap_or(0).max(config.segment_bytes);
-        let room = self.bound(config).saturating_sub(kept_back + next);
-        self.free.is_empty() && self.staying_bytes(config) > room
+        let free_bytes = self.bound(config).saturating_sub(kept_back + next);
+        self.free.is_empty() && self.staying_bytes(config) > free_bytes
     }
 
     /// Takes a slot for a new segment. Returns `None` if the WAL is at its size limit.
@@ -273,8 +273,8 @@ impl ShardWal {
     /// is ready beyond the current one. Only one job runs at a time, and a new segment takes several jobs.
     /// Pass each result to [`ShardWal::job_done`].
     pub fn next_job(&mut self, now_ms: u64) -> Option<WalJob> {
-        self.demand.update(&self.config, now_ms, self.is_hurried.get() || self.segments.wanted.is_some());
-        if self.segments.making.is_some() {
+        self.demand.update(&self.config, now_ms, self.is_urgent.get() || self.segments.wanted.is_some());
+        if self.segments.preparing.is_some() {
             return self.next_piece();
         }
         if self.segments.retry_at_ms.is_some_and(|at| now_ms < at) || !self.wants_segment() {
@@ -284,7 +284,7 @@ impl ShardWal {
         let newest = *self.segments.prepared.back().unwrap_or(self.segments.current());
         let sequence = WalSeq(newest.sequence.0 + 1);
         // Frames that were already assigned to this segment were positioned for a full-size segment.
-        let usual = match sequence > self.filling.sequence {
+        let usual = match sequence > self.open_write.sequence {
             true => self.len_ahead(newest.len, free.filled != Some(self.config.segment_bytes)),
             false => self.config.segment_bytes,
         };
@@ -293,25 +293,26 @@ impl ShardWal {
         let is_waited_for = self.segments.wanted.take().is_some();
         let segment = Segment { sequence, slot: free.slot, len };
         let retired = std::mem::take(&mut self.segments.retired);
-        let mut making = SegmentPreparation::new(segment, free, retired, self.room_ahead());
+        let mut making = SegmentPreparation::new(segment, free, retired, self.free_bytes_ahead());
         making.is_waited_for = is_waited_for;
-        self.segments.making = Some(making);
+        self.segments.preparing = Some(making);
         self.next_piece()
     }
 
     /// Returns the job for the next piece of the segment being prepared, unless one is running.
     fn next_piece(&mut self) -> Option<WalJob> {
-        let making = self.segments.making.as_mut().filter(|making| !making.is_running())?;
+        let making = self.segments.preparing.as_mut().filter(|making| !making.is_running())?;
         let oldest_live = self.segments.live.front().expect("there is always a current segment").sequence;
-        let has_places = self.segments.direct_writes_from.is_some_and(|from| making.segment.sequence >= from);
-        Some(making.next_job(&self.config, oldest_live, has_places))
+        let has_direct_writes =
+            self.segments.direct_writes_from.is_some_and(|from| making.segment.sequence >= from);
+        Some(making.next_job(&self.config, oldest_live, has_direct_writes))
     }
 
     /// Returns the number of bytes available to Produce requests in the prepared segments.
-    fn room_ahead(&self) -> u64 {
-        let filling = &self.filling;
+    fn free_bytes_ahead(&self) -> u64 {
+        let filling = &self.open_write;
         let rest = filling.segment_len.saturating_sub(filling.position + filling.body_len as u64);
-        let beyond = self.segments.room_beyond(filling.sequence).unwrap_or(0);
+        let beyond = self.segments.free_bytes_beyond(filling.sequence).unwrap_or(0);
         (rest + beyond).saturating_sub(self.reserve_bytes())
     }
 
@@ -319,8 +320,8 @@ impl ShardWal {
     /// when writes are about to wait for them.
     #[must_use]
     pub fn backlog_percent(&self) -> u64 {
-        let preparation = self.segments.making.as_ref().map_or(0, |making| match self.urgency() {
-            Urgency::Ahead if !self.is_hurried.get() => making.backlog_percent(self.room_ahead()),
+        let preparation = self.segments.preparing.as_ref().map_or(0, |making| match self.urgency() {
+            Urgency::Ahead if !self.is_urgent.get() => making.backlog_percent(self.free_bytes_ahead()),
             _ => 100,
         });
         // From a quarter to half of the size limit.
@@ -332,7 +333,7 @@ impl ShardWal {
     #[doc(hidden)]
     #[must_use]
     pub fn next_piece_ms(&self) -> Option<u64> {
-        self.segments.making.as_ref().filter(|making| !making.is_running()).map(|_| 0)
+        self.segments.preparing.as_ref().filter(|making| !making.is_running()).map(|_| 0)
     }
 
     /// Whether an entry of `bytes` bytes can be added without waiting for a large enough segment. If not,
@@ -340,7 +341,7 @@ impl ShardWal {
     /// segment.
     pub fn is_ready_for(&mut self, bytes: usize) -> bool {
         let needed = segment_len_for(bytes + FRAME_HEADER) + self.config.reserve_bytes;
-        let filling = &self.filling;
+        let filling = &self.open_write;
         let taken = filling.position + padded_turn_len(filling.body_len) as u64;
         let is_at_hand = taken + needed <= filling.segment_len;
         needed <= self.config.segment_bytes || is_at_hand || self.segments.want(needed, filling.sequence)
@@ -350,7 +351,7 @@ impl ShardWal {
         if self.segments.wanted.is_some() {
             return true;
         }
-        let filling = &self.filling;
+        let filling = &self.open_write;
         let rest = filling.segment_len.saturating_sub(filling.position + filling.body_len as u64);
         if self.segments.prepared_from(filling.sequence).is_none() {
             return true;
@@ -363,13 +364,13 @@ impl ShardWal {
             return ahead == 0 && (rest < first_segment_bytes / 2 || self.segments.retired.len() > 1);
         }
         // A waiting batch may be too large for the short segments that are prepared.
-        let is_too_short = self.is_hurried.get() && ahead < segment_bytes && rest < segment_bytes;
+        let is_too_short = self.is_urgent.get() && ahead < segment_bytes && rest < segment_bytes;
         is_too_short || rest + ahead < reserve_bytes + self.lookahead_bytes()
     }
 
     /// Whether a segment is needed but none can be prepared until one is released.
     pub(super) fn is_at_bound(&self) -> bool {
-        let idle = self.segments.making.is_none();
+        let idle = self.segments.preparing.is_none();
         idle && self.wants_segment() && self.segments.at_bound(&self.config, self.urgency())
     }
 
@@ -383,8 +384,10 @@ impl ShardWal {
     fn urgency(&self) -> Urgency {
         let is_missing = |sequence| self.segments.prepared_from(sequence).is_none();
         match &self.checkpoint {
-            Some(mark) if mark.turn > self.durable && is_missing(mark.sequence) => Urgency::CheckpointWaits,
-            _ if is_missing(self.filling.sequence) => Urgency::FramesWait,
+            Some(mark) if mark.write_number > self.durable && is_missing(mark.sequence) => {
+                Urgency::CheckpointWaits
+            }
+            _ if is_missing(self.open_write.sequence) => Urgency::FramesWait,
             _ => Urgency::Ahead,
         }
     }
@@ -397,14 +400,14 @@ impl ShardWal {
     /// # Panics
     /// If no job was running.
     pub fn job_done(&mut self, result: io::Result<()>, now_ms: u64) -> Result<(), WalError> {
-        let mut making = self.segments.making.take().expect("a job was handed out");
+        let mut making = self.segments.preparing.take().expect("a job was handed out");
         match result {
-            Ok(()) if !making.piece_done() => self.segments.making = Some(making),
+            Ok(()) if !making.piece_done() => self.segments.preparing = Some(making),
             Ok(()) => {
                 self.segments.longer.remove(&making.segment.sequence);
                 self.segments.prepared.push_back(making.segment);
                 self.segments.retry_at_ms = None;
-                self.is_hurried.set(false);
+                self.is_urgent.set(false);
             }
             Err(error) if error.kind() == io::ErrorKind::StorageFull => {
                 // The retry uses the same slot and sequence number, so that no sequence number is skipped. It
@@ -425,7 +428,7 @@ impl ShardWal {
     /// being retried.
     #[must_use]
     pub fn disk_is_full(&self) -> bool {
-        self.refused || self.segments.retry_at_ms.is_some()
+        self.is_retrying || self.segments.retry_at_ms.is_some()
     }
 
     /// Returns the number of live segments, including the current one, and the total size of all slots in

@@ -41,15 +41,16 @@ fn writes_are_whole_blocks_and_stay_within_a_segment() {
     for size in 0..40 {
         rig.append(A, size * 137);
         rig.job().unwrap();
-        while let Some(turn) = rig.wal.start_turn() {
-            assert_eq!((turn.position % 4096, turn.padded_len % 4096), (0, 0));
-            let expected = position.insert(turn.sequence, turn.position + turn.padded_len as u64);
+        while let Some(wal_write) = rig.wal.start_turn() {
+            assert_eq!((wal_write.position % 4096, wal_write.padded_len % 4096), (0, 0));
+            let expected =
+                position.insert(wal_write.sequence, wal_write.position + wal_write.padded_len as u64);
             assert_eq!(
-                turn.position,
-                expected.unwrap_or(if turn.sequence == WalSeq(1) { 8192 } else { 4096 })
+                wal_write.position,
+                expected.unwrap_or(if wal_write.sequence == WalSeq(1) { 8192 } else { 4096 })
             );
-            assert!(turn.position + turn.padded_len as u64 <= rig.wal.segments.current().len);
-            rig.wal.turn_done(turn.turn);
+            assert!(wal_write.position + wal_write.padded_len as u64 <= rig.wal.segments.current().len);
+            rig.wal.turn_done(wal_write.turn);
             rig.job().unwrap();
         }
     }
@@ -80,9 +81,9 @@ fn removal_and_replacement_state_always_share_one_write() {
         rig.append(A, filled);
         let state = GroupState { snapshot_data: vec![7; length].into(), ..GroupState::default() };
         rig.wal.put_replaced(A, &state);
-        let turn = rig.wal.filling_turn();
+        let wal_write = rig.wal.filling_turn();
         let mut written = rig.wal.start_turn().unwrap();
-        while written.turn < turn {
+        while written.turn < wal_write {
             rig.wal.turn_done(written.turn);
             while rig.job().unwrap() {}
             written = rig.wal.start_turn().unwrap();
@@ -130,13 +131,13 @@ fn full_disk_rejects_appends_and_recovers_automatically() {
     while rig.wal.has_room(9100) {
         rig.append(A, 9000);
         rig.job().unwrap();
-        rig.turn().unwrap();
+        rig.step().unwrap();
     }
     assert!(rig.wal.disk_is_full());
     assert!(rig.wal.next_job(rig.now_ms).is_none(), "no immediate retry");
     // The reserve still has space for a state, and the WAL write succeeds.
     rig.state(A, 2, LogStart::default());
-    rig.turn().unwrap().unwrap();
+    rig.step().unwrap().unwrap();
     rig.disk.set_faults(SimFaults::default());
     assert!(!rig.wal.has_room(9100));
     rig.now_ms += 1000;
@@ -153,14 +154,14 @@ fn write_that_fails_on_a_full_disk_is_retried_when_there_is_space() {
     let mut rig = Rig::fresh(5);
     rig.job().unwrap();
     rig.append(A, 9000);
-    rig.turn().unwrap();
+    rig.step().unwrap();
     let faults =
         SimFaults { capacity: Some(rig.disk.used_bytes()), copy_on_write: true, ..SimFaults::default() };
     rig.disk.set_faults(faults);
     rig.append(A, 9000);
-    let turn = rig.wal.start_turn().unwrap();
+    let wal_write = rig.wal.start_turn().unwrap();
     for _ in 0..20 {
-        let error = write_turn_blocking(&rig.disk, &turn).unwrap_err();
+        let error = write_turn_blocking(&rig.disk, &wal_write).unwrap_err();
         assert!(error.is_passing() && error.is_full_disk(), "{error}");
         rig.wal.turn_refused();
         assert!(!rig.wal.has_room(1) && rig.wal.disk_is_full(), "producers are rejected");
@@ -170,8 +171,8 @@ fn write_that_fails_on_a_full_disk_is_retried_when_there_is_space() {
         assert!(entries == 1 || entries == 2, "the partial write may hold all its frames");
     }
     rig.disk.set_faults(SimFaults::default());
-    write_turn_blocking(&rig.disk, &turn).unwrap();
-    rig.wal.turn_done(turn.turn);
+    write_turn_blocking(&rig.disk, &wal_write).unwrap();
+    rig.wal.turn_done(wal_write.turn);
     assert!(rig.wal.has_room(1) && !rig.wal.disk_is_full());
     let recovered = recover(&rig.disk.crash(Survival::SyncedOnly), &small_config()).unwrap();
     assert_eq!(recovered.groups[&A].entries.len(), 2);
@@ -235,7 +236,7 @@ fn the_backlog_rises_until_a_late_segment_is_ready() {
     assert_eq!(rig.wal.backlog_percent(), 0);
     while rig.wal.backlog_percent() < 100 {
         rig.append(A, 3_000);
-        rig.turn().unwrap();
+        rig.step().unwrap();
     }
     assert!(rig.wal.has_room(3_000), "the backlog is reported before a request must wait");
     rig.wal.job_done(job.run(&rig.disk), rig.now_ms).unwrap();
@@ -336,7 +337,7 @@ fn many_restarts_do_not_exhaust_the_size_limit() {
     for seed in 0..6 {
         let mut rig = Rig::open(&disk, small_config(), base, seed).unwrap();
         rig.append(A, 100);
-        rig.turn().unwrap().expect("there is room in the first segment");
+        rig.step().unwrap().expect("there is room in the first segment");
         base = rig.model_at(WalWriteNumber(u64::MAX));
     }
     let mut rig = Rig::open(&disk, small_config(), base, 6).unwrap();
@@ -370,7 +371,7 @@ fn recycling_at_the_size_limit_never_deadlocks() {
                 rig.append(A, 9000);
             }
         }
-        while rig.turn().unwrap().is_some() || rig.job().unwrap() {}
+        while rig.step().unwrap().is_some() || rig.job().unwrap() {}
         recycled += rig.recycle().unwrap();
         assert!(!rig.wal.has_pending());
     }
@@ -419,13 +420,13 @@ fn nothing_is_released_that_is_still_needed() {
     let point = |index| FlushPoint { index: RaftIndex(index), ..FlushPoint::default() };
     assert_eq!(rig.wal.release_oldest(), Err(StillNeeded::NoCheckpoint));
     rig.wal.put_checkpoint(&[(A, point(100))]);
-    let turn = rig.wal.filling_turn();
-    assert_eq!(rig.wal.release_oldest(), Err(StillNeeded::NotDurable(turn)));
+    let wal_write = rig.wal.filling_turn();
+    assert_eq!(rig.wal.release_oldest(), Err(StillNeeded::NotDurable(wal_write)));
     rig.drain().unwrap();
     assert_eq!(rig.wal.release_oldest(), Err(StillNeeded::State(B)));
     rig.state(B, 1, LogStart::default());
-    let turn = rig.wal.filling_turn();
-    assert_eq!(rig.wal.release_oldest(), Err(StillNeeded::NotDurable(turn)));
+    let wal_write = rig.wal.filling_turn();
+    assert_eq!(rig.wal.release_oldest(), Err(StillNeeded::NotDurable(wal_write)));
     rig.drain().unwrap();
     assert_eq!(rig.wal.release_oldest(), Err(StillNeeded::Entries(B)));
     let entry = LogEntry {
@@ -519,8 +520,8 @@ fn a_segment_ends_only_when_the_next_one_is_prepared() {
     for _ in 0..12 {
         rig.append(A, 5_000);
     }
-    assert!(rig.wal.filling.sequence > WalSeq(1), "the first segment is full");
-    while rig.turn().unwrap().is_some() {}
+    assert!(rig.wal.open_write.sequence > WalSeq(1), "the first segment is full");
+    while rig.step().unwrap().is_some() {}
     let durable = rig.wal.durable_turn();
     let whole = rig.model_at(durable);
     assert!(whole[&A].entries.len() > 5, "frames before the end frame do not wait for the next segment");
@@ -545,7 +546,7 @@ fn a_checkpoint_is_written_even_when_the_wal_is_at_its_bound() {
     rig.append(A, 5_000);
     for _ in 0..1_000 {
         rig.append(A, 3_000);
-        while rig.turn().unwrap().is_some() || rig.job().unwrap() {}
+        while rig.step().unwrap().is_some() || rig.job().unwrap() {}
         if rig.wal.has_pending() {
             break;
         }

@@ -327,12 +327,12 @@ impl Tail {
     /// Returns the number of entries that end at or below `offset`. It looks at the newest entries first, where
     /// most consumers are, and reads at most one batch.
     fn count_below(&self, offset: KafkaOffset) -> usize {
-        let has_begun = |entry: &LogEntry| entry.base_offset <= offset;
-        let begun = match self.entries.iter().rev().take(NEWEST_SCANNED).position(has_begun) {
+        let has_started = |entry: &LogEntry| entry.base_offset <= offset;
+        let started = match self.entries.iter().rev().take(NEWEST_SCANNED).position(has_started) {
             Some(later) => self.entries.len() - later,
-            None => self.entries.partition_point(has_begun),
+            None => self.entries.partition_point(has_started),
         };
-        begun - usize::from(begun > 0 && self.entries[begun - 1].next_offset() > offset)
+        started - usize::from(started > 0 && self.entries[started - 1].next_offset() > offset)
     }
 
     fn offset_of(&self, index: RaftIndex) -> usize {

@@ -88,8 +88,8 @@ fn eviction_keeps_the_position_before() {
     assert_eq!(tail.term(RaftIndex(2)), Some(Term(1)));
     assert_eq!(tail.term(RaftIndex(1)), None);
     assert_eq!(tail.position_before(KafkaOffset(2)), None);
-    assert_eq!(tail.position_before(KafkaOffset(4)).map(|place| place.index), Some(RaftIndex(2)));
-    assert_eq!(tail.position_before(KafkaOffset(5)).map(|place| place.index), Some(RaftIndex(4)));
+    assert_eq!(tail.position_before(KafkaOffset(4)).map(|index| index.index), Some(RaftIndex(2)));
+    assert_eq!(tail.position_before(KafkaOffset(5)).map(|index| index.index), Some(RaftIndex(4)));
 }
 
 #[test]

@@ -125,8 +125,8 @@ impl Footer {
     /// Returns the aborted transactions that overlap a range of offsets.
     #[must_use]
     pub fn aborted_in(&self, offsets: &Range<KafkaOffset>) -> Vec<AbortedTransaction> {
-        let begun = self.aborted.iter().take_while(|aborted| aborted.first_offset < offsets.end);
-        begun.filter(|aborted| aborted.last_offset >= offsets.start).copied().collect()
+        let started = self.aborted.iter().take_while(|aborted| aborted.first_offset < offsets.end);
+        started.filter(|aborted| aborted.last_offset >= offsets.start).copied().collect()
     }
 
     pub(super) fn encode(&self) -> Vec<u8> {

@@ -30,9 +30,9 @@ pub fn batches_to_replay(
     let by_producer: BTreeMap<_, _> =
         aborted.iter().map(|one| ((one.producer_id, one.first_offset), one.last_offset)).collect();
     let is_aborted = |info: &BatchInfo| {
-        let mut begun =
+        let mut started =
             by_producer.range((info.producer_id, KafkaOffset(0))..=(info.producer_id, info.base_offset));
-        info.is_transactional() && begun.next_back().is_some_and(|(_, marker)| *marker > info.base_offset)
+        info.is_transactional() && started.next_back().is_some_and(|(_, marker)| *marker > info.base_offset)
     };
     let mut log = Log { batches: Vec::new(), next: offsets.start, epoch };
     for found in batches(data) {

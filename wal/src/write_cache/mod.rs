@@ -46,7 +46,7 @@ struct CachedGroup {
 struct Queued {
     record: Record,
     /// The WAL write that contains the batch.
-    turn: WalWriteNumber,
+    write_number: WalWriteNumber,
     /// The WAL write that must be durable before the batch may be copied.
     after: WalWriteNumber,
 }
@@ -94,36 +94,36 @@ impl WriteCache {
         assert!(self.file.replace(file).is_none(), "a shard creates one cache file");
     }
 
-    /// Records that WAL write `turn` contains a state of the group.
-    pub(crate) fn state_put(&mut self, group: RaftGroupId, turn: WalWriteNumber) {
+    /// Records that WAL write `write_number` contains a state of the group.
+    pub(crate) fn state_put(&mut self, group: RaftGroupId, write_number: WalWriteNumber) {
         if let Some(own) = self.groups.get_mut(&group) {
-            own.uncached_in = turn;
+            own.uncached_in = write_number;
         }
     }
 
-    /// Records that WAL write `turn` contains an entry of the group, and queues the entry if it can be
+    /// Records that WAL write `write_number` contains an entry of the group, and queues the entry if it can be
     /// cached.
-    pub(crate) fn entry_put(&mut self, group: RaftGroupId, entry: &LogEntry, turn: WalWriteNumber) {
+    pub(crate) fn entry_put(&mut self, group: RaftGroupId, entry: &LogEntry, write_number: WalWriteNumber) {
         let Some(own) = self.groups.get_mut(&group) else { return };
         let last = own.last.replace((entry.index, entry.term));
         let extends = last.is_some_and(|(index, term)| index.next() == entry.index && term == entry.term);
         let fits = self.file.as_ref().is_some_and(|file| file::record_len(entry) <= file.ring_len() / 2);
         if !extends || !fits || entry.kind != EntryKind::Batch {
-            own.uncached_in = turn;
+            own.uncached_in = write_number;
             return;
         }
         let after = if is_planted(Bug::CachedBehindGap) { WalWriteNumber(0) } else { own.uncached_in };
         let record = Record { group, peer: own.peer, entry: entry.clone() };
-        self.queue.push_back(Queued { record, turn, after });
-        self.newest = (turn, if self.newest.0 == turn { self.newest.1 + 1 } else { 1 });
+        self.queue.push_back(Queued { record, write_number, after });
+        self.newest = (write_number, if self.newest.0 == write_number { self.newest.1 + 1 } else { 1 });
     }
 
     /// Copies the eligible queued batches and adds their groups to `advanced`. `durable` is the newest
     /// durable WAL write.
     pub(crate) fn copy(&mut self, durable: WalWriteNumber, advanced: &mut impl Extend<RaftGroupId>) {
         let Some(file) = &mut self.file else { return };
-        self.in_use.drain(..self.in_use.partition_point(|(turn, _)| *turn <= durable));
-        self.queue.drain(..self.queue.partition_point(|queued| queued.turn <= durable));
+        self.in_use.drain(..self.in_use.partition_point(|(write_number, _)| *write_number <= durable));
+        self.queue.drain(..self.queue.partition_point(|queued| queued.write_number <= durable));
         let ring_len = file.ring_len();
         while let Some(queued) = self.queue.front_mut().filter(|queued| queued.after <= durable) {
             let Record { group, entry, .. } = &queued.record;
@@ -140,12 +140,12 @@ impl WriteCache {
                 late.into_iter().for_each(|(start, record)| _ = file.write(start % ring_len, &record));
             } else if !file.write(start % ring_len, &queued.record) {
                 // This batch and those behind it wait for its WAL write, as without write caching.
-                queued.after = queued.turn;
+                queued.after = queued.write_number;
                 return;
             }
             self.head = start + len;
-            if self.in_use.back().is_none_or(|(turn, _)| *turn != queued.turn) {
-                self.in_use.push_back((queued.turn, start));
+            if self.in_use.back().is_none_or(|(write_number, _)| *write_number != queued.write_number) {
+                self.in_use.push_back((queued.write_number, start));
             }
             if let Some(own) = self.groups.get_mut(group) {
                 own.copied = Some((entry.index, entry.term));
@@ -162,10 +162,10 @@ impl WriteCache {
         (own_term == term).then_some(index)
     }
 
-    /// Whether every frame of WAL write `turn` has been copied. `frames` is the number of frames in that
+    /// Whether every frame of WAL write `write_number` has been copied. `frames` is the number of frames in that
     /// write.
-    pub(crate) fn holds_all(&self, turn: WalWriteNumber, frames: usize) -> bool {
-        self.newest == (turn, frames) && self.queue.is_empty()
+    pub(crate) fn holds_all(&self, write_number: WalWriteNumber, frames: usize) -> bool {
+        self.newest == (write_number, frames) && self.queue.is_empty()
     }
 }
 

@@ -99,10 +99,10 @@ fn kill_keeps_cached_batches_and_power_cut_keeps_a_prefix() {
             put.push(entry(index, 1, bytes));
             cached = rig.put(index, 1, bytes);
             if rng.random_bool(0.15)
-                && let Some(turn) = rig.wal.start_turn()
+                && let Some(wal_write) = rig.wal.start_turn()
             {
-                write_turn_blocking(&rig.disk, &turn).unwrap();
-                rig.wal.turn_done(turn.turn);
+                write_turn_blocking(&rig.disk, &wal_write).unwrap();
+                rig.wal.turn_done(wal_write.turn);
             }
         }
         let killed = log_after_start(&rig.disk.crash(Survival::All));
@@ -115,10 +115,10 @@ fn kill_keeps_cached_batches_and_power_cut_keeps_a_prefix() {
 fn a_full_ring_delays_batches_until_a_wal_write_frees_space() {
     let mut rig = Rig::new(1);
     assert_eq!([2, 3].map(|index| rig.put(index, 1, 5_000)), [2, 3]);
-    let turn = rig.wal.start_turn().unwrap();
+    let wal_write = rig.wal.start_turn().unwrap();
     assert_eq!([(4, 5_000), (5, 10)].map(|(index, bytes)| rig.put(index, 1, bytes)), [3, 3]);
     assert!(!rig.wal.can_wait());
-    rig.wal.turn_done(turn.turn);
+    rig.wal.turn_done(wal_write.turn);
     assert_eq!(rig.cached(1), 5);
 }
 
@@ -135,9 +135,9 @@ fn a_batch_waits_for_the_frames_of_its_group_that_are_not_cached() {
     for barrier in barriers {
         let mut rig = Rig::new(2);
         let (index, term) = barrier(&mut rig);
-        let turn = rig.wal.start_turn().unwrap();
+        let wal_write = rig.wal.start_turn().unwrap();
         assert_eq!(rig.put(index, term, 10), 0);
-        rig.wal.turn_done(turn.turn);
+        rig.wal.turn_done(wal_write.turn);
         assert_eq!(rig.cached(term), index);
         assert!(rig.wal.can_wait());
     }

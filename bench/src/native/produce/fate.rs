@@ -27,12 +27,12 @@ impl Producer {
     pub(super) fn handle(&mut self, event: ClusterEvent<Vec<Sent>>) {
         let now_ns = self.run.clock.now_ns();
         match event {
-            ClusterEvent::Finished(Finished { kept, answer: None }) => {
+            ClusterEvent::Finished(Finished { kept, response: None }) => {
                 kept.into_iter().for_each(|sent| self.acknowledge(sent, now_ns));
             }
-            ClusterEvent::Finished(Finished { kept, answer: Some(mut answer) }) => {
-                match ProduceResponse::decode(&mut answer, PRODUCE_VERSION) {
-                    Ok(response) => self.answered(kept, &response, now_ns),
+            ClusterEvent::Finished(Finished { kept, response: Some(mut reply) }) => {
+                match ProduceResponse::decode(&mut reply, PRODUCE_VERSION) {
+                    Ok(response) => self.on_response(kept, &response, now_ns),
                     Err(error) => {
                         let reason = format!("cannot decode the Produce response: {error}");
                         kept.into_iter().for_each(|sent| self.retry(sent, &reason, now_ns));
@@ -45,18 +45,18 @@ impl Producer {
         }
     }
 
-    fn answered(&mut self, batches: Vec<Sent>, response: &ProduceResponse, now_ns: u64) {
-        let answers: Vec<_> = response.topics.iter().flat_map(|topic| &topic.partitions).collect();
+    fn on_response(&mut self, batches: Vec<Sent>, response: &ProduceResponse, now_ns: u64) {
+        let responses: Vec<_> = response.topics.iter().flat_map(|topic| &topic.partitions).collect();
         for (at, sent) in batches.into_iter().enumerate() {
-            let is_its = |answer: &&&ProducePartitionResponse| answer.index as usize == sent.partition;
+            let is_its = |reply: &&&ProducePartitionResponse| reply.index as usize == sent.partition;
             // Brokers normally list partitions in request order. Search the list only if the partition is not
             // at its expected position.
-            let in_order = answers.get(at).filter(is_its);
-            let Some(answer) = in_order.or_else(|| answers.iter().find(is_its)) else {
+            let in_order = responses.get(at).filter(is_its);
+            let Some(reply) = in_order.or_else(|| responses.iter().find(is_its)) else {
                 self.retry(sent, "the Produce response does not include the partition", now_ns);
                 continue;
             };
-            match answer.error {
+            match reply.error {
                 // A duplicate sequence number means that the retried batch is already stored.
                 ErrorCode::None | ErrorCode::DuplicateSequenceNumber => self.acknowledge(sent, now_ns),
                 error if error.retriable() => {
@@ -65,7 +65,7 @@ impl Producer {
                 }
                 error => {
                     let reason =
-                        answer.error_message.as_deref().map_or(String::new(), |text| format!(": {text}"));
+                        reply.error_message.as_deref().map_or(String::new(), |text| format!(": {text}"));
                     self.finish_in_flight(&sent);
                     self.queues[sent.partition].stop_numbering();
                     self.fail(&sent.batch.stamps, format!("{error}{reason}"), now_ns);

@@ -20,7 +20,7 @@ use chronik_wal::records::partition_of_key;
 use super::batch::{Batch, record_bytes};
 use super::cluster::Cluster;
 use super::partitioner::Sticky;
-use super::producer_id::{ProducerId, ask_producer_id};
+use super::producer_id::{ProducerId, request_producer_id};
 use super::queue::Queue;
 use super::request::{ACKS_ALL, Sent, acks, produce_request};
 use super::{NANOS_PER_MILLISECOND, PRODUCE_VERSION, SLEEP_NS_MAX};
@@ -105,7 +105,7 @@ pub fn start(
             let result = producer.produce();
             let outcome = producer.finish();
             run.producer_ended();
-            run.tell(Event::Done(result));
+            run.notify(Event::Done(result));
             outcome
         };
         spawn(format!("produce-{client}"), work)
@@ -117,7 +117,7 @@ pub fn start(
 pub fn connect(options: &Options, run: &Run, partitions: i32) -> Result<Connected> {
     let mut cluster = Cluster::connect(options, vec![Some(0); partitions as usize], &run.clock)?;
     let is_idempotent = options.validate && acks(options) == ACKS_ALL;
-    let producer_id = is_idempotent.then(|| ask_producer_id(&mut cluster, run)).transpose()?;
+    let producer_id = is_idempotent.then(|| request_producer_id(&mut cluster, run)).transpose()?;
     Ok((cluster, producer_id))
 }
 
@@ -163,7 +163,7 @@ impl Producer {
     /// Runs the event loop until the window is over and every message has completed or failed.
     fn produce(&mut self) -> Result<()> {
         loop {
-            self.turn()?;
+            self.step()?;
             if self.is_done() {
                 return Ok(());
             }
@@ -172,10 +172,10 @@ impl Producer {
     }
 
     /// Runs one loop iteration: handles responses and sends the batches that are due.
-    pub fn turn(&mut self) -> Result<()> {
+    pub fn step(&mut self) -> Result<()> {
         let now_ns = self.run.clock.now_ns();
         self.recorder.advance(now_ns);
-        self.cluster.turn(now_ns)?;
+        self.cluster.step(now_ns)?;
         while let Some(event) = self.cluster.next_event(now_ns) {
             self.handle(event);
         }
@@ -279,9 +279,9 @@ impl Producer {
         let channel = self.cluster.leader(partition)?;
         let is_due = queue.due_ns(linger_ns)? <= now_ns;
         let keeps_order = !self.options.validate || queue.in_flight_count == 0;
-        let has_room = self.cluster.in_flight_count(channel) < IN_FLIGHT_MAX
+        let has_capacity = self.cluster.in_flight_count(channel) < IN_FLIGHT_MAX
             && self.outgoing[channel].byte_count < REQUEST_BYTES_MAX;
-        (is_due && keeps_order && has_room).then_some(channel)
+        (is_due && keeps_order && has_capacity).then_some(channel)
     }
 
     fn take_batch(&mut self, partition: usize, channel: usize) -> Result<()> {
@@ -324,9 +324,9 @@ impl Producer {
         let linger_ns = self.linger_ns();
         let mut wake_ns = now_ns + SLEEP_NS_MAX;
         let open_bytes = self.listed.iter().map(|partition| self.queues[*partition].open_bytes()).max();
-        let room =
+        let capacity =
             (self.options.batch_size as usize).saturating_sub(open_bytes.unwrap_or(0)) / self.record_bytes;
-        if let Some(next_ns) = self.pacing.batch_due_ns(room as u64, linger_ns)
+        if let Some(next_ns) = self.pacing.batch_due_ns(capacity as u64, linger_ns)
             && self.free_tasks > 0
             && !self.has_ended()
         {

@@ -94,11 +94,12 @@ pub fn rows(then: &Recorded, now: &Recorded) -> Vec<Row> {
         row("broker memory", &|run| Some(run.broker?.resident_bytes as f64), memory),
         row("broker anonymous memory", &|run| Some(run.broker?.anonymous_bytes as f64), memory),
     ]);
-    let mut names: Vec<&str> = now.beside.iter().chain(&then.beside).map(|beside| &*beside.name).collect();
+    let mut names: Vec<&str> =
+        now.beside.iter().chain(&then.beside).map(|secondary| &*secondary.name).collect();
     let mut known = BTreeSet::new();
     names.retain(|name| known.insert(*name));
     for name in names {
-        let find = |run: &Recorded| run.beside.iter().find(|beside| beside.name == name).cloned();
+        let find = |run: &Recorded| run.beside.iter().find(|secondary| secondary.name == name).cloned();
         rows.push(more(&format!("{name}: {unit}"), &|run| Some(find(run)?.messages_per_second)));
         rows.extend(PERCENTILES.map(|(percentile, of)| {
             row(&format!("{name}: {percentile} (ms)"), &|run| latency(&find(run)?.latency, of), figure)

@@ -136,15 +136,15 @@ fn host_differences_are_listed_except_load_averages() {
 fn foreign_file_is_rejected_with_its_name() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("other.json");
-    let refusal = |text: &str| {
+    let rejection = |text: &str| {
         std::fs::write(&path, text).unwrap();
         format!("{:#}", Earlier::read(&path, Planned::Single(&options("produce"))).unwrap_err())
     };
     let mut without_mode = report();
     without_mode["settings"] = json!({});
     for text in ["", "[]", "{\"latency\": 1}", "{\"runs\": 1}", "a,b\n1,2\n", &without_mode.to_string()] {
-        let said = refusal(text);
-        assert!(said.contains("other.json: not a report that chronik-bench wrote"), "{said}");
+        let output = rejection(text);
+        assert!(output.contains("other.json: not a report that chronik-bench wrote"), "{output}");
     }
     std::fs::write(&path, report().to_string()).unwrap();
     Earlier::read(&path, Planned::Single(&options("produce"))).unwrap();
@@ -170,42 +170,45 @@ fn the_runs_of_a_scenario_are_compared_by_name() {
     };
     let runs = parse(&scenario, Planned::Scenario(&planned(&["large", "new"]))).unwrap();
     assert_eq!(runs.keys().collect::<Vec<_>>(), ["large", "small"]);
-    let said = |text: &[u8], planned: Planned<'_>| format!("{:#}", parse(text, planned).unwrap_err());
+    let output = |text: &[u8], planned: Planned<'_>| format!("{:#}", parse(text, planned).unwrap_err());
     let new = planned(&["new"]);
     assert!(
-        said(&scenario, Planned::Scenario(&new))
+        output(&scenario, Planned::Scenario(&new))
             .contains("none of this scenario's runs; it has large, small")
     );
     let mut other = planned(&["small"]);
-    assert!(said(&single, Planned::Scenario(&other)).contains("a single run"));
+    assert!(output(&single, Planned::Scenario(&other)).contains("a single run"));
     other[0].options = options("consume");
-    let text = said(&scenario, Planned::Scenario(&other));
+    let text = output(&scenario, Planned::Scenario(&other));
     assert!(
         text.contains("run \"small\": the earlier run used produce mode, but this run uses consume mode"),
         "{text}"
     );
-    assert!(said(&scenario, Planned::Single(&options("produce"))).contains("the runs of a scenario"));
+    assert!(output(&scenario, Planned::Single(&options("produce"))).contains("the runs of a scenario"));
 }
 
 #[test]
 fn a_run_of_another_mode_is_refused() {
     let text = report().to_string().into_bytes();
     parse(&text, Planned::Single(&options("produce"))).unwrap();
-    let said = parse(&text, Planned::Single(&options("end-to-end"))).unwrap_err().to_string();
-    assert!(said.contains("the earlier run used produce mode, but this run uses end-to-end mode"), "{said}");
+    let output = parse(&text, Planned::Single(&options("end-to-end"))).unwrap_err().to_string();
+    assert!(
+        output.contains("the earlier run used produce mode, but this run uses end-to-end mode"),
+        "{output}"
+    );
 }
 
 #[test]
 fn secondary_measurements_are_compared_by_name() {
-    let beside = |name: &str, rate: f64, p50_ms: f64| {
+    let secondary = |name: &str, rate: f64, p50_ms: f64| {
         json!({
             "name": name, "elapsed_seconds": 1.0, "messages": 5, "messages_per_second": rate,
             "megabytes_per_second": 1.0, "latency": latency(p50_ms)
         })
     };
     let (mut then, mut now) = (report(), report());
-    then["beside"] = json!([beside("acknowledged", 100.0, 4.0), beside("gone", 1.0, 1.0)]);
-    now["beside"] = json!([beside("acknowledged", 150.0, 2.0)]);
+    then["beside"] = json!([secondary("acknowledged", 100.0, 4.0), secondary("gone", 1.0, 1.0)]);
+    now["beside"] = json!([secondary("acknowledged", 150.0, 2.0)]);
     let comparison = compare(then, now);
     let row = |name: &str| comparison.rows.iter().find(|row| row.name == name).unwrap();
     assert_eq!(row("acknowledged: messages/s").texts(), ["100", "150", "1.50"]);

@@ -13,7 +13,7 @@ use serde_json::Value;
 use crate::cli::Options;
 use crate::report::compare::{Change, Comparison, age, flag_of, host_label, shown};
 use crate::report::figures::{bytes, figure, grouped};
-use crate::report::{Beside, Latency, Named, Report, charts, table};
+use crate::report::{Latency, Named, Report, Secondary, charts, table};
 
 const STYLE: &str = include_str!("../assets/page.css");
 /// Included first, so that errors in the main script are recorded too.
@@ -100,7 +100,7 @@ fn run(report: &Report, comparison: Option<&Comparison>, title: &str) -> Result<
             (pairs("Settings", entries(&settings, flag_of)))
             div {
                 (pairs("Result", result(report)))
-                @for beside in &report.beside { (pairs(&beside.name, of_beside(beside, table::unit(mode)))) }
+                @for secondary in &report.beside { (pairs(&secondary.name, of_secondary(secondary, table::unit(mode)))) }
                 @if let Some(rows) = broker(report) { (pairs("Broker", rows)) }
                 (validation(report))
                 (pairs("Host of chronik-bench", entries(&host, host_label)))
@@ -301,14 +301,14 @@ fn result(report: &Report) -> Vec<(String, String)> {
 }
 
 /// Returns the rows of a secondary measurement.
-fn of_beside(beside: &Beside, unit: &str) -> Vec<(String, String)> {
+fn of_secondary(secondary: &Secondary, unit: &str) -> Vec<(String, String)> {
     let mut rows = vec![
-        (unit.to_owned(), grouped(beside.messages)),
-        ("measurement duration".to_owned(), format!("{:.3} s", beside.elapsed_seconds)),
-        (format!("{unit}/s"), figure(beside.messages_per_second)),
-        ("MB/s".to_owned(), figure(beside.megabytes_per_second)),
+        (unit.to_owned(), grouped(secondary.messages)),
+        ("measurement duration".to_owned(), format!("{:.3} s", secondary.elapsed_seconds)),
+        (format!("{unit}/s"), figure(secondary.messages_per_second)),
+        ("MB/s".to_owned(), figure(secondary.megabytes_per_second)),
     ];
-    rows.extend(latencies(&beside.latency));
+    rows.extend(latencies(&secondary.latency));
     rows
 }
 

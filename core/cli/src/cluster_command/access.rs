@@ -55,7 +55,7 @@ mod tests {
         }
     }
 
-    fn refusal(outcome: Result<Access, Failure>) -> String {
+    fn rejection(outcome: Result<Access, Failure>) -> String {
         outcome.err().map(|failure| failure.to_string()).unwrap_or_default()
     }
 
@@ -83,7 +83,7 @@ mod tests {
 
     #[test]
     fn properties_errors_name_the_file_and_line() {
-        let missing = refusal(read(&args(None, Some(Path::new("/nowhere/a.properties"))), None));
+        let missing = rejection(read(&args(None, Some(Path::new("/nowhere/a.properties"))), None));
         assert!(
             missing.starts_with("cannot read the client properties file /nowhere/a.properties: "),
             "{missing}"
@@ -92,7 +92,7 @@ mod tests {
         let path = folder.path().join("a.properties");
         let wrong = |text: &str| {
             std::fs::write(&path, text).unwrap();
-            refusal(read(&args(None, Some(&path)), None))
+            rejection(read(&args(None, Some(&path)), None))
                 .replace(&format!("{}/", folder.path().display()), "")
         };
         let unknown = wrong("security.protocol=SSL\nssl.truststore.locaton=ca.pem\n");

@@ -65,7 +65,7 @@ impl Change {
             )));
         }
         let moves = plan::replicate(&view, topic, replicas);
-        self.carry_out(&moves)?;
+        self.execute(&moves)?;
         Ok(moves.len())
     }
 
@@ -81,7 +81,7 @@ impl Change {
                 break;
             }
             count += moves.len();
-            self.carry_out(&moves)?;
+            self.execute(&moves)?;
         }
         let text = format!(
             "node {node} is drained ({count} replicas moved); remove it with: cluster remove {node}\n"
@@ -143,7 +143,7 @@ impl Change {
             )));
         };
         if partition.target() != preferred.replicas {
-            self.carry_out(std::slice::from_ref(&preferred))?;
+            self.execute(std::slice::from_ref(&preferred))?;
         }
         self.elect(std::slice::from_ref(&preferred))?;
         let text = format!("{topic}-{index} is led by node {node}\n");
@@ -174,7 +174,7 @@ impl Change {
         }
         let view = self.view()?;
         let grown = plan::grow_internal(&view, INTERNAL_REPLICAS);
-        self.carry_out(&grown)?;
+        self.execute(&grown)?;
         let mut moved = grown.len();
         if rebalance {
             let view = self.view()?;
@@ -199,12 +199,12 @@ impl Change {
         }
         let request = UnregisterBrokerRequest::default().with_broker_id(BrokerId(node));
         loop {
-            let answer: UnregisterBrokerResponse = self.client.ask(ApiKey::UnregisterBroker, &request)?;
-            let gone = answer.error_code == ResponseError::BrokerIdNotRegistered.code();
-            if answer.error_code == 0 || gone {
+            let response: UnregisterBrokerResponse = self.client.ask(ApiKey::UnregisterBroker, &request)?;
+            let gone = response.error_code == ResponseError::BrokerIdNotRegistered.code();
+            if response.error_code == 0 || gone {
                 break;
             }
-            self.again(answer.error_code, answer.error_message.as_ref())?;
+            self.again(response.error_code, response.error_message.as_ref())?;
         }
         let what = format!("node {node} is still a member of the metadata quorum");
         self.wait_until(&what, |view| !view.nodes.contains_key(&node))?;
@@ -243,12 +243,12 @@ impl Change {
                 .with_timeout_ms(REQUEST_TIMEOUT_MS)
                 .with_voter_id(node);
             loop {
-                let answer: AddRaftVoterResponse = self.client.ask(ApiKey::AddRaftVoter, &request)?;
-                let is_one = answer.error_code == ResponseError::DuplicateVoter.code();
-                if answer.error_code == 0 || is_one {
+                let response: AddRaftVoterResponse = self.client.ask(ApiKey::AddRaftVoter, &request)?;
+                let is_one = response.error_code == ResponseError::DuplicateVoter.code();
+                if response.error_code == 0 || is_one {
                     break;
                 }
-                self.again(answer.error_code, answer.error_message.as_ref())?;
+                self.again(response.error_code, response.error_message.as_ref())?;
             }
         }
         let is_voter = |view: &View| {
@@ -261,7 +261,7 @@ impl Change {
 
     /// Moves replicas, then elects the preferred leaders. Returns the number of leaders changed.
     fn spread(&mut self, moves: &[Move]) -> Result<usize, Failure> {
-        self.carry_out(moves)?;
+        self.execute(moves)?;
         let view = self.view()?;
         let elsewhere = |partition: &&Partition| {
             let first = partition.replicas.first().copied();
@@ -282,17 +282,17 @@ impl Change {
     }
 
     /// Moves replicas in batches, and waits for each batch to complete.
-    fn carry_out(&mut self, moves: &[Move]) -> Result<(), Failure> {
+    fn execute(&mut self, moves: &[Move]) -> Result<(), Failure> {
         let mut done = 0;
         for some in moves.chunks(MOVES_AT_ONCE) {
             self.reassign(some)?;
-            let mut told = usize::MAX;
+            let mut printed_count = usize::MAX;
             loop {
                 let view = self.view()?;
                 let arrived = some.iter().filter(|one| has_arrived(&view, one)).count();
-                if arrived != told {
+                if arrived != printed_count {
                     progress(&format!("{} of {} partition(s) moved", done + arrived, moves.len()));
-                    told = arrived;
+                    printed_count = arrived;
                 }
                 if arrived == some.len() {
                     break;
@@ -332,13 +332,13 @@ impl Change {
 
     fn send_reassignment(&mut self, request: &AlterPartitionReassignmentsRequest) -> Result<(), Failure> {
         loop {
-            let answer: AlterPartitionReassignmentsResponse =
+            let response: AlterPartitionReassignmentsResponse =
                 self.client.ask(ApiKey::AlterPartitionReassignments, request)?;
-            if answer.error_code != 0 {
-                self.again(answer.error_code, answer.error_message.as_ref())?;
+            if response.error_code != 0 {
+                self.again(response.error_code, response.error_message.as_ref())?;
                 continue;
             }
-            let rows = answer.responses.iter().flat_map(|topic| {
+            let rows = response.responses.iter().flat_map(|topic| {
                 topic.partitions.iter().map(move |partition| (topic.name.to_string(), partition))
             });
             // A topic that has been deleted meanwhile has nothing left to move.
@@ -346,8 +346,8 @@ impl Change {
             let failed = rows.filter(|(_, row)| row.error_code != 0 && row.error_code != gone);
             let failed: Vec<String> = failed
                 .map(|(topic, row)| {
-                    let why = said(row.error_code, row.error_message.as_ref());
-                    format!("{topic}-{}: {why}", row.partition_index)
+                    let reason = said(row.error_code, row.error_message.as_ref());
+                    format!("{topic}-{}: {reason}", row.partition_index)
                 })
                 .collect();
             return match failed.first() {
@@ -371,12 +371,12 @@ impl Change {
             });
             let Some(first) = left.first() else { return Ok(()) };
             let name = format!("{}-{}", first.topic, first.index);
-            let why = self.request_elections(&left)?;
+            let reason = self.request_elections(&left)?;
             if !self.deadline.pause() {
                 return Err(Failure::NotInTime(format!(
                     "{} leader(s) have not changed, including {name}{}; timed out (--timeout)",
                     left.len(),
-                    why.map(|why| format!(" ({why})")).unwrap_or_default()
+                    reason.map(|reason| format!(" ({reason})")).unwrap_or_default()
                 )));
             }
         }
@@ -392,18 +392,18 @@ impl Change {
         let request = ElectLeadersRequest::default()
             .with_timeout_ms(REQUEST_TIMEOUT_MS)
             .with_topic_partitions(Some(topics.collect()));
-        let answer: ElectLeadersResponse = self.client.ask(ApiKey::ElectLeaders, &request)?;
-        if answer.error_code == ResponseError::ClusterAuthorizationFailed.code() {
+        let response: ElectLeadersResponse = self.client.ask(ApiKey::ElectLeaders, &request)?;
+        if response.error_code == ResponseError::ClusterAuthorizationFailed.code() {
             return Err(Failure::Refused(format!(
                 "no leader was changed: {}",
-                said(answer.error_code, None)
+                said(response.error_code, None)
             )));
         }
-        if answer.error_code != 0 {
-            return Ok(Some(error_name(answer.error_code)));
+        if response.error_code != 0 {
+            return Ok(Some(error_name(response.error_code)));
         }
         let not_needed = ResponseError::ElectionNotNeeded.code();
-        let rows = answer.replica_election_results.iter().flat_map(|topic| &topic.partition_result);
+        let rows = response.replica_election_results.iter().flat_map(|topic| &topic.partition_result);
         let failed = rows.filter(|row| row.error_code != 0 && row.error_code != not_needed);
         Ok(failed.map(|row| said(row.error_code, row.error_message.as_ref())).next())
     }

@@ -66,8 +66,8 @@ impl From<chronik_net_client::Error> for Failure {
         use chronik_net_client::Error;
         match error {
             Error::Unreachable(last) => Self::Unreachable(last),
-            Error::Refused(why) => Self::Refused(why),
-            Error::NotInTime(why) => Self::NotInTime(why),
+            Error::Refused(reason) => Self::Refused(reason),
+            Error::NotInTime(reason) => Self::NotInTime(reason),
             Error::UnreadableBatch { partition, .. } => {
                 Self::Refused(format!("{error}; skip it with --partition {partition} --from OFFSET"))
             }
@@ -93,7 +93,7 @@ pub struct Outcome {
     /// Output for `--json`.
     pub(crate) json: Value,
     /// Whether the command exits with status 0.
-    pub(crate) is_well: bool,
+    pub(crate) is_ok: bool,
 }
 
 impl Outcome {
@@ -102,9 +102,9 @@ impl Outcome {
         Self::new(text, json, true)
     }
 
-    /// Creates an outcome that exits with 0 if `is_well` is set, and otherwise with 1.
-    pub fn new(text: String, json: Value, is_well: bool) -> Self {
-        Self { text, json, is_well }
+    /// Creates an outcome that exits with 0 if `is_ok` is set, and otherwise with 1.
+    pub fn new(text: String, json: Value, is_ok: bool) -> Self {
+        Self { text, json, is_ok }
     }
 }
 
@@ -118,15 +118,15 @@ pub fn run(
     let outcome = match &args.command {
         ClusterCommand::Recover(arguments) => recover(arguments),
         ClusterCommand::Restore(arguments) => restore(args, arguments),
-        _ => carry_out(args),
+        _ => execute(args),
     };
     tell(args.client.json, outcome)
 }
 
 /// Prints a command's outcome or error, and returns the exit code.
 #[must_use]
-pub fn tell(as_json: bool, told: Result<Outcome, Failure>) -> ExitCode {
-    let told = told.and_then(|outcome| {
+pub fn tell(as_json: bool, result: Result<Outcome, Failure>) -> ExitCode {
+    let result = result.and_then(|outcome| {
         let mut out = io::stdout().lock();
         let written = match as_json {
             true => writeln!(out, "{}", printable_json(&format!("{:#}", outcome.json))),
@@ -134,12 +134,12 @@ pub fn tell(as_json: bool, told: Result<Outcome, Failure>) -> ExitCode {
         };
         // It is not an error if the reader closes standard output early, as `head` does.
         written.and_then(|()| out.flush()).or_else(unless_closed)?;
-        Ok(u8::from(!outcome.is_well))
+        Ok(u8::from(!outcome.is_ok))
     });
-    match told {
+    match result {
         Ok(code) => ExitCode::from(code),
         Err(failure) => {
-            let said = match as_json {
+            let output = match as_json {
                 true => writeln!(
                     io::stdout(),
                     "{}",
@@ -148,7 +148,7 @@ pub fn tell(as_json: bool, told: Result<Outcome, Failure>) -> ExitCode {
                 false => writeln!(io::stderr(), "chronik-server: {}", printable(&failure.to_string())),
             };
             // With the output closed, the message cannot be shown.
-            let _ = said;
+            let _ = output;
             ExitCode::from(failure.exit_code())
         }
     }
@@ -162,7 +162,7 @@ pub(crate) fn unless_closed(error: io::Error) -> io::Result<()> {
     }
 }
 
-fn carry_out(args: &ClusterArgs) -> Result<Outcome, Failure> {
+fn execute(args: &ClusterArgs) -> Result<Outcome, Failure> {
     let access = access::of(&args.client)?;
     let mut client = Client::new(&access);
     let view = match View::read(&mut client) {
@@ -173,16 +173,16 @@ fn carry_out(args: &ClusterArgs) -> Result<Outcome, Failure> {
     match &args.command {
         ClusterCommand::Status => Ok(status::status(&view, &Layout::read(&view, &access))),
         ClusterCommand::Health => {
-            let (view, answers) = status::settled(view, &access);
-            let conditions = status::conditions::read(&view, &answers, &access);
-            let certificates = status::certificates::ending(&view, &answers, &access);
+            let (view, responses) = status::query_until_agreed(view, &access);
+            let conditions = status::conditions::read(&view, &responses, &access);
+            let certificates = status::certificates::ending(&view, &responses, &access);
             let mut warnings = status::policy::warnings(&view, &status::policy::read(&view, &access));
-            let responding = answers.iter().filter(|(_, answer)| answer.is_ok()).map(|(node, _)| *node);
+            let responding = responses.iter().filter(|(_, response)| response.is_ok()).map(|(node, _)| *node);
             let stores = StoreView::read_from(&mut Brokers::new(access.clone()), Some(&[]), |node| {
                 responding.clone().any(|one| one == node)
             });
             warnings.extend(stores.iter().flat_map(StoreView::warnings));
-            Ok(status::health(&view, &answers, &conditions, certificates, warnings))
+            Ok(status::health(&view, &responses, &conditions, certificates, warnings))
         }
         // The user may not describe the cluster, so the view is incomplete. A plan based on it would be
         // wrong, and an empty plan would be reported as success.
@@ -204,7 +204,7 @@ fn not_open(args: &ClusterArgs, access: &Access, last: String) -> Result<Outcome
         ClusterCommand::Health => Ok(Outcome {
             text: reasons.iter().map(|reason| format!("{}\n", printable(reason))).collect(),
             json: json!({ "healthy": false, "problems": reasons }),
-            is_well: false,
+            is_ok: false,
         }),
         _ => Err(Failure::Refused(reasons.join("; "))),
     }

@@ -315,8 +315,8 @@ mod tests {
 
     #[test]
     fn node_is_a_voter_only_after_its_lost_incarnation_is_removed() {
-        let state = |id, heard_ms| {
-            ReplicaState::default().with_replica_id(BrokerId(id)).with_last_fetch_timestamp(heard_ms)
+        let state = |id, received_ms| {
+            ReplicaState::default().with_replica_id(BrokerId(id)).with_last_fetch_timestamp(received_ms)
         };
         let view = |voters: Vec<ReplicaState>, observers: Vec<ReplicaState>| {
             let row = PartitionRow::default().with_current_voters(voters).with_observers(observers);

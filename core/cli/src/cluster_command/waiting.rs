@@ -19,7 +19,7 @@ use serde_json::Value;
 /// Timeout for the admin endpoint, which responds within about a second even if a shard does not reply.
 const TIMEOUT: Duration = Duration::from_secs(3);
 /// Maximum response size. A typical response has a few hundred bytes.
-const ANSWER_BYTES_MAX: u64 = 1 << 20;
+const RESPONSE_BYTES_MAX: u64 = 1 << 20;
 
 /// Returns the reasons that the bootstrap nodes give for not serving clients yet. Nodes that are not running,
 /// or run on another machine, contribute none.
@@ -28,7 +28,7 @@ pub(super) fn reasons(access: &Access) -> Vec<String> {
     for kafka in access.bootstrap.split(',').map(str::trim) {
         let addresses = kafka.to_socket_addrs().into_iter().flatten();
         for admin in addresses.filter_map(admin_of) {
-            for reason in ask(admin, host_of(kafka), access).unwrap_or_default() {
+            for reason in query(admin, host_of(kafka), access).unwrap_or_default() {
                 let reason = match reason.contains("did not respond") {
                     true => format!(
                         "{kafka}: {reason}; check that node's disk and CPU, and ask another node with -b"
@@ -48,21 +48,21 @@ pub(super) fn reasons(access: &Access) -> Vec<String> {
 /// command that uses TLS therefore tries HTTPS first and falls back to HTTP; other commands try only HTTP.
 /// With HTTPS, the endpoint presents the node's certificate, which is valid for the host of the Kafka
 /// address.
-fn ask(admin: SocketAddr, host: &str, access: &Access) -> io::Result<Vec<String>> {
+fn query(admin: SocketAddr, host: &str, access: &Access) -> io::Result<Vec<String>> {
     let secured = access.tls.as_ref().map(|tls| {
         let transport = Transport::open(connect(admin)?, host, Some(tls))?;
         get(transport, "ready", host, &authorization(access))
     });
     match secured {
-        Some(Ok(answer)) => Ok(told(&answer)),
-        _ => Ok(told(&get(Transport::Plain(connect(admin)?), "ready", host, "")?)),
+        Some(Ok(response)) => Ok(conditions_in(&response)),
+        _ => Ok(conditions_in(&get(Transport::Plain(connect(admin)?), "ready", host, "")?)),
     }
 }
 
 /// Returns why a node is not live. An admin endpoint that uses HTTPS gives no reason.
-pub(crate) fn why_not_live(admin: SocketAddr) -> Option<String> {
+pub(crate) fn liveness_failure(admin: SocketAddr) -> Option<String> {
     match connect(admin).and_then(|stream| get(Transport::Plain(stream), "live", "localhost", "")) {
-        Ok(response) => told(&response).pop(),
+        Ok(response) => conditions_in(&response).pop(),
         Err(error) if error.kind() == io::ErrorKind::ConnectionReset => None,
         Err(error) => Some(format!("the admin endpoint {admin} does not respond: {error}")),
     }
@@ -79,11 +79,11 @@ fn get(mut stream: Transport, check: &str, host: &str, authorization: &str) -> i
     let request = format!("GET /health/{check} HTTP/1.1\r\nHost: {host}\r\n{authorization}\r\n");
     stream.write_all(request.as_bytes())?;
     stream.flush()?;
-    let mut answer = Vec::new();
-    match stream.take(ANSWER_BYTES_MAX).read_to_end(&mut answer) {
+    let mut response = Vec::new();
+    match stream.take(RESPONSE_BYTES_MAX).read_to_end(&mut response) {
         // Keep the response even if the connection ended without a TLS close_notify.
-        Err(error) if answer.is_empty() => Err(error),
-        _ => Ok(String::from_utf8_lossy(&answer).into_owned()),
+        Err(error) if response.is_empty() => Err(error),
+        _ => Ok(String::from_utf8_lossy(&response).into_owned()),
     }
 }
 
@@ -97,8 +97,8 @@ fn authorization(access: &Access) -> String {
     }
 }
 
-fn told(answer: &str) -> Vec<String> {
-    let body = answer.split_once("\r\n\r\n").map_or("", |(_, body)| body);
+fn conditions_in(response: &str) -> Vec<String> {
+    let body = response.split_once("\r\n\r\n").map_or("", |(_, body)| body);
     let body: Value = serde_json::from_str(body).unwrap_or_default();
     let reasons = body["reasons"].as_array().into_iter().flatten();
     reasons.filter_map(Value::as_str).map(str::to_owned).collect()

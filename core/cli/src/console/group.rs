@@ -24,10 +24,10 @@ use crate::console::args::{GroupArgs, GroupCommand};
 /// Runs one command.
 #[must_use]
 pub fn run(args: &GroupArgs) -> ExitCode {
-    tell(args.client.json, carry_out(args))
+    tell(args.client.json, execute(args))
 }
 
-fn carry_out(args: &GroupArgs) -> Result<Outcome, Failure> {
+fn execute(args: &GroupArgs) -> Result<Outcome, Failure> {
     let mut brokers = Brokers::new(access::of(&args.client)?);
     match &args.command {
         GroupCommand::List => list(&mut brokers),
@@ -42,22 +42,22 @@ fn list(brokers: &mut Brokers) -> Result<Outcome, Failure> {
     let mut groups = BTreeMap::new();
     let mut silent = Vec::new();
     for node in brokers.nodes()? {
-        let answer =
+        let response =
             brokers.ask::<_, ListGroupsResponse>(node, ApiKey::ListGroups, &ListGroupsRequest::default());
-        match answer {
-            Ok(answer) if answer.error_code == 0 => {
-                groups.extend(answer.groups.into_iter().map(|group| (group.group_id.to_string(), group)));
+        match response {
+            Ok(response) if response.error_code == 0 => {
+                groups.extend(response.groups.into_iter().map(|group| (group.group_id.to_string(), group)));
             }
-            Ok(answer) => silent.push(format!("node {node}: {}", said(answer.error_code, None))),
+            Ok(response) => silent.push(format!("node {node}: {}", said(response.error_code, None))),
             Err(error) => silent.push(format!("node {node}: {error}")),
         }
     }
-    silent.iter().for_each(|why| progress(&format!("groups may be missing; {why}")));
+    silent.iter().for_each(|reason| progress(&format!("groups may be missing; {reason}")));
     let groups: Vec<_> = groups.into_values().collect();
     if groups.is_empty() && silent.is_empty() {
         progress("there is no group yet; consumers create them");
     }
-    Ok(Outcome { is_well: silent.is_empty(), ..listed(&groups) })
+    Ok(Outcome { is_ok: silent.is_empty(), ..listed(&groups) })
 }
 
 fn describe(brokers: &mut Brokers, groups: &[String]) -> Result<Outcome, Failure> {
@@ -81,8 +81,8 @@ fn describe(brokers: &mut Brokers, groups: &[String]) -> Result<Outcome, Failure
         if !text.is_empty() {
             text.push('\n');
         }
-        let (told, value) = described(name, &group, &ends);
-        text.push_str(&told);
+        let (output, value) = described(name, &group, &ends);
+        text.push_str(&output);
         json.push(value);
     }
     Ok(Outcome::done(text, json!({ "groups": json })))
@@ -132,8 +132,8 @@ fn reset(
     let mut json = Vec::new();
     for (partition @ (topic, index), offset) in &offsets {
         let before = committed.get(partition);
-        let told = before.map_or_else(|| "-".to_owned(), ToString::to_string);
-        rows.push(vec![topic.clone(), index.to_string(), told, offset.to_string()]);
+        let output = before.map_or_else(|| "-".to_owned(), ToString::to_string);
+        rows.push(vec![topic.clone(), index.to_string(), output, offset.to_string()]);
         json.push(json!({ "topic": topic, "partition": index, "from": before, "to": offset }));
     }
     if !dry_run {
@@ -149,9 +149,9 @@ fn reset(
 }
 
 fn delete(brokers: &mut Brokers, groups: &[String]) -> Result<Outcome, Failure> {
-    let (mut deleted, mut refused) = (Vec::new(), Vec::<Value>::new());
+    let (mut deleted, mut rejected) = (Vec::new(), Vec::<Value>::new());
     for name in groups {
-        let why = match ResponseError::try_from_code(Coordinator::new(name).delete(brokers)?) {
+        let reason = match ResponseError::try_from_code(Coordinator::new(name).delete(brokers)?) {
             None => {
                 deleted.push(name);
                 continue;
@@ -160,10 +160,10 @@ fn delete(brokers: &mut Brokers, groups: &[String]) -> Result<Outcome, Failure> 
             Some(ResponseError::NonEmptyGroup) => "it has members: stop them first".to_owned(),
             Some(error) => said(error.code(), None),
         };
-        progress(&format!("cannot delete group '{name}': {why}"));
-        refused.push(json!({ "group": name, "reason": why }));
+        progress(&format!("cannot delete group '{name}': {reason}"));
+        rejected.push(json!({ "group": name, "reason": reason }));
     }
     let text = deleted.iter().map(|name| format!("group {} is deleted\n", printable(name))).collect();
-    let is_well = refused.is_empty();
-    Ok(Outcome { text, json: json!({ "deleted": deleted, "refused": refused }), is_well })
+    let is_ok = rejected.is_empty();
+    Ok(Outcome { text, json: json!({ "deleted": deleted, "refused": rejected }), is_ok })
 }

@@ -32,7 +32,7 @@ pub(super) fn described(name: &str, group: &Group, ends: &BTreeMap<TopicPartitio
     let mut partitions: BTreeMap<&TopicPartition, Option<i64>> =
         readers.keys().map(|key| (key, None)).collect();
     partitions.extend(committed.iter().map(|(partition, offset)| (partition, Some(*offset))));
-    let told = |number: Option<i64>| number.map_or_else(|| "-".to_owned(), |number| number.to_string());
+    let formatted = |number: Option<i64>| number.map_or_else(|| "-".to_owned(), |number| number.to_string());
     let (mut rows, mut json) = (Vec::new(), Vec::new());
     for (partition, offset) in partitions {
         let end = ends.get(partition).copied();
@@ -44,9 +44,9 @@ pub(super) fn described(name: &str, group: &Group, ends: &BTreeMap<TopicPartitio
         rows.push(vec![
             topic.clone(),
             index.to_string(),
-            told(offset),
-            told(end),
-            told(lag),
+            formatted(offset),
+            formatted(end),
+            formatted(lag),
             who.unwrap_or_else(|| "-".to_owned()),
         ]);
         json.push(json!({
@@ -103,13 +103,13 @@ mod tests {
         let ends = BTreeMap::from([(at(0), 9)]);
         let group = Group { description: group, offsets: vec![(at(0), 4), (at(1), 5)], ..Group::default() };
         let (text, json) = described("g", &group, &ends);
-        let told = "\
+        let formatted = "\
             group g: Stable, 1 member(s)\n\
             TOPIC  PARTITION  COMMITTED  END  LAG  CONSUMER\n\
             t      0          4          9    5    reader/127.0.0.1\n\
             t      1          5          -    -    -\n\
             t      2          -          -    -    reader/127.0.0.1\n";
-        assert_eq!(text, told);
+        assert_eq!(text, formatted);
         assert_eq!(json["partitions"][0]["lag"], 5);
     }
 }

@@ -94,7 +94,7 @@ impl Scrub<'_> {
         if !brokers.nodes()?.contains(&node) {
             return Err(Failure::Refused("it is down".to_owned()));
         }
-        let mut ask = |request: DescribeLogDirsRequest| {
+        let mut query = |request: DescribeLogDirsRequest| {
             let response: DescribeLogDirsResponse = brokers
                 .ask(node, ApiKey::DescribeLogDirs, &request)
                 .map_err(|error| Failure::Refused(error.to_string()))?;
@@ -107,7 +107,7 @@ impl Scrub<'_> {
         let selected = DescribableLogDirTopic::default()
             .with_topic(topic_name(self.topic))
             .with_partitions(partitions.to_vec());
-        let sizes = ask(DescribeLogDirsRequest::default().with_topics(Some(vec![selected])))?;
+        let sizes = query(DescribeLogDirsRequest::default().with_topics(Some(vec![selected])))?;
         let rows =
             sizes.results.iter().flat_map(|directory| &directory.topics).flat_map(|topic| &topic.partitions);
         self.total_bytes
@@ -117,9 +117,11 @@ impl Scrub<'_> {
             let (mut from, mut end) = (0, i64::MAX);
             while from < end {
                 let field = json!([self.topic, partition, from]).to_string().into();
-                let response = ask(DescribeLogDirsRequest::default()
-                    .with_topics(Some(Vec::new()))
-                    .with_unknown_tagged_field(tags::SCRUB, field))?;
+                let response = query(
+                    DescribeLogDirsRequest::default()
+                        .with_topics(Some(Vec::new()))
+                        .with_unknown_tagged_field(tags::SCRUB, field),
+                )?;
                 let progress = response
                     .unknown_tagged_fields
                     .get(&tags::SCRUB)

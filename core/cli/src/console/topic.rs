@@ -40,10 +40,10 @@ const DELETE: i8 = 1;
 /// Runs one command.
 #[must_use]
 pub fn run(args: &TopicArgs) -> ExitCode {
-    tell(args.client.json, carry_out(args))
+    tell(args.client.json, execute(args))
 }
 
-fn carry_out(args: &TopicArgs) -> Result<Outcome, Failure> {
+fn execute(args: &TopicArgs) -> Result<Outcome, Failure> {
     let mut brokers = Brokers::new(access::of(&args.client)?);
     match &args.command {
         TopicCommand::Create { topic, partitions, replicas, config: configs, if_not_exists } => {
@@ -93,12 +93,12 @@ fn create(
     if_not_exists: bool,
 ) -> Result<Outcome, Failure> {
     let request = CreateTopicsRequest::default().with_topics(vec![new]).with_timeout_ms(REQUEST_TIMEOUT_MS);
-    let answer: CreateTopicsResponse = brokers.client.ask(ApiKey::CreateTopics, &request)?;
-    let Some(row) = answer.topics.first() else { return Err(missing_from_response(topic)) };
+    let response: CreateTopicsResponse = brokers.client.ask(ApiKey::CreateTopics, &request)?;
+    let Some(row) = response.topics.first() else { return Err(missing_from_response(topic)) };
     let is_there = row.error_code == ResponseError::TopicAlreadyExists.code();
     if row.error_code != 0 && !(is_there && if_not_exists) {
-        let why = said(row.error_code, row.error_message.as_ref());
-        return Err(Failure::Refused(format!("cannot create topic '{topic}': {why}")));
+        let reason = said(row.error_code, row.error_message.as_ref());
+        return Err(Failure::Refused(format!("cannot create topic '{topic}': {reason}")));
     }
     let partitions = wait_for_leaders(brokers, topic, 1)?;
     let verb = if is_there { "already exists" } else { "was created" };
@@ -141,10 +141,10 @@ fn alter_configs(
         .with_resource_name(text(topic))
         .with_configs(set.chain(reset).collect());
     let request = IncrementalAlterConfigsRequest::default().with_resources(vec![resource]);
-    let answer: IncrementalAlterConfigsResponse =
+    let response: IncrementalAlterConfigsResponse =
         brokers.client.ask(ApiKey::IncrementalAlterConfigs, &request)?;
-    let Some(row) = answer.responses.first() else { return Err(missing_from_response(topic)) };
-    unless_refused(topic, row.error_code, row.error_message.as_ref())
+    let Some(row) = response.responses.first() else { return Err(missing_from_response(topic)) };
+    check_error(topic, row.error_code, row.error_message.as_ref())
 }
 
 fn add_partitions(brokers: &mut Brokers, topic: &str, count: i32) -> Result<(), Failure> {
@@ -154,9 +154,9 @@ fn add_partitions(brokers: &mut Brokers, topic: &str, count: i32) -> Result<(), 
         .with_assignments(None);
     let request =
         CreatePartitionsRequest::default().with_topics(vec![wanted]).with_timeout_ms(REQUEST_TIMEOUT_MS);
-    let answer: CreatePartitionsResponse = brokers.client.ask(ApiKey::CreatePartitions, &request)?;
-    let Some(row) = answer.results.first() else { return Err(missing_from_response(topic)) };
-    unless_refused(topic, row.error_code, row.error_message.as_ref())?;
+    let response: CreatePartitionsResponse = brokers.client.ask(ApiKey::CreatePartitions, &request)?;
+    let Some(row) = response.results.first() else { return Err(missing_from_response(topic)) };
+    check_error(topic, row.error_code, row.error_message.as_ref())?;
     wait_for_leaders(brokers, topic, usize::try_from(count).unwrap_or(0))?;
     Ok(())
 }
@@ -166,7 +166,7 @@ fn replicate(access: &Access, topic: &str, count: u16, timeout_secs: u64) -> Res
     Ok(())
 }
 
-fn unless_refused(topic: &str, code: i16, message: Option<&StrBytes>) -> Result<(), Failure> {
+fn check_error(topic: &str, code: i16, message: Option<&StrBytes>) -> Result<(), Failure> {
     match code {
         0 => Ok(()),
         _ => Err(Failure::Refused(format!("cannot alter topic '{topic}': {}", said(code, message)))),
@@ -182,23 +182,23 @@ fn delete(brokers: &mut Brokers, topics: &[String], if_exists: bool) -> Result<O
     let request = DeleteTopicsRequest::default()
         .with_topics(topics.iter().map(named).collect())
         .with_timeout_ms(REQUEST_TIMEOUT_MS);
-    let answer: DeleteTopicsResponse = brokers.client.ask(ApiKey::DeleteTopics, &request)?;
-    let (mut deleted, mut refused) = (Vec::new(), Vec::<Value>::new());
-    for row in &answer.responses {
+    let response: DeleteTopicsResponse = brokers.client.ask(ApiKey::DeleteTopics, &request)?;
+    let (mut deleted, mut rejected) = (Vec::new(), Vec::<Value>::new());
+    for row in &response.responses {
         let name = row.name.as_ref().map(|name| name.to_string()).unwrap_or_default();
         let is_gone = row.error_code == ResponseError::UnknownTopicOrPartition.code();
         if row.error_code == 0 {
             deleted.push(name);
         } else if !(is_gone && if_exists) {
-            let why = match is_gone {
+            let reason = match is_gone {
                 true => "there is no such topic".to_owned(),
                 false => said(row.error_code, row.error_message.as_ref()),
             };
-            progress(&format!("cannot delete topic '{name}': {why}"));
-            refused.push(json!({ "topic": name, "reason": why }));
+            progress(&format!("cannot delete topic '{name}': {reason}"));
+            rejected.push(json!({ "topic": name, "reason": reason }));
         }
     }
     let text = deleted.iter().map(|name| format!("topic {name} is deleted\n")).collect();
-    let is_well = refused.is_empty();
-    Ok(Outcome { text, json: json!({ "deleted": deleted, "refused": refused }), is_well })
+    let is_ok = rejected.is_empty();
+    Ok(Outcome { text, json: json!({ "deleted": deleted, "refused": rejected }), is_ok })
 }

@@ -89,8 +89,8 @@ pub(super) fn describe(brokers: &mut Brokers, topics: &[String]) -> Result<Outco
         }
         // Sizes need DESCRIBE permission on the cluster, which the rest of this command does not.
         let stores = StoreView::read(brokers, Some(&[(topic, led)])).unwrap_or_default();
-        let (told, value) = described(topic, &partitions, &configs, &extents, &stores);
-        text.push_str(&told);
+        let (output, value) = described(topic, &partitions, &configs, &extents, &stores);
+        text.push_str(&output);
         json.push(value);
     }
     Ok(Outcome::done(text, json!({ "topics": json })))
@@ -103,11 +103,11 @@ fn configs(brokers: &mut Brokers, topic: &str) -> Result<BTreeMap<String, String
         .with_resource_name(StrBytes::from_string(topic.to_owned()))
         .with_configuration_keys(None);
     let request = DescribeConfigsRequest::default().with_resources(vec![resource]);
-    let answer: DescribeConfigsResponse = brokers.client.ask(ApiKey::DescribeConfigs, &request)?;
-    let rows = answer.results.iter();
+    let response: DescribeConfigsResponse = brokers.client.ask(ApiKey::DescribeConfigs, &request)?;
+    let rows = response.results.iter();
     if let Some(row) = rows.clone().find(|row| row.error_code != 0) {
-        let why = said(row.error_code, row.error_message.as_ref());
-        return Err(Failure::Refused(format!("topic '{topic}': {why}")));
+        let reason = said(row.error_code, row.error_message.as_ref());
+        return Err(Failure::Refused(format!("topic '{topic}': {reason}")));
     }
     let own = rows.flat_map(|row| &row.configs).filter(|config| config.config_source == SET_ON_TOPIC);
     let value = |value: &Option<StrBytes>| value.as_ref().map(ToString::to_string).unwrap_or_default();
@@ -192,13 +192,13 @@ mod tests {
         let configs = BTreeMap::from([("retention.ms".to_owned(), "5".to_owned())]);
         let extents = BTreeMap::from([(0, Extent { start: 3, end: 9 })]);
         let (text, json) = described("a", &[&led, &lost], &configs, &extents, &StoreView::default());
-        let told = "\
+        let output = "\
             topic a: 2 partition(s)\n\
             config retention.ms=5\n\
             PARTITION  LEADER  REPLICAS  ISR  FIRST  END\n\
             0          1       1,2       1,2  3      9\n\
             1          none    1,2            -      -\n";
-        assert_eq!(text, told);
+        assert_eq!(text, output);
         assert_eq!(json["partitions"][0]["end_offset"], 9);
         assert_eq!(json["partitions"][1]["end_offset"], Value::Null);
     }

@@ -62,8 +62,8 @@ mod tests {
 
     #[test]
     fn failed_write_leaves_nothing_behind() {
-        let place = tempfile::tempdir().unwrap();
-        let root = place.path().join("a/b");
+        let directory = tempfile::tempdir().unwrap();
+        let root = directory.path().join("a/b");
         let file = |name: &str| (PathBuf::from(name), "text".to_owned());
         write(&root, &[file("one"), file("c/two")]).unwrap();
         let mode = |path: &str| fs::metadata(root.join(path)).unwrap().permissions().mode() & 0o777;

@@ -21,25 +21,25 @@ pub(super) fn obtain(args: &PasswordArgs, user: &str) -> Result<String, String> 
         _ if args.generate => Ok(random_text()),
         Some(path) if path == Path::new("-") => first_line(io::stdin().lock(), "standard input"),
         Some(path) => {
-            let place = path.display().to_string();
-            let text =
-                file::read(path, Latin1::Nowhere).map_err(|error| format!("cannot read {place}: {error}"))?;
-            first_line(text.as_bytes(), &place)
+            let location = path.display().to_string();
+            let text = file::read(path, Latin1::Nowhere)
+                .map_err(|error| format!("cannot read {location}: {error}"))?;
+            first_line(text.as_bytes(), &location)
         }
-        None => Terminal::open()?.ask_twice(user),
+        None => Terminal::open()?.prompt_twice(user),
     }
 }
 
-fn first_line(input: impl BufRead, place: &str) -> Result<String, String> {
+fn first_line(input: impl BufRead, location: &str) -> Result<String, String> {
     let mut line = Vec::new();
     let read = input.take(BYTES_MAX + 1).read_until(b'\n', &mut line);
-    read.map_err(|error| format!("cannot read {place}: {error}"))?;
+    read.map_err(|error| format!("cannot read {location}: {error}"))?;
     if line.len() as u64 > BYTES_MAX {
-        return Err(format!("{place} begins with a line that is too long for a password"));
+        return Err(format!("{location} begins with a line that is too long for a password"));
     }
-    let line = String::from_utf8(line).map_err(|_| format!("{place} is not valid UTF-8"))?;
+    let line = String::from_utf8(line).map_err(|_| format!("{location} is not valid UTF-8"))?;
     match line.trim_start_matches('\u{feff}').trim_end_matches(['\r', '\n']) {
-        "" => Err(format!("{place} begins with an empty line instead of a password")),
+        "" => Err(format!("{location} begins with an empty line instead of a password")),
         password => Ok(password.to_owned()),
     }
 }
@@ -56,18 +56,18 @@ impl Terminal {
         })
     }
 
-    fn ask_twice(&self, user: &str) -> Result<String, String> {
-        let password = self.ask(&format!("Password for {}: ", printable(user)))?;
-        match self.ask("Repeat the password: ")? == password {
+    fn prompt_twice(&self, user: &str) -> Result<String, String> {
+        let password = self.prompt(&format!("Password for {}: ", printable(user)))?;
+        match self.prompt("Repeat the password: ")? == password {
             true => Ok(password),
             false => Err("the two passwords differ: nothing was changed".to_owned()),
         }
     }
 
-    fn ask(&self, question: &str) -> Result<String, String> {
+    fn prompt(&self, request: &str) -> Result<String, String> {
         let failed = |error: io::Error| format!("cannot prompt on the terminal: {error}");
         let _quiet = Quiet::begin(&self.0).map_err(failed)?;
-        (&self.0).write_all(question.as_bytes()).map_err(failed)?;
+        (&self.0).write_all(request.as_bytes()).map_err(failed)?;
         let line = first_line(BufReader::new(&self.0), "the terminal");
         // Echo is off, so the newline that the user typed was not shown.
         (&self.0).write_all(b"\n").map_err(failed)?;

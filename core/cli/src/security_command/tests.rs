@@ -38,16 +38,16 @@ enum Word {
 }
 
 /// Responds as a cluster with the user `alice` and one ACL for her. Any new password must be `pencil`.
-fn answer(api: ApiKey, version: i16, body: &mut Bytes) -> BytesMut {
+fn respond(api: ApiKey, version: i16, body: &mut Bytes) -> BytesMut {
     let alice = StrBytes::from_static_str("alice");
     match api {
         ApiKey::DescribeUserScramCredentials => {
-            let asked = DescribeUserScramCredentialsRequest::decode(body, version).unwrap().users;
-            let way = CredentialInfo::default().with_mechanism(1).with_iterations(4096);
+            let requested = DescribeUserScramCredentialsRequest::decode(body, version).unwrap().users;
+            let credential = CredentialInfo::default().with_mechanism(1).with_iterations(4096);
             let known = DescribeUserScramCredentialsResult::default()
                 .with_user(alice.clone())
-                .with_credential_infos(vec![way]);
-            let row = match asked.and_then(|asked| asked.into_iter().next()) {
+                .with_credential_infos(vec![credential]);
+            let row = match requested.and_then(|requested| requested.into_iter().next()) {
                 Some(user) if user.name != alice => {
                     DescribeUserScramCredentialsResult::default().with_user(user.name).with_error_code(91)
                 }
@@ -74,9 +74,9 @@ fn answer(api: ApiKey, version: i16, body: &mut Bytes) -> BytesMut {
         }
         ApiKey::CreateAcls => {
             let request = CreateAclsRequest::decode(body, version).unwrap();
-            let refused = |name: &str| if name == "secret" { 31 } else { 0 };
+            let rejected = |name: &str| if name == "secret" { 31 } else { 0 };
             let row = |one: &kafka_protocol::messages::create_acls_request::AclCreation| {
-                AclCreationResult::default().with_error_code(refused(&one.resource_name))
+                AclCreationResult::default().with_error_code(rejected(&one.resource_name))
             };
             encoded(
                 &CreateAclsResponse::default().with_results(request.creations.iter().map(row).collect()),
@@ -117,16 +117,16 @@ fn answer(api: ApiKey, version: i16, body: &mut Bytes) -> BytesMut {
     }
 }
 
-struct Place {
+struct Fixture {
     folder: tempfile::TempDir,
 }
 
-impl Place {
+impl Fixture {
     /// Starts a node and writes the files needed to connect to it.
     fn new() -> Self {
-        let node = Node::start(SecurityRequirements::new(Protocol::SaslSsl), answer);
-        let place = Self { folder: tempfile::tempdir().unwrap() };
-        place.write(
+        let node = Node::start(SecurityRequirements::new(Protocol::SaslSsl), respond);
+        let directory = Self { folder: tempfile::tempdir().unwrap() };
+        directory.write(
             "admin.properties",
             &format!(
                 "bootstrap.servers={}\nsecurity.protocol=SASL_SSL\nsasl.mechanism=SCRAM-SHA-512\n\
@@ -137,8 +137,8 @@ impl Place {
                 node.trust()
             ),
         );
-        place.write("password", "pencil\n");
-        place
+        directory.write("password", "pencil\n");
+        directory
     }
 
     fn write(&self, name: &str, text: &str) {
@@ -153,85 +153,86 @@ impl Place {
             None => word.to_owned(),
         });
         match Line::try_parse_from(words).unwrap_or_else(|error| panic!("{error}")).command {
-            Word::User(args) => super::user::carry_out(&args),
-            Word::Acl(args) => super::acl::carry_out(&args),
+            Word::User(args) => super::user::execute(&args),
+            Word::Acl(args) => super::acl::execute(&args),
         }
     }
 
-    fn told(&self, line: &str) -> String {
+    fn output(&self, line: &str) -> String {
         self.run(line).unwrap_or_else(|failure| panic!("{line}: {failure}")).text
     }
 
-    fn refusal(&self, line: &str) -> String {
+    fn rejection(&self, line: &str) -> String {
         self.run(line).unwrap_err().to_string()
     }
 }
 
 #[test]
 fn users_are_created_changed_and_deleted() {
-    let place = Place::new();
+    let directory = Fixture::new();
     assert_eq!(
-        place.told(
+        directory.output(
             "user add bob --password-file @password --mechanism scram-sha-256 --mechanism SCRAM-SHA-512"
         ),
         "user bob was created (SCRAM-SHA-256, SCRAM-SHA-512)\n"
     );
-    place.told("user add carol --password-file @password --write-config @carol.properties");
-    let carol = std::fs::read_to_string(place.folder.path().join("carol.properties")).unwrap();
-    let admin = std::fs::read_to_string(place.folder.path().join("admin.properties")).unwrap();
+    directory.output("user add carol --password-file @password --write-config @carol.properties");
+    let carol = std::fs::read_to_string(directory.folder.path().join("carol.properties")).unwrap();
+    let admin = std::fs::read_to_string(directory.folder.path().join("admin.properties")).unwrap();
     let [carol, admin] = [carol, admin].map(|text| ClientSecurity::from_properties(&text).unwrap());
     let login = |security: &ClientSecurity| match &security.login {
         Some(ClientLogin::Password { user, password, .. }) => [user.clone(), password.clone()],
         other => panic!("{other:?}"),
     };
     assert_eq!((login(&carol), &carol.trusted), (["carol", "pencil"].map(str::to_owned), &admin.trusted));
-    let there = place.refusal("user add dave --generate --write-config @carol.properties");
+    let there = directory.rejection("user add dave --generate --write-config @carol.properties");
     assert!(there.ends_with("carol.properties already exists and was not overwritten"), "{there}");
-    let taken = place.refusal("user add alice --password-file @password --mechanism SCRAM-SHA-256");
+    let taken = directory.rejection("user add alice --password-file @password --mechanism SCRAM-SHA-256");
     assert!(taken.contains("already has a password for SCRAM-SHA-256"), "{taken}");
     assert_eq!(
-        place.told("user passwd alice --password-file @password"),
+        directory.output("user passwd alice --password-file @password"),
         "user alice has a new password (SCRAM-SHA-256)\n",
         "only the user's existing mechanisms change"
     );
-    assert!(place.refusal("user passwd bob --generate").contains("there is no user 'bob'"));
-    let deleted = place.run("user delete alice").unwrap();
+    assert!(directory.rejection("user passwd bob --generate").contains("there is no user 'bob'"));
+    let deleted = directory.run("user delete alice").unwrap();
     assert_eq!((deleted.text.as_str(), &deleted.json["rules_left"]), ("user alice is deleted\n", &1.into()));
     assert!(
-        place
-            .refusal("user delete alice --mechanism SCRAM-SHA-512")
+        directory
+            .rejection("user delete alice --mechanism SCRAM-SHA-512")
             .contains("no password for SCRAM-SHA-512")
     );
-    let list = place.run("user list").unwrap();
+    let list = directory.run("user list").unwrap();
     assert!(list.text.contains("alice  SCRAM-SHA-256"), "{}", list.text);
     assert_eq!(list.json["users"][0]["mechanisms"][0]["iterations"], 4096);
     for (name, problem) in [("User:bob", "given as 'bob'"), ("jürgen", "ASCII")] {
-        let error = place.refusal(&format!("user add {name} --generate"));
+        let error = directory.rejection(&format!("user add {name} --generate"));
         assert!(error.contains(problem), "{error}");
     }
 }
 
 #[test]
 fn acls_are_added_listed_and_deleted() {
-    let place = Place::new();
-    let added = place.run("acl add --allow-principal User:bob --producer --topic orders").unwrap();
-    assert!(added.is_well && added.json["added"].as_array().is_some_and(|added| added.len() == 3));
-    let partly =
-        place.run("acl add --allow-principal User:bob --operation Read --topic a --topic secret").unwrap();
+    let directory = Fixture::new();
+    let added = directory.run("acl add --allow-principal User:bob --producer --topic orders").unwrap();
+    assert!(added.is_ok && added.json["added"].as_array().is_some_and(|added| added.len() == 3));
+    let partly = directory
+        .run("acl add --allow-principal User:bob --operation Read --topic a --topic secret")
+        .unwrap();
     assert!(
-        !partly.is_well && partly.text.contains(" a ") && !partly.text.contains("secret"),
+        !partly.is_ok && partly.text.contains(" a ") && !partly.text.contains("secret"),
         "{}",
         partly.text
     );
-    let why = partly.json["refused"][0]["reason"].as_str().unwrap_or_default();
-    assert!(why.contains("requires Alter on the cluster"), "{why}");
-    let list = place.run("acl list --principal User:alice").unwrap();
+    let reason = partly.json["refused"][0]["reason"].as_str().unwrap_or_default();
+    assert!(reason.contains("requires Alter on the cluster"), "{reason}");
+    let list = directory.run("acl list --principal User:alice").unwrap();
     assert_eq!(list.json["acls"][0]["name"], "orders");
     assert!(
         list.text.contains("User:alice  ALLOW       READ       TOPIC     LITERAL  orders  *"),
         "{}",
         list.text
     );
-    assert_eq!(place.told("acl list --principal User:bob"), "");
-    assert!(place.told("acl delete --principal User:alice").starts_with("deleted:\nPRINCIPAL"));
+    assert_eq!(directory.output("acl list --principal User:bob"), "");
+    assert!(directory.output("acl delete --principal User:alice").starts_with("deleted:\nPRINCIPAL"));
 }

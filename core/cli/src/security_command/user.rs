@@ -38,30 +38,30 @@ pub(super) const ITERATIONS: u32 = 8192;
 const CHANGED: &str = "has a new password";
 
 /// A user's SCRAM mechanisms, each with its iteration count.
-type Ways = BTreeMap<Mechanism, i32>;
+type Mechanisms = BTreeMap<Mechanism, i32>;
 
 /// Runs one command.
 #[must_use]
 pub fn run(args: &UserArgs) -> ExitCode {
-    tell(args.client.json, carry_out(args))
+    tell(args.client.json, execute(args))
 }
 
-pub(super) fn carry_out(args: &UserArgs) -> Result<Outcome, Failure> {
+pub(super) fn execute(args: &UserArgs) -> Result<Outcome, Failure> {
     let access = access::of(&args.client)?;
     let mut client = Client::new(&access);
     match &args.command {
         UserCommand::Add { name, mechanism, password } => {
             check_name(name)?;
-            let known = ways(&mut client, name)?;
+            let known = mechanisms_of(&mut client, name)?;
             if let Some(taken) = mechanism.iter().find(|mechanism| known.contains_key(mechanism)) {
-                let why =
+                let reason =
                     format!("user '{name}' already has a password for {taken}; change it with user passwd");
-                return Err(Failure::Refused(why));
+                return Err(Failure::Refused(reason));
             }
             store(&mut client, &access, name, mechanism, password, "was created")
         }
         UserCommand::Passwd { name, mechanism, password } => {
-            let known = ways(&mut client, name)?;
+            let known = mechanisms_of(&mut client, name)?;
             let known: Vec<Mechanism> = known.into_keys().collect();
             match (known.is_empty(), mechanism.is_empty()) {
                 (true, _) => Err(unknown(name)),
@@ -78,7 +78,7 @@ pub(super) fn carry_out(args: &UserArgs) -> Result<Outcome, Failure> {
 
 /// Rejects a name that the cluster would accept but that no client could authenticate with.
 fn check_name(name: &str) -> Result<(), Failure> {
-    let wrong = |why: &str| Err(Failure::Refused(format!("user '{name}' {why}")));
+    let wrong = |reason: &str| Err(Failure::Refused(format!("user '{name}' {reason}")));
     match name.strip_prefix("User:") {
         Some(bare) => wrong(&format!("must be given as '{bare}': the User: prefix is used only in ACLs")),
         None if name.is_empty() => wrong("has no name"),
@@ -93,31 +93,32 @@ fn unknown(name: &str) -> Failure {
     Failure::Refused(format!("there is no user '{name}'; list the users with: chronik-server user list"))
 }
 
-fn ways(client: &mut Client, name: &str) -> Result<Ways, Failure> {
+fn mechanisms_of(client: &mut Client, name: &str) -> Result<Mechanisms, Failure> {
     Ok(describe(client, Some(name))?.remove(name).unwrap_or_default())
 }
 
 /// Describes all users, or only the given user if it exists.
-fn describe(client: &mut Client, only: Option<&str>) -> Result<BTreeMap<String, Ways>, Failure> {
+fn describe(client: &mut Client, only: Option<&str>) -> Result<BTreeMap<String, Mechanisms>, Failure> {
     let named = only.map(|name| vec![UserName::default().with_name(text(name))]);
     let request = DescribeUserScramCredentialsRequest::default().with_users(named);
-    let answer: DescribeUserScramCredentialsResponse =
+    let response: DescribeUserScramCredentialsResponse =
         client.ask(ApiKey::DescribeUserScramCredentials, &request)?;
-    let refused = |code, message: &Option<StrBytes>| {
+    let rejected = |code, message: &Option<StrBytes>| {
         Err(Failure::Refused(format!("cannot list users: {}", said(code, message.as_ref()))))
     };
-    if answer.error_code != 0 {
-        return refused(answer.error_code, &answer.error_message);
+    if response.error_code != 0 {
+        return rejected(response.error_code, &response.error_message);
     }
     let mut users = BTreeMap::new();
-    for row in answer.results {
+    for row in response.results {
         match ResponseError::try_from_code(row.error_code) {
             None => {}
             Some(ResponseError::ResourceNotFound) => continue,
-            Some(error) => return refused(error.code(), &row.error_message),
+            Some(error) => return rejected(error.code(), &row.error_message),
         }
-        let way = |info: &CredentialInfo| Some((Mechanism::from_code(info.mechanism)?, info.iterations));
-        users.insert(row.user.to_string(), row.credential_infos.iter().filter_map(way).collect());
+        let mechanism =
+            |info: &CredentialInfo| Some((Mechanism::from_code(info.mechanism)?, info.iterations));
+        users.insert(row.user.to_string(), row.credential_infos.iter().filter_map(mechanism).collect());
     }
     Ok(users)
 }
@@ -157,16 +158,16 @@ fn store(
         return Err(failure);
     }
     let names: Vec<&str> = mechanisms.iter().map(|mechanism| mechanism.name()).collect();
-    let mut told = format!("user {} {done} ({})\n", printable(name), names.join(", "));
+    let mut output = format!("user {} {done} ({})\n", printable(name), names.join(", "));
     let mut json = json!({ "user": name, "mechanisms": names });
     if let Some(path) = &source.write_config {
-        told.push_str(&format!("connect with: --command-config {}\n", path.display()));
+        output.push_str(&format!("connect with: --command-config {}\n", path.display()));
         json["config"] = json!(path);
     } else if source.generate {
-        told.push_str(&format!("password: {password}\n"));
+        output.push_str(&format!("password: {password}\n"));
         json["password"] = json!(password);
     }
-    Ok(Outcome::done(told, json))
+    Ok(Outcome::done(output, json))
 }
 
 /// Writes a client properties file with which the user connects to the listener that this command uses.
@@ -179,8 +180,8 @@ fn write_config(
 ) -> Result<(), String> {
     let security = access.security();
     if !security.protocol.has_sasl() {
-        let why = "this listener does not use SASL, so no client properties can be written for it";
-        return Err(format!("{why}: omit --write-config, or connect to another listener"));
+        let reason = "this listener does not use SASL, so no client properties can be written for it";
+        return Err(format!("{reason}: omit --write-config, or connect to another listener"));
     }
     let trusted = match &security.trusted {
         Some(PemSource::File(path)) => Some(files::read(path)?),
@@ -202,18 +203,19 @@ fn write_config(
 }
 
 fn alter(client: &mut Client, name: &str, request: &AlterUserScramCredentialsRequest) -> Result<(), Failure> {
-    let answer: AlterUserScramCredentialsResponse = client.ask(ApiKey::AlterUserScramCredentials, request)?;
-    match answer.results.iter().find(|row| row.error_code != 0) {
+    let response: AlterUserScramCredentialsResponse =
+        client.ask(ApiKey::AlterUserScramCredentials, request)?;
+    match response.results.iter().find(|row| row.error_code != 0) {
         None => Ok(()),
         Some(row) => {
-            let why = said(row.error_code, row.error_message.as_ref());
-            Err(Failure::Refused(format!("cannot alter user '{name}': {why}")))
+            let reason = said(row.error_code, row.error_message.as_ref());
+            Err(Failure::Refused(format!("cannot alter user '{name}': {reason}")))
         }
     }
 }
 
 fn delete(client: &mut Client, name: &str, only: &[Mechanism], flags: &str) -> Result<Outcome, Failure> {
-    let known = ways(client, name)?;
+    let known = mechanisms_of(client, name)?;
     if known.is_empty() {
         return Err(unknown(name));
     }
@@ -239,24 +241,27 @@ fn delete(client: &mut Client, name: &str, only: &[Mechanism], flags: &str) -> R
         ));
     }
     let names: Vec<&str> = gone.iter().map(|mechanism| mechanism.name()).collect();
-    let told = match is_whole {
+    let output = match is_whole {
         true => format!("user {} is deleted\n", printable(name)),
         false => format!("user {} has no password for {} any more\n", printable(name), names.join(", ")),
     };
-    Ok(Outcome::done(told, json!({ "user": name, "deleted": names, "rules_left": left })))
+    Ok(Outcome::done(output, json!({ "user": name, "deleted": names, "rules_left": left })))
 }
 
-fn listed(users: &BTreeMap<String, Ways>) -> Outcome {
+fn listed(users: &BTreeMap<String, Mechanisms>) -> Outcome {
     if users.is_empty() {
         progress("there is no user with a password yet; create one with: chronik-server user add NAME");
         return Outcome::done(String::new(), json!({ "users": [] }));
     }
-    let names = |ways: &Ways| ways.keys().map(|mechanism| mechanism.name()).collect::<Vec<_>>().join(", ");
-    let rows: Vec<Vec<String>> = users.iter().map(|(user, ways)| vec![user.clone(), names(ways)]).collect();
-    let way = |(mechanism, iterations): (&Mechanism, &i32)| json!({ "mechanism": mechanism.name(), "iterations": iterations });
+    let names = |mechanisms: &Mechanisms| {
+        mechanisms.keys().map(|mechanism| mechanism.name()).collect::<Vec<_>>().join(", ")
+    };
+    let rows: Vec<Vec<String>> =
+        users.iter().map(|(user, mechanisms)| vec![user.clone(), names(mechanisms)]).collect();
+    let credential = |(mechanism, iterations): (&Mechanism, &i32)| json!({ "mechanism": mechanism.name(), "iterations": iterations });
     let json: Vec<Value> = users
         .iter()
-        .map(|(user, ways)| json!({ "user": user, "mechanisms": ways.iter().map(way).collect::<Vec<_>>() }))
+        .map(|(user, mechanisms)| json!({ "user": user, "mechanisms": mechanisms.iter().map(credential).collect::<Vec<_>>() }))
         .collect();
     Outcome::done(table(&["USER", "MECHANISMS"], &rows), json!({ "users": json }))
 }

@@ -1,6 +1,6 @@
 //! Parses the repeatable flags and list variables: listeners, peers and Kafka broker configs.
 
-use super::settings::{Settings, refuse};
+use super::settings::{Settings, reject};
 use super::{Origin, ServerConfigError};
 
 /// A function that adds one item to the settings.
@@ -16,7 +16,7 @@ impl Settings {
     pub(super) fn add_listener(&mut self, item: &str, origin: Origin) -> Result<(), ServerConfigError> {
         let Some((name, rest)) = item.split_once('=') else {
             let problem = format!("'{item}' is not of the form NAME=BIND[,ADVERTISE][,KEY=VALUE...]");
-            return refuse(origin, problem);
+            return reject(origin, problem);
         };
         let (bind, mut rest) = rest.split_once(',').unwrap_or((rest, ""));
         self.put(format!("listeners.{name}.bind"), bind.trim(), origin.clone());
@@ -37,7 +37,7 @@ impl Settings {
                         "'{part}' has no key: write KEY=VALUE, and join the elements of a list with \
                              '+', as in {MECHANISMS}=ONE+TWO"
                     );
-                    return refuse(origin, problem);
+                    return reject(origin, problem);
                 }
             };
             if key != "advertise" || !value.is_empty() {
@@ -52,7 +52,7 @@ impl Settings {
     pub(super) fn add_peer(&mut self, item: &str, origin: Origin) -> Result<(), ServerConfigError> {
         let parts = item.split_once('=').and_then(|(id, rest)| Some((id, rest.split_once(',')?)));
         let Some((id, (kafka, raft))) = parts else {
-            return refuse(origin, format!("'{item}' is not of the form ID=KAFKA,RAFT"));
+            return reject(origin, format!("'{item}' is not of the form ID=KAFKA,RAFT"));
         };
         self.put(format!("peers.{id}.kafka"), kafka, origin.clone());
         self.put(format!("peers.{id}.raft"), raft, origin);
@@ -62,7 +62,7 @@ impl Settings {
     /// `NAME=VALUE`.
     pub(super) fn add_kafka_config(&mut self, item: &str, origin: Origin) -> Result<(), ServerConfigError> {
         let Some((name, value)) = item.split_once('=') else {
-            return refuse(origin, format!("'{item}' is not of the form NAME=VALUE"));
+            return reject(origin, format!("'{item}' is not of the form NAME=VALUE"));
         };
         self.put(format!("kafka.{}", name.trim()), value, origin);
         Ok(())

@@ -1,7 +1,7 @@
 //! Rejects unknown keys. An unknown key is probably a typo, and the node would otherwise start without the
 //! intended setting.
 
-use super::settings::{Settings, refuse};
+use super::settings::{Settings, reject};
 use super::{ServerConfigError, mirrors};
 use crate::cli::SETTINGS;
 use crate::suggest::nearest;
@@ -35,12 +35,12 @@ impl Settings {
             ["authorization"] if value.is_empty() => true,
             ["authorization"] => {
                 let problem = "authorization is a table: write [authorization] on a line of its own";
-                return refuse(origin.clone(), problem.to_owned());
+                return reject(origin.clone(), problem.to_owned());
             }
             _ => SETTINGS.iter().any(|setting| setting.key == key),
         };
         if !is_known {
-            return refuse(origin.clone(), format!("unknown key {key}{}", hint(key)));
+            return reject(origin.clone(), format!("unknown key {key}{}", hint(key)));
         }
         Ok(())
     }
@@ -65,7 +65,7 @@ fn hint(key: &str) -> String {
     };
     if !of_table.is_empty() {
         return match nearest(word, of_table.iter().copied()) {
-            Some(meant) => format!("; did you mean {table}.{meant}?"),
+            Some(suggestion) => format!("; did you mean {table}.{suggestion}?"),
             None => format!("; valid keys of [{table}] are {}", of_table.join(", ")),
         };
     }
@@ -78,5 +78,5 @@ fn hint(key: &str) -> String {
         "mirrors.NAME.bootstrap",
     ];
     let known = SETTINGS.iter().map(|setting| setting.key).chain(others);
-    nearest(key, known).map(|meant| format!("; did you mean {meant}?")).unwrap_or_default()
+    nearest(key, known).map(|suggestion| format!("; did you mean {suggestion}?")).unwrap_or_default()
 }

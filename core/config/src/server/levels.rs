@@ -96,7 +96,7 @@ fn is_level(text: &str) -> bool {
 
 fn unknown(what: &str, word: &str, known: &[&str]) -> String {
     let hint = match nearest(word, known.iter().copied()) {
-        Some(meant) => format!("did you mean {meant}?"),
+        Some(suggestion) => format!("did you mean {suggestion}?"),
         None => format!("valid values are {}", known.join(", ")),
     };
     format!("there is no {what} '{word}'; {hint}")
@@ -125,7 +125,7 @@ mod tests {
         ] {
             assert_eq!(check(right), Ok(()), "{right}");
         }
-        for (wrong, said) in [
+        for (wrong, expected) in [
             ("inof", "there is no level 'inof'; did you mean info?"),
             ("warning", "there is no level 'warning'; did you mean warn?"),
             (
@@ -137,7 +137,7 @@ mod tests {
             ("chronik-core", "there is no level 'chronik-core'; did you mean chronik_core?"),
         ] {
             let error = check(wrong).unwrap_err();
-            assert!(error.starts_with(said), "{wrong}: {error}");
+            assert!(error.starts_with(expected), "{wrong}: {error}");
         }
     }
 

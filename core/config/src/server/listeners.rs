@@ -135,12 +135,12 @@ impl Settings {
             drafts.iter_mut().filter(|draft| draft.advertise.is_none()).collect();
         // The advertised port usually equals the bound port. If no listener has that port, the entry can
         // refer only to the node's sole listener or to the default listener.
-        let meant = silent
+        let suggestion = silent
             .iter()
             .position(|draft| draft.bind.port == listed.port)
             .or_else(|| silent.iter().position(|draft| is_alone || draft.name == DEFAULT_LISTENER));
-        if let Some(meant) = meant {
-            silent[meant].advertise = Some(listed.clone());
+        if let Some(suggestion) = suggestion {
+            silent[suggestion].advertise = Some(listed.clone());
             return Ok(());
         }
         let known: Vec<String> = drafts

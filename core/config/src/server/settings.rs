@@ -115,7 +115,7 @@ impl Settings {
             }
             ["kafka", _, ..] => security::kafka::check(shown(key), value, &self.names_in("listeners"))
                 .map(drop)
-                .or_else(|problem| refuse(origin.clone(), problem)),
+                .or_else(|problem| reject(origin.clone(), problem)),
             _ => Ok(()),
         }
     }
@@ -172,7 +172,7 @@ impl Settings {
                 Ok(Some(data_dir.to_owned()))
             }
             Ok(path) if is_storable(&path) => Ok(Some(path)),
-            _ => refuse(self.origin("wal_dir"), format!("wal_dir = {text:?}: must be a directory")),
+            _ => reject(self.origin("wal_dir"), format!("wal_dir = {text:?}: must be a directory")),
         }
     }
 
@@ -191,7 +191,7 @@ impl Settings {
         let Some(text) = self.text(key) else { return Ok(None) };
         match text.parse::<N>() {
             Ok(number) if number >= least && number <= most => Ok(Some(number)),
-            _ => refuse(
+            _ => reject(
                 self.origin(key),
                 format!("{} = {text}: must be a whole number from {least} to {most}", shown(key)),
             ),
@@ -202,7 +202,7 @@ impl Settings {
         let Some(text) = self.text(key) else { return Ok(None) };
         match parse_size(text) {
             Some(bytes) if bytes >= least_mib << 20 => Ok(Some(bytes)),
-            _ => refuse(
+            _ => reject(
                 self.origin(key),
                 format!("{key} = {text}: must be a size of at least {least_mib}MiB, such as 512MiB or 4GiB"),
             ),
@@ -213,7 +213,7 @@ impl Settings {
         let Some(text) = self.text(key) else { return Ok(None) };
         match parse_endpoint(text) {
             Some(endpoint) => Ok(Some(endpoint)),
-            None => refuse(
+            None => reject(
                 self.origin(key),
                 format!("{key} = {text}: must be HOST:PORT, such as 127.0.0.1:9092 or [::1]:9092"),
             ),
@@ -231,7 +231,7 @@ impl Settings {
         match Runtime::ALL.into_iter().find(|runtime| runtime.name() == name) {
             Some(runtime) => Ok(Some(runtime)),
             None => {
-                refuse(self.origin("runtime"), format!("runtime = {name}: must be ring, epoll or glommio"))
+                reject(self.origin("runtime"), format!("runtime = {name}: must be ring, epoll or glommio"))
             }
         }
     }
@@ -240,7 +240,7 @@ impl Settings {
         let text = self.text("log").unwrap_or("info");
         match levels::check(text) {
             Ok(()) => Ok(text.to_owned()),
-            Err(problem) => refuse(self.origin("log"), format!("log = {text}: {problem}")),
+            Err(problem) => reject(self.origin("log"), format!("log = {text}: {problem}")),
         }
     }
 
@@ -249,7 +249,7 @@ impl Settings {
             None | Some("text") => Ok(LogFormat::Text),
             Some("json") => Ok(LogFormat::Json),
             Some(other) => {
-                refuse(self.origin("log_format"), format!("log_format = {other}: must be text or json"))
+                reject(self.origin("log_format"), format!("log_format = {other}: must be text or json"))
             }
         }
     }
@@ -271,15 +271,15 @@ impl Settings {
             let origin = [&kafka_key, &raft_key].map(|key| self.origin(key));
             some_origin = origin.into_iter().find(|origin| *origin != Origin::Default).unwrap_or(some_origin);
             let Some(number) = id.parse().ok().filter(|number: &i32| *number >= 0) else {
-                return refuse(some_origin, format!("peer id {id}: must be a whole number, 0 or more"));
+                return reject(some_origin, format!("peer id {id}: must be a whole number, 0 or more"));
             };
             let (Some(kafka), Some(raft)) = (self.endpoint(&kafka_key)?, self.endpoint(&raft_key)?) else {
-                return refuse(some_origin, format!("peer {id} needs both kafka and raft addresses"));
+                return reject(some_origin, format!("peer {id} needs both kafka and raft addresses"));
             };
             peers.insert(NodeId(number), Peer { kafka, raft });
         }
         if !peers.is_empty() && !peers.contains_key(&node) {
-            return refuse(some_origin, format!("peers do not list this node: add one with id = {node}"));
+            return reject(some_origin, format!("peers do not list this node: add one with id = {node}"));
         }
         Ok(peers)
     }
@@ -325,7 +325,7 @@ impl Settings {
             let Some(name) = key.strip_prefix("kafka.") else { continue };
             match security::kafka::check(name, value, &listeners) {
                 Ok(value) => kafka.extend(value.map(|value| (name.to_owned(), value))),
-                Err(problem) => return refuse(origin.clone(), problem),
+                Err(problem) => return reject(origin.clone(), problem),
             }
         }
         Ok(kafka)
@@ -373,7 +373,7 @@ pub(super) fn shown(key: &str) -> &str {
     key.strip_prefix("kafka.").unwrap_or(key)
 }
 
-pub(super) fn refuse<T>(origin: Origin, problem: String) -> Result<T, ServerConfigError> {
+pub(super) fn reject<T>(origin: Origin, problem: String) -> Result<T, ServerConfigError> {
     Err(ServerConfigError { origin, problem })
 }
 

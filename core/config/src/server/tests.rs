@@ -231,9 +231,9 @@ fn addresses_that_contradict_one_another_are_refused_in_one_line() {
     assert!(from_file(&without).is_ok(), "advertised addresses default to the peer list");
     for (more, problem) in lines {
         let error = from_file(&format!("{without}\n{more}")).unwrap_err().to_string();
-        let (place, said) = error.split_once(": ").unwrap();
-        assert_eq!(said, problem);
-        assert!(place.starts_with("node.toml:"), "{place}");
+        let (location, expected) = error.split_once(": ").unwrap();
+        assert_eq!(expected, problem);
+        assert!(location.starts_with("node.toml:"), "{location}");
     }
     for (port, other) in [("127.0.0.1:9644", "bind.admin"), ("127.0.0.1:9092", "a Kafka listener")] {
         let error = from_file(&format!("bind.raft = \"{port}\"")).unwrap_err().to_string();

@@ -52,7 +52,7 @@ pub(super) fn check(variables: &BTreeMap<String, String>) -> Result<(), ServerCo
         let candidates = || known().filter_map(|variable| variable.strip_prefix(PREFIX));
         let longer = || candidates().filter(|known| rest.starts_with(known)).max_by_key(|known| known.len());
         let hint = match nearest(rest, candidates()).or_else(longer) {
-            Some(meant) => format!("did you mean {PREFIX}{meant}?"),
+            Some(suggestion) => format!("did you mean {PREFIX}{suggestion}?"),
             None => "chronik-server start --help lists the settings".to_owned(),
         };
         let problem = format!("there is no such variable; {hint}");
@@ -112,7 +112,7 @@ mod tests {
 
     #[test]
     fn misspelled_variable_gets_a_suggestion() {
-        for (wrong, meant) in [
+        for (wrong, suggestion) in [
             ("CHRONIK_DATADIR", "did you mean CHRONIK_DATA_DIR?"),
             ("CHRONIK_KAFKA_ADDR", "did you mean CHRONIK_KAFKA?"),
             ("CHRONIK_PEER", "did you mean CHRONIK_PEERS?"),
@@ -121,7 +121,7 @@ mod tests {
         ] {
             let error = checked(wrong, "x").unwrap_err();
             assert!(error.starts_with(&format!("{wrong}: there is no such variable; ")), "{error}");
-            assert!(error.contains(meant), "{error}");
+            assert!(error.contains(suggestion), "{error}");
         }
         assert!(checked("CHRONIK_PORT", "9092").is_err());
     }

@@ -31,30 +31,36 @@ impl GroupCoordinator {
     /// Handles a classic-protocol request if its group is a modern group. Returns whether it was handled.
     pub(crate) fn serves_classic_member(&mut self, waiter: Waiter, request: &GroupRequest) -> bool {
         let (group_id, joins) = match &request.kind {
-            RequestKind::JoinGroup(asked) => (&asked.group_id, true),
-            RequestKind::SyncGroup(asked) => (&asked.group_id, false),
-            RequestKind::Heartbeat(asked) => (&asked.group_id, false),
-            RequestKind::LeaveGroup(asked) => (&asked.group_id, false),
+            RequestKind::JoinGroup(requested) => (&requested.group_id, true),
+            RequestKind::SyncGroup(requested) => (&requested.group_id, false),
+            RequestKind::Heartbeat(requested) => (&requested.group_id, false),
+            RequestKind::LeaveGroup(requested) => (&requested.group_id, false),
             _ => return false,
         };
         let Some(group) = self.modern.groups.get(group_id.as_str()) else { return false };
         let (id, kind) = (group.id.clone(), group.kind);
         if joins && group.members.is_empty() && kind != Kind::Share {
-            self.make_simple(&id);
+            self.convert_to_simple(&id);
             return false;
         }
-        let sender =
-            Sender { waiter, client_id: &request.client_id, client_host: &request.client_host, sight: None };
+        let sender = Sender {
+            waiter,
+            client_id: &request.client_id,
+            client_host: &request.client_host,
+            visible_topics: None,
+        };
         let response = self.in_group(kind, &id, false, |this, group| match &request.kind {
-            RequestKind::JoinGroup(asked) => {
-                this.classic_join(group, &sender, asked).map(GroupResponse::JoinGroup)
+            RequestKind::JoinGroup(requested) => {
+                this.classic_join(group, &sender, requested).map(GroupResponse::JoinGroup)
             }
-            RequestKind::SyncGroup(asked) => this.classic_sync(group, asked).map(GroupResponse::SyncGroup),
-            RequestKind::Heartbeat(asked) => {
-                this.classic_heartbeat(group, asked).map(|()| GroupResponse::Heartbeat(Default::default()))
+            RequestKind::SyncGroup(requested) => {
+                this.classic_sync(group, requested).map(GroupResponse::SyncGroup)
             }
-            RequestKind::LeaveGroup(asked) => {
-                Ok(GroupResponse::LeaveGroup(this.classic_leave(group, asked, waiter.version)))
+            RequestKind::Heartbeat(requested) => this
+                .classic_heartbeat(group, requested)
+                .map(|()| GroupResponse::Heartbeat(Default::default())),
+            RequestKind::LeaveGroup(requested) => {
+                Ok(GroupResponse::LeaveGroup(this.classic_leave(group, requested, waiter.version)))
             }
             _ => Err(ErrorCode::InvalidRequest.into()),
         });

@@ -82,10 +82,10 @@ impl ModernGroup {
             .topics
             .iter()
             .zip(topics)
-            .filter_map(|(asked, topic)| Some((asked, topic.as_ref().ok()?)));
+            .filter_map(|(requested, topic)| Some((requested, topic.as_ref().ok()?)));
         let mut has_had_all = || {
-            known.all(|(asked, topic)| {
-                asked.partitions.iter().all(|row| {
+            known.all(|(requested, topic)| {
+                requested.partitions.iter().all(|row| {
                     self.held_since(member, topic, row.partition_index).is_some_and(|since| since <= epoch)
                 })
             })
@@ -143,7 +143,7 @@ impl GroupCoordinator {
     pub(crate) fn prepare_deletion(&mut self, id: &str) {
         if self.modern.groups.get(id).is_some_and(|group| group.members.is_empty() && group.shared.is_empty())
         {
-            self.make_simple(&id.into());
+            self.convert_to_simple(&id.into());
         }
     }
 }

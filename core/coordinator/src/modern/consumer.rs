@@ -12,39 +12,39 @@ impl GroupCoordinator {
     pub(super) fn consumer_heartbeat(
         &mut self,
         sender: &Sender<'_>,
-        beat: &ConsumerHeartbeat,
+        heartbeat: &ConsumerHeartbeat,
     ) -> Result<GroupHeartbeatResponse, Fault> {
-        check(beat, sender.waiter.version)?;
-        self.check_choices(beat)?;
-        let id: Name = if beat.member_id.is_empty() {
+        check(heartbeat, sender.waiter.version)?;
+        self.check_choices(heartbeat)?;
+        let id: Name = if heartbeat.member_id.is_empty() {
             self.random_id().to_string().into()
         } else {
-            beat.member_id.clone()
+            heartbeat.member_id.clone()
         };
-        self.in_group(Kind::Consumer, &beat.group_id, beat.member_epoch == 0, |this, group| {
-            match beat.member_epoch {
-                ..0 => this.leave(group, &id, beat.instance_id.as_deref(), beat.member_epoch),
-                _ => this.consume(group, &id, sender, beat),
+        self.in_group(Kind::Consumer, &heartbeat.group_id, heartbeat.member_epoch == 0, |this, group| {
+            match heartbeat.member_epoch {
+                ..0 => this.leave(group, &id, heartbeat.instance_id.as_deref(), heartbeat.member_epoch),
+                _ => this.consume(group, &id, sender, heartbeat),
             }
         })
     }
 
-    fn check_choices(&self, beat: &ConsumerHeartbeat) -> Result<(), Fault> {
-        if let Some(name) = &beat.assignor {
+    fn check_choices(&self, heartbeat: &ConsumerHeartbeat) -> Result<(), Fault> {
+        if let Some(name) = &heartbeat.assignor {
             let known: Vec<&str> =
-                self.topics.settings(&beat.group_id).assignors.iter().map(|one| one.name()).collect();
+                self.topics.settings(&heartbeat.group_id).assignors.iter().map(|one| one.name()).collect();
             if !known.contains(&&**name) {
-                let why = format!(
+                let reason = format!(
                     "ServerAssignor {name} is not supported. Supported assignors: {}.",
                     known.join(", ")
                 );
-                return Err(Fault::new(ErrorCode::UnsupportedAssignor, why));
+                return Err(Fault::new(ErrorCode::UnsupportedAssignor, reason));
             }
         }
         let is_known = |text: &Name| {
-            self.modern.groups.get(&beat.group_id).is_some_and(|group| group.patterns.contains_key(text))
+            self.modern.groups.get(&heartbeat.group_id).is_some_and(|group| group.patterns.contains_key(text))
         };
-        let new = beat.topic_regex.as_ref().filter(|text| !text.is_empty() && !is_known(text));
+        let new = heartbeat.topic_regex.as_ref().filter(|text| !text.is_empty() && !is_known(text));
         new.map_or(Ok(()), |text| patterns::compile(text).map(drop))
     }
 
@@ -53,27 +53,28 @@ impl GroupCoordinator {
         group: &mut ModernGroup,
         id: &Name,
         sender: &Sender<'_>,
-        beat: &ConsumerHeartbeat,
+        heartbeat: &ConsumerHeartbeat,
     ) -> Result<GroupHeartbeatResponse, Fault> {
-        let owned: Option<Units> = beat.owned.as_ref().map(|list| units(list, Source::Topic).collect());
-        self.check_instance(group, id, beat.instance_id.as_deref(), beat.member_epoch)?;
-        group.admit(id, beat.member_epoch, owned.as_ref())?;
-        let mut profile = group.profile_by(id, sender, beat.rack_id.as_ref(), beat.rebalance_timeout_ms);
+        let owned: Option<Units> = heartbeat.owned.as_ref().map(|list| units(list, Source::Topic).collect());
+        self.check_instance(group, id, heartbeat.instance_id.as_deref(), heartbeat.member_epoch)?;
+        group.admit(id, heartbeat.member_epoch, owned.as_ref())?;
+        let mut profile =
+            group.profile_by(id, sender, heartbeat.rack_id.as_ref(), heartbeat.rebalance_timeout_ms);
         profile.classic = None;
-        profile.instance_id = beat.instance_id.clone().or(profile.instance_id);
-        profile.assignor = beat.assignor.clone().or(profile.assignor);
+        profile.instance_id = heartbeat.instance_id.clone().or(profile.instance_id);
+        profile.assignor = heartbeat.assignor.clone().or(profile.assignor);
         profile.topic_regex =
-            beat.topic_regex.clone().or(profile.topic_regex).filter(|text| !text.is_empty());
-        if let Some(names) = &beat.topic_names {
+            heartbeat.topic_regex.clone().or(profile.topic_regex).filter(|text| !text.is_empty());
+        if let Some(names) = &heartbeat.topic_names {
             profile.subscribe(names);
         }
         group.resubscribe(id, profile);
-        self.match_topics(group, id, sender.sight.as_deref());
-        let has_news = self.advance(group, id, owned.as_ref());
+        self.match_topics(group, id, sender.visible_topics.as_deref());
+        let has_changes = self.advance(group, id, owned.as_ref());
         // A client sends all fields again when it may have missed a response.
-        let names_topics = beat.topic_names.is_some() || beat.topic_regex.is_some();
-        let is_full = beat.rebalance_timeout_ms != -1 && names_topics && owned.is_some();
-        Ok(self.heartbeat_answer(group, id, has_news || is_full, beat.member_epoch))
+        let names_topics = heartbeat.topic_names.is_some() || heartbeat.topic_regex.is_some();
+        let is_full = heartbeat.rebalance_timeout_ms != -1 && names_topics && owned.is_some();
+        Ok(self.heartbeat_response(group, id, has_changes || is_full, heartbeat.member_epoch))
     }
 
     /// Lets a joining static member take over its instance id, and checks that any other one holds it.
@@ -106,8 +107,9 @@ impl GroupCoordinator {
         };
         let former = &group.members[&holder];
         if former.current.epoch != AWAY && former.profile.classic.is_none() && !is_classic {
-            let why = format!("Member {holder} has instance id {instance_id}, and has not left the group.");
-            return Err(Fault::new(ErrorCode::UnreleasedInstanceId, why));
+            let reason =
+                format!("Member {holder} has instance id {instance_id}, and has not left the group.");
+            return Err(Fault::new(ErrorCode::UnreleasedInstanceId, reason));
         }
         self.remove_member(group, id);
         if let Some(Member { profile, target, current, hidden, .. }) = group.remove(&holder) {
@@ -143,15 +145,15 @@ impl GroupCoordinator {
     }
 
     /// Builds a heartbeat response. The assignment is included only if the client may not have it yet.
-    pub(super) fn heartbeat_answer(
+    pub(super) fn heartbeat_response(
         &self,
         group: &ModernGroup,
         id: &Name,
-        has_news: bool,
+        has_changes: bool,
         said_epoch: i32,
     ) -> GroupHeartbeatResponse {
         let current = &group.members[id].current;
-        let tells = has_news || said_epoch != current.epoch;
+        let tells = has_changes || said_epoch != current.epoch;
         GroupHeartbeatResponse {
             member_id: Some(id.clone()),
             member_epoch: current.epoch,
@@ -172,28 +174,28 @@ fn kept(current: &Current, epoch: i32) -> Current {
     }
 }
 
-fn check(beat: &ConsumerHeartbeat, version: i16) -> Result<(), Fault> {
+fn check(heartbeat: &ConsumerHeartbeat, version: i16) -> Result<(), Fault> {
     // In version 0 the coordinator generates the id of a new member.
-    let needs_id = version > 0 || beat.member_epoch != 0;
-    require(!(needs_id && is_blank(Some(&beat.member_id))), "MemberId can't be empty.")?;
-    require(!is_blank(Some(&beat.group_id)), "GroupId can't be empty.")?;
-    require(!is_blank(beat.instance_id.as_ref()), "InstanceId can't be empty.")?;
-    require(!is_blank(beat.rack_id.as_ref()), "RackId can't be empty.")?;
-    require_small(beat.topic_names.as_ref())?;
-    match beat.member_epoch {
+    let needs_id = version > 0 || heartbeat.member_epoch != 0;
+    require(!(needs_id && is_blank(Some(&heartbeat.member_id))), "MemberId can't be empty.")?;
+    require(!is_blank(Some(&heartbeat.group_id)), "GroupId can't be empty.")?;
+    require(!is_blank(heartbeat.instance_id.as_ref()), "InstanceId can't be empty.")?;
+    require(!is_blank(heartbeat.rack_id.as_ref()), "RackId can't be empty.")?;
+    require_small(heartbeat.topic_names.as_ref())?;
+    match heartbeat.member_epoch {
         0 => {
             require(
-                beat.rebalance_timeout_ms != -1,
+                heartbeat.rebalance_timeout_ms != -1,
                 "RebalanceTimeoutMs must be provided in first request.",
             )?;
             require(
-                beat.owned.as_ref().is_some_and(Vec::is_empty),
+                heartbeat.owned.as_ref().is_some_and(Vec::is_empty),
                 "TopicPartitions must be empty when (re-)joining.",
             )?;
-            let subscribes = beat.topic_names.is_some() || beat.topic_regex.is_some();
+            let subscribes = heartbeat.topic_names.is_some() || heartbeat.topic_regex.is_some();
             require(subscribes, "A joining member must provide topic names or a regular expression.")
         }
-        AWAY => require(beat.instance_id.is_some(), "InstanceId can't be null."),
+        AWAY => require(heartbeat.instance_id.is_some(), "InstanceId can't be null."),
         epoch => require(epoch >= LEAVES, "MemberEpoch is invalid."),
     }
 }

@@ -60,7 +60,7 @@ impl ModernGroup {
         ModernResponse::ConsumerGroupDescribe([group].into_iter().collect())
     }
 
-    pub(crate) fn describe_sharers(&self, topics: &dyn Topics) -> ModernResponse {
+    pub(crate) fn describe_share_members(&self, topics: &dyn Topics) -> ModernResponse {
         let group = self.described(|member_id, member, profile| ShareMember {
             member_id,
             rack_id: profile.rack_id,
@@ -73,7 +73,7 @@ impl ModernGroup {
         ModernResponse::ShareGroupDescribe([group].into_iter().collect())
     }
 
-    pub(crate) fn describe_streams(&self, asked: &DescribeGroups) -> ModernResponse {
+    pub(crate) fn describe_streams(&self, requested: &DescribeGroups) -> ModernResponse {
         let DescribedGroup {
             fault,
             group_id,
@@ -110,7 +110,7 @@ impl ModernGroup {
             members,
             authorized_operations,
             description: None,
-            description_status: i8::from(asked.include_description),
+            description_status: i8::from(requested.include_description),
             assignor: Some("sticky".into()),
         };
         ModernResponse::StreamsGroupDescribe([group].into_iter().collect())

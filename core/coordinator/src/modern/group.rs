@@ -92,13 +92,13 @@ impl ModernGroup {
             Kind::Share => "Stable",
             Kind::Streams if !self.application.is_valid => "NotReady",
             _ if self.epoch > self.target_epoch => "Assigning",
-            _ if self.members.values().all(|member| self.is_settled(member)) => "Stable",
+            _ if self.members.values().all(|member| self.is_reconciled(member)) => "Stable",
             _ => "Reconciling",
         }
     }
 
     /// Whether a member is fully reconciled at the group epoch.
-    pub(crate) fn is_settled(&self, member: &Member) -> bool {
+    pub(crate) fn is_reconciled(&self, member: &Member) -> bool {
         member.current.epoch == self.epoch && member.current.progress == Progress::Stable
     }
 

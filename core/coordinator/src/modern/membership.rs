@@ -69,14 +69,14 @@ impl GroupCoordinator {
     /// changed.
     pub(super) fn advance(&mut self, group: &mut ModernGroup, id: &Name, owned: Option<&Units>) -> bool {
         self.refresh(group);
-        let mut has_news = false;
+        let mut has_changes = false;
         if let Some(next) = group.next_step(id, owned, &*self.topics) {
-            has_news = !next.assigned.keys().eq(group.members[id].current.assigned.keys());
+            has_changes = !next.assigned.keys().eq(group.members[id].current.assigned.keys());
             self.await_step(group, id, next.progress == Progress::Unrevoked);
             group.set_current(id, next);
         }
         self.renew_session(group, id);
-        has_news
+        has_changes
     }
 
     /// Starts the rebalance timeout within which a member must complete the requested step, or clears it if
@@ -124,9 +124,9 @@ impl GroupCoordinator {
                 self.watch(group_id, id, member);
             } else {
                 let is_silent = member.session_ends_ms <= self.clock.now_ms;
-                let why =
+                let reason =
                     if is_silent { "its session timed out" } else { "it exceeded its rebalance timeout" };
-                tracing::info!(group = &**group_id, member = &**id, "removing a group member: {why}");
+                tracing::info!(group = &**group_id, member = &**id, "removing a group member: {reason}");
                 self.remove_member(&mut group, id);
             }
         }
@@ -149,7 +149,7 @@ impl GroupCoordinator {
     pub(super) fn heartbeat_interval_ms(&self, group: &ModernGroup, id: &Name) -> i32 {
         let (usual_ms, count) = (group.limits().heartbeat_interval_ms, group.members.len() as u64);
         let is_hurried = (count > 1 && self.clock.now_ms < group.fast_heartbeats_until_ms)
-            || !group.is_settled(&group.members[id])
+            || !group.is_reconciled(&group.members[id])
             || group.shared.values().any(|topic| topic.is_changing());
         let hurried_ms = (usual_ms / HEARTBEAT_SPEEDUP)
             .max(count * 1_000 / FAST_HEARTBEATS_PER_SECOND_MAX)
@@ -168,11 +168,11 @@ impl ModernGroup {
             }
             let most = self.limits().members_max;
             if self.members.len() >= most {
-                let why = format!(
+                let reason = format!(
                     "The group has reached its limit of {most} members (group.{}.max.size).",
                     self.kind.name()
                 );
-                return Err(Fault::new(ErrorCode::GroupMaxSizeReached, why));
+                return Err(Fault::new(ErrorCode::GroupMaxSizeReached, reason));
             }
             self.insert(id, Member::default());
             self.raise_epoch();
@@ -193,11 +193,11 @@ impl ModernGroup {
         {
             return Ok(());
         }
-        let why = format!(
+        let reason = format!(
             "The member is at epoch {}, not {epoch}. It must abandon its assignment and rejoin the group.",
             now.epoch
         );
-        Err(Fault::new(ErrorCode::FencedMemberEpoch, why))
+        Err(Fault::new(ErrorCode::FencedMemberEpoch, reason))
     }
 
     pub(crate) fn no_member(&self, id: &str) -> Fault {

@@ -31,10 +31,10 @@ impl GroupCoordinator {
         match kind {
             _ if classic.state == State::Dead => return Err(ErrorCode::CoordinatorNotAvailable.into()),
             Kind::Consumer | Kind::Streams if classic.members.is_empty() => {}
-            Kind::Consumer => self.upgrade(classic, &mut group).map_err(|why| {
+            Kind::Consumer => self.upgrade(classic, &mut group).map_err(|reason| {
                 Fault::new(
                     ErrorCode::GroupIdNotFound,
-                    format!("Cannot upgrade classic group {id} to consumer group: {why}."),
+                    format!("Cannot upgrade classic group {id} to consumer group: {reason}."),
                 )
             })?,
             Kind::Share | Kind::Streams => return Err(self.not_found(kind, id)),
@@ -154,7 +154,7 @@ impl GroupCoordinator {
     }
 
     /// Converts an empty modern group to an empty classic group that holds only its offsets.
-    pub(super) fn make_simple(&mut self, id: &Name) {
+    pub(super) fn convert_to_simple(&mut self, id: &Name) {
         let Some(mut group) = self.modern.groups.remove(id) else { return };
         self.erase(&mut group, None);
         let mut simple = Group::new(id.clone(), self.clock.wall_ms);

@@ -90,7 +90,7 @@ pub(super) struct Sender<'a> {
     pub(super) client_id: &'a str,
     pub(super) client_host: &'a str,
     /// `None` if the client may see every topic.
-    pub(super) sight: Option<Arc<dyn TopicVisibility>>,
+    pub(super) visible_topics: Option<Arc<dyn TopicVisibility>>,
 }
 
 impl ModernGroups {
@@ -110,42 +110,42 @@ impl GroupCoordinator {
             return self.reply(waiter, GroupResponse::Modern(response));
         }
         let response = match request {
-            Ask::ConsumerGroupHeartbeat(beat) => {
-                self.consumer_heartbeat(sender, beat).map(Answer::ConsumerGroupHeartbeat)
+            Ask::ConsumerGroupHeartbeat(heartbeat) => {
+                self.consumer_heartbeat(sender, heartbeat).map(Answer::ConsumerGroupHeartbeat)
             }
-            Ask::ShareGroupHeartbeat(beat) => {
-                self.share_heartbeat(sender, beat).map(Answer::ShareGroupHeartbeat)
+            Ask::ShareGroupHeartbeat(heartbeat) => {
+                self.share_heartbeat(sender, heartbeat).map(Answer::ShareGroupHeartbeat)
             }
-            Ask::StreamsGroupHeartbeat(beat) => {
-                self.streams_heartbeat(sender, beat).map(Answer::StreamsGroupHeartbeat)
+            Ask::StreamsGroupHeartbeat(heartbeat) => {
+                self.streams_heartbeat(sender, heartbeat).map(Answer::StreamsGroupHeartbeat)
             }
             Ask::ConsumerGroupDescribe(_) => {
                 self.sole(Kind::Consumer, request).map(|group| group.describe_consumers(&*self.topics))
             }
             Ask::ShareGroupDescribe(_) => {
-                self.sole(Kind::Share, request).map(|group| group.describe_sharers(&*self.topics))
+                self.sole(Kind::Share, request).map(|group| group.describe_share_members(&*self.topics))
             }
-            Ask::StreamsGroupDescribe(asked) => {
-                self.sole(Kind::Streams, request).map(|group| group.describe_streams(asked))
+            Ask::StreamsGroupDescribe(requested) => {
+                self.sole(Kind::Streams, request).map(|group| group.describe_streams(requested))
             }
             // Kafka's response without a plugin. Clients send this request only if a heartbeat asks for it.
             Ask::StreamsGroupTopologyDescriptionUpdate(_) => Err(Fault::new(
                 ErrorCode::UnsupportedVersion,
                 "The broker has no streams group topology description plugin configured.",
             )),
-            Ask::DescribeShareGroupOffsets(asked) => return self.describe_starts(waiter, asked),
-            Ask::AlterShareGroupOffsets(asked) => match self.alter_starts(waiter, asked) {
+            Ask::DescribeShareGroupOffsets(requested) => return self.describe_starts(waiter, requested),
+            Ask::AlterShareGroupOffsets(requested) => match self.alter_starts(waiter, requested) {
                 Ok(()) => return,
                 Err(fault) => Err(fault),
             },
-            Ask::DeleteShareGroupOffsets(asked) => match self.delete_starts(waiter, asked) {
+            Ask::DeleteShareGroupOffsets(requested) => match self.delete_starts(waiter, requested) {
                 Ok(()) => return,
                 Err(fault) => Err(fault),
             },
             // These requests go to partition leaders, not to the coordinator.
             Ask::ShareFetch(_) | Ask::ShareAcknowledge(_) => Err(ErrorCode::InvalidRequest.into()),
         };
-        let response = response.unwrap_or_else(|fault| request.refused(fault));
+        let response = response.unwrap_or_else(|fault| request.rejected(fault));
         self.reply_when_committed(waiter, GroupResponse::Modern(response));
     }
 
@@ -159,22 +159,22 @@ impl GroupCoordinator {
 
     /// Returns GROUP_ID_NOT_FOUND with Kafka's exact message, which Kafka's tools match on.
     fn not_found(&self, kind: Kind, id: &str) -> Fault {
-        let why = match self.modern.has(id) || self.groups.contains_key(id) {
+        let reason = match self.modern.has(id) || self.groups.contains_key(id) {
             true => format!("Group {id} is not a {} group.", kind.name()),
             false => format!("Group {id} not found."),
         };
-        Fault::new(ErrorCode::GroupIdNotFound, why)
+        Fault::new(ErrorCode::GroupIdNotFound, reason)
     }
 }
 
-/// Returns INVALID_REQUEST with the message `why` unless `is_well` is true.
-fn require(is_well: bool, why: &str) -> Result<(), Fault> {
-    if is_well { Ok(()) } else { Err(Fault::new(ErrorCode::InvalidRequest, why)) }
+/// Returns INVALID_REQUEST with the message `reason` unless `is_ok` is true.
+fn require(is_ok: bool, reason: &str) -> Result<(), Fault> {
+    if is_ok { Ok(()) } else { Err(Fault::new(ErrorCode::InvalidRequest, reason)) }
 }
 
 /// Rejects member metadata that is too large for Kafka's coordinator to store.
-fn require_small(said: Option<&impl Wire>) -> Result<(), Fault> {
-    let fits = said.is_none_or(|said| said.to_versioned(0).is_ok_and(|bytes| bytes.len() <= 1 << 20));
+fn require_small(value: Option<&impl Wire>) -> Result<(), Fault> {
+    let fits = value.is_none_or(|value| value.to_versioned(0).is_ok_and(|bytes| bytes.len() <= 1 << 20));
     require(fits, "A member's subscription, topology and client tags must not exceed 1 MiB each.")
 }
 

@@ -31,7 +31,7 @@ pub(super) struct Pattern {
     pub wall_ms: i64,
     compiled: Option<Regex>,
     topics_seen: Option<u64>,
-    rests_until_ms: u64,
+    paused_until_ms: u64,
 }
 
 pub(super) fn compile(text: &str) -> Result<Regex, Fault> {
@@ -40,10 +40,10 @@ pub(super) fn compile(text: &str) -> Result<Regex, Fault> {
         builder.size_limit(PROGRAM_BYTES_MAX).dfa_size_limit(PROGRAM_BYTES_MAX).unicode(false);
         builder.build().map_err(|error| error.to_string().lines().last().unwrap_or_default().to_owned())
     });
-    compiled.map_err(|why| {
+    compiled.map_err(|reason| {
         Fault::new(
             ErrorCode::InvalidRegularExpression,
-            format!("`{text}` is not a valid regular expression: {why}"),
+            format!("`{text}` is not a valid regular expression: {reason}"),
         )
     })
 }
@@ -82,20 +82,20 @@ impl GroupCoordinator {
     /// Re-evaluates an expression if due. Returns whether the matched topics changed.
     fn renew_pattern(&self, text: &str, pattern: &mut Pattern) -> bool {
         let version = Some(self.modern.topics_version);
-        if pattern.topics_seen == version || self.clock.now_ms < pattern.rests_until_ms {
+        if pattern.topics_seen == version || self.clock.now_ms < pattern.paused_until_ms {
             return false;
         }
         pattern.compiled = pattern.compiled.take().or_else(|| compile(text).ok());
         let names = self.topics.names();
         pattern.topics_seen = version;
-        pattern.rests_until_ms = self.deadline_in((names.len() as u64).min(REEVALUATION_DELAY_MS_MAX));
+        pattern.paused_until_ms = self.deadline_in((names.len() as u64).min(REEVALUATION_DELAY_MS_MAX));
         let matches =
             |name: &&Name| pattern.compiled.as_ref().is_some_and(|regex| regex.is_match(name.as_bytes()));
         let topics: BTreeSet<Name> = names.into_iter().filter(matches).cloned().collect();
-        let is_news = topics != pattern.topics;
-        if is_news {
+        let should_log = topics != pattern.topics;
+        if should_log {
             (pattern.topics, pattern.wall_ms) = (topics, self.clock.wall_ms);
         }
-        is_news
+        should_log
     }
 }

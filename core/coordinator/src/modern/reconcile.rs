@@ -58,8 +58,8 @@ impl ModernGroup {
                 assigned.insert(unit.clone(), epoch);
             }
         }
-        let is_news = (epoch, progress, &assigned) != (now.epoch, now.progress, &now.assigned);
-        is_news.then(|| Current { epoch, previous_epoch, progress, assigned, revoking: Held::new() })
+        let should_log = (epoch, progress, &assigned) != (now.epoch, now.progress, &now.assigned);
+        should_log.then(|| Current { epoch, previous_epoch, progress, assigned, revoking: Held::new() })
     }
 
     /// Returns the member's target assignment, restricted to topics that it still subscribes to.

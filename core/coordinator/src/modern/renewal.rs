@@ -91,15 +91,15 @@ impl GroupCoordinator {
             renewal.fits(member) && member.timer_ms.is_some_and(|timer_ms| timer_ms <= ends_ms)
         })?;
         member.session_ends_ms = ends_ms;
-        let answer = GroupHeartbeatResponse {
+        let response = GroupHeartbeatResponse {
             member_id: Some(member_id.clone()),
             member_epoch: epoch,
             heartbeat_interval_ms,
             ..GroupHeartbeatResponse::default()
         };
         Some(match kind {
-            Kind::Share => ModernResponse::ShareGroupHeartbeat(answer),
-            _ => ModernResponse::ConsumerGroupHeartbeat(answer),
+            Kind::Share => ModernResponse::ShareGroupHeartbeat(response),
+            _ => ModernResponse::ConsumerGroupHeartbeat(response),
         })
     }
 }

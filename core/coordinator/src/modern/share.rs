@@ -23,39 +23,39 @@ impl GroupCoordinator {
     pub(super) fn share_heartbeat(
         &mut self,
         sender: &Sender<'_>,
-        beat: &ShareHeartbeat,
+        heartbeat: &ShareHeartbeat,
     ) -> Result<GroupHeartbeatResponse, Fault> {
-        let (id, epoch) = (&beat.member_id, beat.member_epoch);
+        let (id, epoch) = (&heartbeat.member_id, heartbeat.member_epoch);
         require(
             !is_blank(Some(id)) && id.len() <= MEMBER_ID_BYTES_MAX,
             "MemberId must have 1 to 36 characters.",
         )?;
-        require(!is_blank(Some(&beat.group_id)), "GroupId can't be empty.")?;
-        require(!is_blank(beat.rack_id.as_ref()), "RackId can't be empty.")?;
-        require_small(beat.topic_names.as_ref())?;
+        require(!is_blank(Some(&heartbeat.group_id)), "GroupId can't be empty.")?;
+        require(!is_blank(heartbeat.rack_id.as_ref()), "RackId can't be empty.")?;
+        require_small(heartbeat.topic_names.as_ref())?;
         require(epoch >= LEAVES, "MemberEpoch is invalid.")?;
-        let subscribes = beat.topic_names.as_ref().is_some_and(|names| !names.is_empty());
+        let subscribes = heartbeat.topic_names.as_ref().is_some_and(|names| !names.is_empty());
         require(epoch != 0 || subscribes, "SubscribedTopicNames must be set in first request.")?;
-        self.in_group(Kind::Share, &beat.group_id, epoch == 0, |this, group| {
+        self.in_group(Kind::Share, &heartbeat.group_id, epoch == 0, |this, group| {
             if epoch == LEAVES {
                 return this.leave(group, id, None, LEAVES);
             }
             group.admit(id, epoch, None)?;
-            let mut profile = group.profile_by(id, sender, beat.rack_id.as_ref(), -1);
-            if let Some(names) = &beat.topic_names {
+            let mut profile = group.profile_by(id, sender, heartbeat.rack_id.as_ref(), -1);
+            if let Some(names) = &heartbeat.topic_names {
                 profile.subscribe(names);
             }
             group.resubscribe(id, profile);
-            let has_news = this.advance(group, id, None);
-            Ok(this.heartbeat_answer(group, id, has_news || beat.topic_names.is_some(), epoch))
+            let has_changes = this.advance(group, id, None);
+            Ok(this.heartbeat_response(group, id, has_changes || heartbeat.topic_names.is_some(), epoch))
         })
     }
 
     /// Handles DescribeShareGroupOffsets for one group. A partition without a share-partition state gets
     /// start offset −1 and no error.
     pub(super) fn describe_starts(&mut self, waiter: Waiter, request: &DescribeShareOffsets) {
-        let asked = request.groups.first().cloned().unwrap_or_default();
-        let shared = self.modern.groups.get(&asked.group_id).map(|group| &group.shared);
+        let requested = request.groups.first().cloned().unwrap_or_default();
+        let shared = self.modern.groups.get(&requested.group_id).map(|group| &group.shared);
         let all = || {
             let ready =
                 shared.into_iter().flat_map(|shared| shared.values()).filter(|topic| topic.ready_count > 0);
@@ -68,7 +68,7 @@ impl GroupCoordinator {
                 .collect()
         };
         let (mut topics, mut wanted) = (Vec::new(), Vec::new());
-        for Partitions { of: topic_name, mut partitions, .. } in asked.topics.unwrap_or_else(all) {
+        for Partitions { of: topic_name, mut partitions, .. } in requested.topics.unwrap_or_else(all) {
             partitions.sort_unstable();
             partitions.dedup();
             let topic_id = self.topics.topic(&topic_name).map(|topic| topic.id).unwrap_or_default();
@@ -78,7 +78,7 @@ impl GroupCoordinator {
             {
                 wanted.push((
                     (topics.len(), row),
-                    ShareKey { group: asked.group_id.clone(), topic_id, partition: *partition },
+                    ShareKey { group: requested.group_id.clone(), topic_id, partition: *partition },
                 ));
             }
             let unknown = |partition| Start {
@@ -94,26 +94,26 @@ impl GroupCoordinator {
                 partitions: partitions.into_iter().map(unknown).collect(),
             });
         }
-        let group = GroupStarts { group_id: asked.group_id.clone(), topics, fault: Fault::default() };
+        let group = GroupStarts { group_id: requested.group_id.clone(), topics, fault: Fault::default() };
         let call = self.modern.share_requests.next_call();
         let then = Then::Describe { group, missing: wanted.len() };
-        for (place, key) in wanted {
-            self.send_share_request(key, Operation::Summary, Purpose::Describe { call, place });
+        for (index, key) in wanted {
+            self.send_share_request(key, Operation::Summary, Purpose::Describe { call, place: index });
         }
-        self.await_share_requests(call, waiter, &asked.group_id, then);
+        self.await_share_requests(call, waiter, &requested.group_id, then);
     }
 
     /// Handles AlterShareGroupOffsets, which discards the delivery state of the given partitions.
     pub(super) fn alter_starts(&mut self, waiter: Waiter, request: &AlterShareOffsets) -> Result<(), Fault> {
         let topics = self.in_empty_group(&request.group_id, true, |this, group| {
             let mut topics = Vec::new();
-            for asked in &request.topics {
-                let known = this.topics.topic(&asked.topic_name);
+            for requested in &request.topics {
+                let known = this.topics.topic(&requested.topic_name);
                 if let Some(known) = &known {
                     this.share_topic(group, known);
                 }
                 let mut partitions = Vec::new();
-                for row in &asked.partitions {
+                for row in &requested.partitions {
                     let fault = match known.as_ref().filter(|known| known.has_partition(row.partition)) {
                         None => Fault::new(ErrorCode::UnknownTopicOrPartition, "There is no such partition."),
                         Some(_) if row.start_offset < -1 => {
@@ -136,13 +136,13 @@ impl GroupCoordinator {
                     partitions.push(AlteredStart { partition: row.partition, fault });
                 }
                 let topic_id = known.map(|known| known.id).unwrap_or_default();
-                topics.push(TopicRows { topic_name: asked.topic_name.clone(), topic_id, partitions });
+                topics.push(TopicRows { topic_name: requested.topic_name.clone(), topic_id, partitions });
             }
             topics
         })?;
         let response =
             ModernResponse::AlterShareGroupOffsets(ChangedOffsets { topics, ..Default::default() });
-        self.await_changes(waiter, &request.group_id, Then::Answer(response));
+        self.await_changes(waiter, &request.group_id, Then::Respond(response));
         Ok(())
     }
 
@@ -153,8 +153,9 @@ impl GroupCoordinator {
         request: &DeleteShareOffsets,
     ) -> Result<(), Fault> {
         let topics = self.in_empty_group(&request.group_id, false, |this, group| {
-            let rows = request.topics.iter().map(|asked| {
-                let topic_id = this.topics.topic(&asked.topic_name).map(|topic| topic.id).unwrap_or_default();
+            let rows = request.topics.iter().map(|requested| {
+                let topic_id =
+                    this.topics.topic(&requested.topic_name).map(|topic| topic.id).unwrap_or_default();
                 let fault = match this.unshare_topic(group, topic_id) {
                     true => Fault::default(),
                     false => Fault::new(
@@ -162,13 +163,13 @@ impl GroupCoordinator {
                         "There is no offset information to delete.",
                     ),
                 };
-                DeletedStarts { topic_name: asked.topic_name.clone(), topic_id, fault }
+                DeletedStarts { topic_name: requested.topic_name.clone(), topic_id, fault }
             });
             rows.collect()
         })?;
         let response =
             ModernResponse::DeleteShareGroupOffsets(ChangedOffsets { topics, ..Default::default() });
-        self.await_changes(waiter, &request.group_id, Then::Answer(response));
+        self.await_changes(waiter, &request.group_id, Then::Respond(response));
         Ok(())
     }
 
@@ -180,15 +181,15 @@ impl GroupCoordinator {
             return false;
         };
         let (id, topics): (Name, Vec<_>) = (group.id.clone(), group.shared.keys().copied().collect());
-        let begun = self.in_empty_group(&id, false, |this, group| {
+        let outcome = self.in_empty_group(&id, false, |this, group| {
             for topic_id in topics {
                 this.unshare_topic(group, topic_id);
             }
         });
-        if begun.is_ok() {
+        if outcome.is_ok() {
             self.await_changes(waiter, &id, Then::Delete(request.clone()));
         }
-        begun.is_ok()
+        outcome.is_ok()
     }
 
     /// Increments the epoch of an empty share group and runs `work` on the group. The new epoch lets share
@@ -196,13 +197,13 @@ impl GroupCoordinator {
     fn in_empty_group<T>(
         &mut self,
         id: &Name,
-        may_make: bool,
+        may_create: bool,
         work: impl FnOnce(&mut Self, &mut ModernGroup) -> T,
     ) -> Result<T, Fault> {
         if id.is_empty() {
             return Err(ErrorCode::InvalidGroupId.into());
         }
-        self.in_group(Kind::Share, id, may_make, |this, group| {
+        self.in_group(Kind::Share, id, may_create, |this, group| {
             if !group.members.is_empty() {
                 return Err(Fault::new(ErrorCode::NonEmptyGroup, "The group is not empty."));
             }

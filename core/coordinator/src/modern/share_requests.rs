@@ -65,7 +65,7 @@ pub(super) enum Purpose {
 /// The step that completes a client request once the share coordinators have replied.
 pub(super) enum Then {
     /// Send this response once the group has no state changes in flight.
-    Answer(ModernResponse),
+    Respond(ModernResponse),
     /// Delete the group once it has no state changes in flight.
     Delete(DeleteGroupsRequest),
     /// Respond once the `missing` partitions have been filled in.
@@ -237,41 +237,41 @@ impl GroupCoordinator {
     }
 
     /// Handles a share coordinator's reply.
-    pub fn share_answered(&mut self, answer: &ShareMessage, now_ms: u64, wall_ms: i64) {
+    pub fn share_answered(&mut self, response: &ShareMessage, now_ms: u64, wall_ms: i64) {
         self.clock = crate::service::Clock { now_ms, wall_ms };
-        let timer = TimerKey::ShareCoordinatorRequest(answer.number);
+        let timer = TimerKey::ShareCoordinatorRequest(response.number);
         let Some(purpose) =
-            self.modern.share_requests.open.get(&answer.number).map(|request| request.purpose)
+            self.modern.share_requests.open.get(&response.number).map(|request| request.purpose)
         else {
             return;
         };
-        if !answer.is_final() && answer.operation != Operation::End {
+        if !response.is_final() && response.operation != Operation::End {
             return self.timers.schedule(timer, self.deadline_in(AGAIN_MS));
         }
-        self.modern.share_requests.open.remove(&answer.number);
+        self.modern.share_requests.open.remove(&response.number);
         self.timers.cancel(&timer);
-        let ShareKey { group, topic_id, partition } = &answer.key;
+        let ShareKey { group, topic_id, partition } = &response.key;
         match purpose {
-            Purpose::Change => self.state_has_changed(answer),
-            Purpose::Describe { call, place } => self.fill_row(call, place, answer),
+            Purpose::Change => self.state_has_changed(response),
+            Purpose::Describe { call, place: index } => self.fill_row(call, index, response),
             Purpose::Position => {
                 if let Some(topic) =
                     self.modern.groups.get_mut(group).and_then(|group| group.shared.get_mut(topic_id))
                 {
-                    topic.positions.extend(answer.position().map(|position| (*partition, position)));
+                    topic.positions.extend(response.position().map(|position| (*partition, position)));
                 }
             }
         }
     }
 
-    fn state_has_changed(&mut self, answer: &ShareMessage) {
-        let ShareKey { group: id, topic_id, .. } = &answer.key;
-        self.modern.share_requests.changes.remove(&answer.key);
+    fn state_has_changed(&mut self, response: &ShareMessage) {
+        let ShareKey { group: id, topic_id, .. } = &response.key;
+        self.modern.share_requests.changes.remove(&response.key);
         let Some(mut group) = self.modern.groups.remove(id) else { return };
         // If the state epoch is higher than the group epoch, the state was left by an earlier group with the
         // same id.
-        if answer.state.state_epoch > group.epoch {
-            group.epoch = answer.state.state_epoch;
+        if response.state.state_epoch > group.epoch {
+            group.epoch = response.state.state_epoch;
             group.raise_epoch();
         }
         if !self.modern.share_requests.is_changing(id, Some(*topic_id)) {
@@ -290,8 +290,8 @@ impl GroupCoordinator {
         self.put_back(group);
         let calls = self.modern.share_requests.calls.iter().filter(|(_, (_, group, _))| group == id);
         for call in calls.map(|(call, _)| *call).collect::<Vec<_>>() {
-            match answer.code() {
-                ErrorCode::FencedStateEpoch => self.refuse_call(call, ResponseError::CoordinatorNotAvailable),
+            match response.code() {
+                ErrorCode::FencedStateEpoch => self.reject_call(call, ResponseError::CoordinatorNotAvailable),
                 _ => self.end_call_if_done(call),
             }
         }
@@ -300,24 +300,25 @@ impl GroupCoordinator {
     /// Fills in one partition of a DescribeShareGroupOffsets response, in two steps. The share coordinator
     /// first provides the start offset. The partition leader then provides the end offset, from which the lag
     /// is computed.
-    fn fill_row(&mut self, call: u64, place: (usize, usize), answer: &ShareMessage) {
+    fn fill_row(&mut self, call: u64, index: (usize, usize), response: &ShareMessage) {
         let Some((_, _, Then::Describe { group, missing })) = self.modern.share_requests.calls.get_mut(&call)
         else {
             return;
         };
-        let row = &mut group.topics[place.0].partitions[place.1];
-        match (answer.operation, answer.position()) {
+        let row = &mut group.topics[index.0].partitions[index.1];
+        match (response.operation, response.position()) {
             (Operation::Summary, Some(_)) => {
-                (row.start_offset, row.leader_epoch) = (answer.state.start_offset, answer.state.leader_epoch);
+                (row.start_offset, row.leader_epoch) =
+                    (response.state.start_offset, response.state.leader_epoch);
                 self.send_share_request(
-                    answer.key.clone(),
+                    response.key.clone(),
                     Operation::End,
-                    Purpose::Describe { call, place },
+                    Purpose::Describe { call, place: index },
                 )
-                .state = answer.state.clone();
+                .state = response.state.clone();
                 return;
             }
-            (_, Some(position)) => row.lag = (answer.end_offset - position).max(0),
+            (_, Some(position)) => row.lag = (response.end_offset - position).max(0),
             (_, None) => {}
         }
         *missing -= 1;
@@ -373,7 +374,7 @@ impl GroupCoordinator {
     }
 
     /// Fails a waiting client request. The state changes that the request started are not cancelled.
-    pub(crate) fn refuse_call(&mut self, call: u64, error: ResponseError) {
+    pub(crate) fn reject_call(&mut self, call: u64, error: ResponseError) {
         let Some((waiter, _, then)) = self.modern.share_requests.calls.remove(&call) else { return };
         let response = match then.into_response() {
             Ok(response) => response.failed(error),
@@ -387,7 +388,7 @@ impl GroupCoordinator {
     /// Fails all waiting calls and discards the modern groups after a loss of leadership.
     pub(crate) fn deactivate_modern(&mut self) {
         while let Some((call, _)) = self.modern.share_requests.calls.first_key_value() {
-            self.refuse_call(*call, ResponseError::NotCoordinator);
+            self.reject_call(*call, ResponseError::NotCoordinator);
         }
         self.modern = Default::default();
     }
@@ -397,7 +398,7 @@ impl Then {
     /// Returns the response, or the DeleteGroups request that remains to be handled.
     fn into_response(self) -> Result<GroupResponse, DeleteGroupsRequest> {
         Ok(GroupResponse::Modern(match self {
-            Self::Answer(response) => response,
+            Self::Respond(response) => response,
             Self::Describe { group, .. } => {
                 ModernResponse::DescribeShareGroupOffsets([group].into_iter().collect())
             }

@@ -49,7 +49,7 @@ impl Application {
         self.topology.as_ref().map_or(0, |topology| topology.epoch)
     }
 
-    pub(crate) fn place_of(&self, subtopology: &Name) -> Option<usize> {
+    pub(crate) fn index_of(&self, subtopology: &Name) -> Option<usize> {
         self.subtopologies().binary_search_by_key(&subtopology, |part| &part.id).ok()
     }
 
@@ -74,7 +74,7 @@ impl Application {
         let mut rows = Vec::new();
         for row in tasks {
             let inputs =
-                self.place_of(&row.of).into_iter().flat_map(|place| self.subtopologies()[place].inputs());
+                self.index_of(&row.of).into_iter().flat_map(|index| self.subtopologies()[index].inputs());
             for topic in inputs.filter_map(|name| topics.topic(name)) {
                 let partitions =
                     row.partitions.iter().copied().filter(|number| topic.has_partition(*number)).collect();
@@ -91,7 +91,7 @@ impl ModernGroup {
     pub(crate) fn recheck_topology(&mut self, topics: &dyn Topics) {
         let application = &mut self.application;
         application.layout = Layout::new(application.subtopologies(), topics);
-        let now = (application.layout.obstacle.is_none(), self.settings.standby_count);
+        let now = (application.layout.blocked_reason.is_none(), self.settings.standby_count);
         if now != (application.is_valid, application.standby_count) {
             (application.is_valid, application.standby_count) = now;
             self.raise_epoch();
@@ -103,14 +103,14 @@ impl ModernGroup {
     fn check_fit(&self, topology: Option<&Topology>, owned: Option<&Units>, id: &Name) -> Result<(), Fault> {
         let application = &self.application;
         if let (Some(ours), Some(theirs)) = (&application.topology, topology) {
-            let why = "Topology updates are not supported yet: delete the group, or use a different \
+            let reason = "Topology updates are not supported yet: delete the group, or use a different \
                  application.id.";
-            require(theirs.epoch < ours.epoch || theirs == ours, why)?;
+            require(theirs.epoch < ours.epoch || theirs == ours, reason)?;
         }
         let Some(member) = self.members.get(id).filter(|_| application.is_valid) else { return Ok(()) };
         let exists = |(source, number): &(Source, i32)| {
-            let place = source.active().or(source.standby()).and_then(|part| application.place_of(part));
-            let count = place.and_then(|place| application.layout.task_counts.get(place));
+            let index = source.active().or(source.standby()).and_then(|part| application.index_of(part));
+            let count = index.and_then(|index| application.layout.task_counts.get(index));
             count.is_some_and(|count| usize::try_from(*number).is_ok_and(|number| number < *count))
         };
         let was_given =
@@ -133,14 +133,14 @@ impl ModernGroup {
                 "The assignment is delayed briefly so that more members can join.",
             ));
         }
-        all.extend(application.layout.obstacle.clone());
-        let asked = |id| {
+        all.extend(application.layout.blocked_reason.clone());
+        let is_requested = |id| {
             format!(
                 "Member {id} encountered a fatal error and requested a shutdown of the whole application."
             )
         };
         all.extend(
-            application.stopped_by.as_ref().map(|id| status(Status::SHUTDOWN_APPLICATION, &asked(id))),
+            application.stopped_by.as_ref().map(|id| status(Status::SHUTDOWN_APPLICATION, &is_requested(id))),
         );
         all
     }
@@ -168,26 +168,26 @@ impl GroupCoordinator {
     pub(super) fn streams_heartbeat(
         &mut self,
         sender: &Sender<'_>,
-        beat: &StreamsHeartbeat,
+        heartbeat: &StreamsHeartbeat,
     ) -> Result<StreamsHeartbeatResponse, Fault> {
-        check(beat)?;
-        let mut topology = beat.topology.clone();
+        check(heartbeat)?;
+        let mut topology = heartbeat.topology.clone();
         if let Some(topology) = &mut topology {
             topology.subtopologies.sort();
             topology::check(topology)?;
         }
-        let id = &beat.member_id;
-        self.in_group(Kind::Streams, &beat.group_id, beat.member_epoch == 0, |this, group| {
-            if beat.member_epoch >= 0 {
-                return this.run_tasks(group, sender, beat, topology);
+        let id = &heartbeat.member_id;
+        self.in_group(Kind::Streams, &heartbeat.group_id, heartbeat.member_epoch == 0, |this, group| {
+            if heartbeat.member_epoch >= 0 {
+                return this.run_tasks(group, sender, heartbeat, topology);
             }
-            if beat.shutdown_application && group.members.contains_key(id) {
+            if heartbeat.shutdown_application && group.members.contains_key(id) {
                 group.application.stopped_by.get_or_insert_with(|| id.clone());
             }
-            this.leave(group, id, beat.instance_id.as_deref(), beat.member_epoch)?;
+            this.leave(group, id, heartbeat.instance_id.as_deref(), heartbeat.member_epoch)?;
             Ok(StreamsHeartbeatResponse {
                 member_id: id.clone(),
-                member_epoch: beat.member_epoch,
+                member_epoch: heartbeat.member_epoch,
                 status: Some(Vec::new()),
                 ..StreamsHeartbeatResponse::default()
             })
@@ -198,26 +198,27 @@ impl GroupCoordinator {
         &mut self,
         group: &mut ModernGroup,
         sender: &Sender<'_>,
-        beat: &StreamsHeartbeat,
+        heartbeat: &StreamsHeartbeat,
         topology: Option<Topology>,
     ) -> Result<StreamsHeartbeatResponse, Fault> {
-        let (id, is_first) = (&beat.member_id, group.members.is_empty());
-        let lists = beat.active.as_ref().zip(beat.standby.as_ref());
+        let (id, is_first) = (&heartbeat.member_id, group.members.is_empty());
+        let lists = heartbeat.active.as_ref().zip(heartbeat.standby.as_ref());
         let owned: Option<Units> = lists.map(|(active, standby)| {
             units(active, Source::Active).chain(units(standby, Source::Standby)).collect()
         });
         group.check_fit(topology.as_ref(), owned.as_ref(), id)?;
-        self.check_instance(group, id, beat.instance_id.as_deref(), beat.member_epoch)?;
-        group.admit(id, beat.member_epoch, owned.as_ref())?;
+        self.check_instance(group, id, heartbeat.instance_id.as_deref(), heartbeat.member_epoch)?;
+        group.admit(id, heartbeat.member_epoch, owned.as_ref())?;
         if is_first {
             group.next_target_ms = self.deadline_in(group.settings.initial_delay_ms);
         }
-        let mut profile = group.profile_by(id, sender, beat.rack_id.as_ref(), beat.rebalance_timeout_ms);
+        let mut profile =
+            group.profile_by(id, sender, heartbeat.rack_id.as_ref(), heartbeat.rebalance_timeout_ms);
         profile.topology_epoch = topology.as_ref().map_or(profile.topology_epoch, |topology| topology.epoch);
-        profile.instance_id = beat.instance_id.clone().or(profile.instance_id);
-        profile.process_id = beat.process_id.clone().unwrap_or(profile.process_id);
-        profile.endpoint = beat.endpoint.clone().or(profile.endpoint);
-        profile.client_tags = beat.client_tags.clone().unwrap_or(profile.client_tags);
+        profile.instance_id = heartbeat.instance_id.clone().or(profile.instance_id);
+        profile.process_id = heartbeat.process_id.clone().unwrap_or(profile.process_id);
+        profile.endpoint = heartbeat.endpoint.clone().or(profile.endpoint);
+        profile.client_tags = heartbeat.client_tags.clone().unwrap_or(profile.client_tags);
         let is_other = group.set_profile(id, profile);
         if is_other {
             group.raise_epoch();
@@ -226,33 +227,39 @@ impl GroupCoordinator {
             group.application.topology = topology;
             group.changed.insert(Part::Topics);
         }
-        if beat.shutdown_application {
+        if heartbeat.shutdown_application {
             group.application.stopped_by.get_or_insert_with(|| id.clone());
         }
-        let has_news = self.advance(group, id, owned.as_ref());
+        let has_changes = self.advance(group, id, owned.as_ref());
         let member = &group.members[id];
-        if has_news || is_other {
+        if has_changes || is_other {
             group.application.tasks_have_changed(member);
         }
         // A member whose reported tasks differ from its assignment may have missed a response.
         let differs = owned.is_some_and(|owned| !owned.iter().eq(member.current.assigned.keys()));
-        Ok(self.streams_answer(group, beat, has_news || differs || beat.member_epoch != member.current.epoch))
+        Ok(self.streams_response(
+            group,
+            heartbeat,
+            has_changes || differs || heartbeat.member_epoch != member.current.epoch,
+        ))
     }
 
-    fn streams_answer(
+    fn streams_response(
         &self,
         group: &ModernGroup,
-        beat: &StreamsHeartbeat,
+        heartbeat: &StreamsHeartbeat,
         tells_tasks: bool,
     ) -> StreamsHeartbeatResponse {
-        let (id, application) = (&beat.member_id, &group.application);
+        let (id, application) = (&heartbeat.member_id, &group.application);
         let member = &group.members[id];
         let usual_ms = i32::try_from(group.limits().heartbeat_interval_ms).unwrap_or(i32::MAX);
-        let has_old_endpoints = beat.member_epoch == 0 || beat.endpoint_epoch != application.endpoint_epoch;
-        let mut answer = StreamsHeartbeatResponse {
+        let has_old_endpoints =
+            heartbeat.member_epoch == 0 || heartbeat.endpoint_epoch != application.endpoint_epoch;
+        let mut response = StreamsHeartbeatResponse {
             member_id: id.clone(),
             member_epoch: member.current.epoch,
-            heartbeat_interval_ms: match application.layout.obstacle.as_ref().map(|status| status.code) {
+            heartbeat_interval_ms: match application.layout.blocked_reason.as_ref().map(|status| status.code)
+            {
                 None => self.heartbeat_interval_ms(group, id),
                 Some(Status::MISSING_INTERNAL_TOPICS) => usual_ms.min(TOPIC_CREATION_INTERVAL_MS),
                 // Do not shorten the interval: clients wait only two heartbeat intervals for missing source
@@ -270,36 +277,37 @@ impl GroupCoordinator {
         };
         if tells_tasks {
             let Tasks { active, standby, warmup } = tasks(member.current.assigned.keys());
-            (answer.active, answer.standby, answer.warmup) = (Some(active), Some(standby), Some(warmup));
+            (response.active, response.standby, response.warmup) =
+                (Some(active), Some(standby), Some(warmup));
         }
-        answer
+        response
     }
 }
 
-fn check(beat: &StreamsHeartbeat) -> Result<(), Fault> {
-    require(!is_blank(Some(&beat.member_id)), "MemberId can't be empty.")?;
-    require(!is_blank(Some(&beat.group_id)), "GroupId can't be empty.")?;
-    require(!is_blank(beat.rack_id.as_ref()), "RackId can't be empty.")?;
-    require_small(beat.topology.as_ref())?;
-    require_small(beat.client_tags.as_ref())?;
-    require(!is_blank(beat.instance_id.as_ref()), "InstanceId can't be empty.")?;
-    require(beat.member_epoch >= AWAY, "MemberEpoch is invalid.")?;
-    require(beat.member_epoch != AWAY || beat.instance_id.is_some(), "InstanceId can't be null.")?;
-    require(beat.warmup.as_ref().is_none_or(Vec::is_empty), "Warm-up tasks are not supported.")?;
-    let lists = [&beat.active, &beat.standby, &beat.warmup];
-    let parts = beat.topology.iter().flat_map(|topology| &topology.subtopologies).map(|part| &part.id);
+fn check(heartbeat: &StreamsHeartbeat) -> Result<(), Fault> {
+    require(!is_blank(Some(&heartbeat.member_id)), "MemberId can't be empty.")?;
+    require(!is_blank(Some(&heartbeat.group_id)), "GroupId can't be empty.")?;
+    require(!is_blank(heartbeat.rack_id.as_ref()), "RackId can't be empty.")?;
+    require_small(heartbeat.topology.as_ref())?;
+    require_small(heartbeat.client_tags.as_ref())?;
+    require(!is_blank(heartbeat.instance_id.as_ref()), "InstanceId can't be empty.")?;
+    require(heartbeat.member_epoch >= AWAY, "MemberEpoch is invalid.")?;
+    require(heartbeat.member_epoch != AWAY || heartbeat.instance_id.is_some(), "InstanceId can't be null.")?;
+    require(heartbeat.warmup.as_ref().is_none_or(Vec::is_empty), "Warm-up tasks are not supported.")?;
+    let lists = [&heartbeat.active, &heartbeat.standby, &heartbeat.warmup];
+    let parts = heartbeat.topology.iter().flat_map(|topology| &topology.subtopologies).map(|part| &part.id);
     let mut ids = lists.into_iter().flatten().flatten().map(|row| &row.of).chain(parts);
     require(ids.all(|id| id.len() <= 255), "A subtopology id must not exceed 255 bytes.")?;
     require(
-        lists.iter().all(|list| list.is_some() == beat.active.is_some()),
+        lists.iter().all(|list| list.is_some() == heartbeat.active.is_some()),
         "Active, standby and warm-up tasks must be either all set or all null.",
     )?;
     require(
-        beat.topology.is_some() == (beat.member_epoch == 0),
+        heartbeat.topology.is_some() == (heartbeat.member_epoch == 0),
         "The topology must be provided when (re-)joining, and only then.",
     )?;
-    let Some(topology) = &beat.topology else { return Ok(()) };
-    require(beat.rebalance_timeout_ms != -1, "RebalanceTimeoutMs must be provided in first request.")?;
+    let Some(topology) = &heartbeat.topology else { return Ok(()) };
+    require(heartbeat.rebalance_timeout_ms != -1, "RebalanceTimeoutMs must be provided in first request.")?;
     require(
         lists.iter().all(|list| list.as_ref().is_some_and(Vec::is_empty)),
         "Tasks must be empty when (re-)joining.",

@@ -83,17 +83,17 @@ impl ModernGroup {
         let mut subscribers = Vec::with_capacity(members.len());
         for (_, member) in &members {
             let resolve = || -> Rc<[usize]> {
-                let place = |name| known.binary_search_by_key(&name, |topic| &topic.name).ok();
-                let places: std::collections::BTreeSet<usize> =
-                    self.subscription(member).filter_map(place).collect();
-                places.into_iter().collect()
+                let index = |name| known.binary_search_by_key(&name, |topic| &topic.name).ok();
+                let indexes: std::collections::BTreeSet<usize> =
+                    self.subscription(member).filter_map(index).collect();
+                indexes.into_iter().collect()
             };
-            let said = (&member.profile.topic_names, &member.profile.topic_regex, &member.hidden);
+            let value = (&member.profile.topic_names, &member.profile.topic_regex, &member.hidden);
             let had = member.target.iter().filter_map(|(source, number)| {
                 Some((*by_id.get(source.topic()?)?, usize::try_from(*number).ok()?))
             });
             subscribers.push(Subscriber {
-                topics: subscriptions.entry(said).or_insert_with(resolve).clone(),
+                topics: subscriptions.entry(value).or_insert_with(resolve).clone(),
                 had: had.collect(),
             });
         }
@@ -113,7 +113,7 @@ impl ModernGroup {
         for member in self.members.values() {
             let had = |role: fn(&Source) -> Option<&Name>| {
                 let slots = member.target.iter().filter_map(|(source, number)| {
-                    Some((self.application.place_of(role(source)?)?, usize::try_from(*number).ok()?))
+                    Some((self.application.index_of(role(source)?)?, usize::try_from(*number).ok()?))
                 });
                 slots.collect()
             };

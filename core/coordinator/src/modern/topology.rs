@@ -22,7 +22,7 @@ pub(super) struct Layout {
     /// Number of tasks of each subtopology, in subtopology order.
     pub task_counts: Vec<usize>,
     /// The reason why the topology cannot run, if any.
-    pub obstacle: Option<Status>,
+    pub blocked_reason: Option<Status>,
     /// The internal topics that need to be created.
     pub missing: Vec<InternalTopic>,
     partition_counts: Counts,
@@ -30,7 +30,7 @@ pub(super) struct Layout {
 
 /// Rejects a topology that can never run. The subtopologies must be sorted by id.
 pub(super) fn check(topology: &Topology) -> Result<(), Fault> {
-    let invalid = |why: String| Err(Fault::new(ErrorCode::StreamsInvalidTopology, why));
+    let invalid = |reason: String| Err(Fault::new(ErrorCode::StreamsInvalidTopology, reason));
     let parts = &topology.subtopologies;
     if parts.len() > SUBTOPOLOGIES_MAX || topology.topics().count() > TOPICS_MAX {
         return invalid(format!(
@@ -68,7 +68,7 @@ pub(super) fn check(topology: &Topology) -> Result<(), Fault> {
 impl Layout {
     pub(crate) fn new(parts: &[Subtopology], topics: &dyn Topics) -> Self {
         let mut layout = Self::default();
-        layout.obstacle = layout.fill(parts, topics).err();
+        layout.blocked_reason = layout.fill(parts, topics).err();
         layout
     }
 
@@ -194,9 +194,9 @@ fn copartition(part: &Subtopology, group: &Copartition, counts: &mut Counts) -> 
 /// Returns the topics of a copartition group, each with a flag that is true if its partition count is fixed.
 /// Returns `None` if an index is out of range.
 fn members<'a>(part: &'a Subtopology, group: &Copartition) -> Option<Vec<(&'a Name, bool)>> {
-    let place = |index: &i16| usize::try_from(*index).ok();
-    let sources = group.sources.iter().map(|index| Some((part.sources.get(place(index)?)?, true)));
-    let others = group.repartition_sources.iter().map(|index| part.repartition_sources.get(place(index)?));
+    let position = |index: &i16| usize::try_from(*index).ok();
+    let sources = group.sources.iter().map(|index| Some((part.sources.get(position(index)?)?, true)));
+    let others = group.repartition_sources.iter().map(|index| part.repartition_sources.get(position(index)?));
     sources.chain(others.map(|topic| topic.map(|topic| (&topic.name, topic.partitions > 0)))).collect()
 }
 
@@ -204,8 +204,8 @@ fn widest(part: &Subtopology, counts: &Counts) -> Option<usize> {
     part.inputs().filter_map(|name| counts.get(name).copied()).max()
 }
 
-fn mismatch(why: &str) -> Status {
-    status(Status::INCORRECTLY_PARTITIONED_TOPICS, why)
+fn mismatch(reason: &str) -> Status {
+    status(Status::INCORRECTLY_PARTITIONED_TOPICS, reason)
 }
 
 pub(super) fn status(code: i8, detail: &str) -> Status {

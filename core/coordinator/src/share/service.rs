@@ -82,8 +82,8 @@ impl ShareCoordinator {
     /// Fails all waiting requests and discards all state.
     pub fn deactivate(&mut self) {
         let mut waiting = std::mem::take(&mut self.waiting);
-        for (append, _, answer) in &mut waiting {
-            (*append, *answer) = (0, answer.answer(ErrorCode::NotCoordinator));
+        for (append, _, response) in &mut waiting {
+            (*append, *response) = (0, response.answer(ErrorCode::NotCoordinator));
         }
         *self = Self {
             waiting,
@@ -100,24 +100,25 @@ impl ShareCoordinator {
     }
 
     /// Handles a request.
-    pub fn handle(&mut self, call: CallId, asked: &ShareMessage, wall_ms: i64) {
+    pub fn handle(&mut self, call: CallId, requested: &ShareMessage, wall_ms: i64) {
         if !self.is_active || self.waiting.len() >= WAITING_MAX {
-            return self.waiting.push_front((0, call, asked.answer(ErrorCode::CoordinatorNotAvailable)));
+            return self.waiting.push_front((0, call, requested.answer(ErrorCode::CoordinatorNotAvailable)));
         }
         self.wall_ms = wall_ms;
-        let outcome = self.decide(asked);
-        if outcome.is_ok() && asked.operation != Operation::Summary {
-            self.changed.insert(asked.key.clone());
+        let outcome = self.decide(requested);
+        if outcome.is_ok() && requested.operation != Operation::Summary {
+            self.changed.insert(requested.key.clone());
         }
-        let mut answer = asked.answer(outcome.err().unwrap_or(ErrorCode::None));
-        if let Some(state) = self.states.get(&asked.key) {
-            answer.state = if asked.operation == Operation::Read { state.clone() } else { state.summary() };
+        let mut response = requested.answer(outcome.err().unwrap_or(ErrorCode::None));
+        if let Some(state) = self.states.get(&requested.key) {
+            response.state =
+                if requested.operation == Operation::Read { state.clone() } else { state.summary() };
         }
-        self.waiting.push_back((self.appended + u64::from(!self.changed.is_empty()), call, answer));
+        self.waiting.push_back((self.appended + u64::from(!self.changed.is_empty()), call, response));
     }
 
-    fn decide(&mut self, asked: &ShareMessage) -> Result<(), ErrorCode> {
-        let ShareMessage { operation, key, state: new, .. } = asked;
+    fn decide(&mut self, requested: &ShareMessage) -> Result<(), ErrorCode> {
+        let ShareMessage { operation, key, state: new, .. } = requested;
         let fresh = ShareState {
             created_ms: self.wall_ms,
             written_ms: self.wall_ms,

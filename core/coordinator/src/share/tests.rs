@@ -44,9 +44,14 @@ fn take(window: &mut Window, member: &str, end: i64, (left, is_exact): (i64, boo
         .collect()
 }
 
-fn say(window: &mut Window, member: &str, now_ms: u64, said: &[(i64, i64, &[i8])]) -> i16 {
+fn send_and_check(
+    window: &mut Window,
+    member: &str,
+    now_ms: u64,
+    acknowledgements: &[(i64, i64, &[i8])],
+) -> i16 {
     window.release(|_, until_ms| until_ms <= now_ms);
-    let batches = said.iter().map(|&(first_offset, last_offset, types)| Acknowledgement {
+    let batches = acknowledgements.iter().map(|&(first_offset, last_offset, types)| Acknowledgement {
         first_offset,
         last_offset,
         types: types.to_vec(),
@@ -61,10 +66,10 @@ fn acknowledgements_are_atomic_and_survive_a_leader_change() {
         [take(&mut window, "a", 10, (4, true)), take(&mut window, "b", 10, (4, false))],
         [[(0, 3, 1)], [(4, 9, 1)]]
     );
-    assert_eq!(say(&mut window, "b", 0, &[(0, 0, &[ACCEPT])]), 121);
-    assert_eq!(say(&mut window, "a", 0, &[(0, 1, &[ACCEPT]), (3, 4, &[ACCEPT])]), 121);
-    assert_eq!(say(&mut window, "b", 0, &[(4, 10, &[ACCEPT])]), 42);
-    assert_eq!(say(&mut window, "a", 0, &[(0, 3, &[ACCEPT, RELEASE, REJECT, ACCEPT])]), 0);
+    assert_eq!(send_and_check(&mut window, "b", 0, &[(0, 0, &[ACCEPT])]), 121);
+    assert_eq!(send_and_check(&mut window, "a", 0, &[(0, 1, &[ACCEPT]), (3, 4, &[ACCEPT])]), 121);
+    assert_eq!(send_and_check(&mut window, "b", 0, &[(4, 10, &[ACCEPT])]), 42);
+    assert_eq!(send_and_check(&mut window, "a", 0, &[(0, 3, &[ACCEPT, RELEASE, REJECT, ACCEPT])]), 0);
     assert_eq!(take(&mut window, "b", 10, (10, true)), [(1, 1, 2)]);
     let stored = window.stored(&ShareState::default(), 0);
     assert_eq!((stored.start_offset, stored.done_count), (1, Some(2)));
@@ -79,12 +84,12 @@ fn a_lock_lasts_while_it_is_renewed() {
     let mut window = window();
     take(&mut window, "a", 2, (2, true));
     for now_ms in [29_000, 58_000, 87_000] {
-        assert_eq!(say(&mut window, "a", now_ms, &[(0, 0, &[RENEW])]), 0);
+        assert_eq!(send_and_check(&mut window, "a", now_ms, &[(0, 0, &[RENEW])]), 0);
     }
-    assert_eq!(say(&mut window, "a", 87_000, &[(1, 1, &[ACCEPT])]), 121);
+    assert_eq!(send_and_check(&mut window, "a", 87_000, &[(1, 1, &[ACCEPT])]), 121);
     assert_eq!(take(&mut window, "b", 2, (2, true)), [(1, 1, 2)]);
     window.settings.may_renew = false;
-    assert_eq!(say(&mut window, "a", 88_000, &[(0, 0, &[RENEW])]), 121);
+    assert_eq!(send_and_check(&mut window, "a", 88_000, &[(0, 0, &[RENEW])]), 121);
 }
 
 #[test]
@@ -98,7 +103,12 @@ fn a_poison_record_is_archived_without_its_neighbours() {
             for (first, last, count) in ranges {
                 assert!(count <= 5);
                 assert_eq!(
-                    say(&mut window, "a", 0, &[(first, last, &[if fails { RELEASE } else { ACCEPT }])]),
+                    send_and_check(
+                        &mut window,
+                        "a",
+                        0,
+                        &[(first, last, &[if fails { RELEASE } else { ACCEPT }])]
+                    ),
                     0
                 );
                 accepted += if fails { 0 } else { last - first + 1 };
@@ -112,9 +122,9 @@ fn a_poison_record_is_archived_without_its_neighbours() {
 fn the_lock_limit_blocks_acquisition_until_the_start_offset_advances() {
     let mut window = window();
     assert_eq!(take(&mut window, "a", 3_000, (9_999, false)), [(0, 1_999, 1)]);
-    say(&mut window, "a", 0, &[(1, 1_999, &[ACCEPT])]);
+    send_and_check(&mut window, "a", 0, &[(1, 1_999, &[ACCEPT])]);
     assert_eq!(take(&mut window, "b", 3_000, (9_999, false)), []);
-    say(&mut window, "a", 0, &[(0, 0, &[ACCEPT])]);
+    send_and_check(&mut window, "a", 0, &[(0, 0, &[ACCEPT])]);
     assert_eq!(take(&mut window, "b", 3_000, (9_999, false)), [(2_000, 2_999, 1)]);
 }
 
@@ -124,7 +134,7 @@ fn only_the_newest_leader_may_write_a_state_and_only_in_order() {
     let mut log: Vec<crate::records::Record> = Vec::new();
     // Columns: the operation; the state, leader and snapshot epochs; the start offset sent; the expected
     // reply.
-    for (operation, [state_epoch, leader_epoch, snapshot_epoch], start_offset, told) in [
+    for (operation, [state_epoch, leader_epoch, snapshot_epoch], start_offset, reported) in [
         (Read, [0, 1, 0], 0, Err(E::UnknownTopicOrPartition)),
         (Ensure, [2, 0, 0], -1, Ok(-1)),
         (Read, [0, 1, 0], 0, Ok(-1)),
@@ -148,7 +158,7 @@ fn only_the_newest_leader_may_write_a_state_and_only_in_order() {
         let state =
             ShareState { state_epoch, leader_epoch, snapshot_epoch, start_offset, ..Default::default() };
         coordinator.handle(CallId(1), &ShareMessage { operation, key, state, ..Default::default() }, 0);
-        if told.is_ok() {
+        if reported.is_ok() {
             let [Action::Append { token, records, .. }] = &coordinator.take_actions()[..] else {
                 panic!("a successful request must append a record before it gets a reply")
             };
@@ -160,7 +170,7 @@ fn only_the_newest_leader_may_write_a_state_and_only_in_order() {
         };
         assert_eq!(
             (response.error == 0).then_some(response.state.start_offset).ok_or(response.code()),
-            told,
+            reported,
             "{response:?}"
         );
     }
@@ -171,7 +181,10 @@ fn records_wait_for_the_dead_letter_topic_through_a_reload_and_a_new_log_start()
     let mut window = window();
     window.settings.has_dead_letters = true;
     take(&mut window, "one", 10, (10, true));
-    assert_eq!(say(&mut window, "one", 0, &[(0, 1, &[ACCEPT]), (2, 3, &[REJECT]), (4, 4, &[0])]), 0);
+    assert_eq!(
+        send_and_check(&mut window, "one", 0, &[(0, 1, &[ACCEPT]), (2, 3, &[REJECT]), (4, 4, &[0])]),
+        0
+    );
     let stored = window.stored(&ShareState::default(), 0);
     assert_eq!((stored.start_offset, stored.done_count), (2, Some(1)));
     let mut window = Window::new(window.settings, stored.start_offset, &stored.runs);

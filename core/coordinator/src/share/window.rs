@@ -168,9 +168,9 @@ impl Window {
     fn available_from(&self, offset: i64) -> Option<Run> {
         let later = &self.runs[self.runs.partition_point(|run| run.end <= offset)..];
         let new = Run { first: self.end(), end: i64::MAX, state: State::Available, count: 0 };
-        let has_room = self.end() - self.start < self.settings.locks_max;
+        let has_capacity = self.end() - self.start < self.settings.locks_max;
         let run =
-            later.iter().find(|run| run.state == State::Available).cloned().or(has_room.then_some(new))?;
+            later.iter().find(|run| run.state == State::Available).cloned().or(has_capacity.then_some(new))?;
         Some(Run { first: run.first.max(offset), ..run })
     }
 
@@ -211,8 +211,12 @@ impl Window {
         let limit = self.settings.deliveries_max;
         if run.count < ((limit + 1) / 2).max(2) {
             let is_new = run.first >= self.end();
-            let room = if is_new { self.settings.locks_max - (run.first - self.start) } else { length };
-            return length.min(if taking.is_exact { room.min(taking.left) } else { room + OVERHANG_MAX });
+            let capacity = if is_new { self.settings.locks_max - (run.first - self.start) } else { length };
+            return length.min(if taking.is_exact {
+                capacity.min(taking.left)
+            } else {
+                capacity + OVERHANG_MAX
+            });
         }
         // One of these records may be causing members to fail. Deliver them separately from other records.
         // Deliver fewer at a time on each attempt, and one at a time on the last attempt, so that the
@@ -376,12 +380,12 @@ impl Window {
 
     /// Splits the runs so that one starts at `offset`, and returns its index.
     fn cut(&mut self, offset: i64) -> usize {
-        let place = self.runs.partition_point(|run| run.end <= offset);
-        let Some(run) = self.runs.get_mut(place).filter(|run| run.first < offset) else { return place };
+        let index = self.runs.partition_point(|run| run.end <= offset);
+        let Some(run) = self.runs.get_mut(index).filter(|run| run.first < offset) else { return index };
         let rest = Run { first: offset, ..run.clone() };
         run.end = offset;
-        self.runs.insert(place + 1, rest);
-        place + 1
+        self.runs.insert(index + 1, rest);
+        index + 1
     }
 
     /// Archives records at the delivery limit, advances the start past finished records, and merges equal

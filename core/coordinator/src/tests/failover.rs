@@ -50,13 +50,13 @@ fn nothing_is_served_before_the_log_is_read_and_after_leadership_is_lost() {
         // The oldest transactional clients treat COORDINATOR_LOAD_IN_PROGRESS as fatal.
         let expected =
             if matches!(request, RequestKind::TxnOffsetCommit(_)) && version < 2 { 15 } else { 14 };
-        let response = bench.ask(version, request);
+        let response = bench.call(version, request);
         assert!(code(&response).is_none_or(|code| code == expected), "{response:?}");
     }
     assert_eq!(bench.heartbeat("g", "m", 1), 0, "heartbeats succeed while the coordinator is loading");
     bench.coordinator.deactivate();
     for (version, request) in every_request() {
-        let response = bench.ask(version, request);
+        let response = bench.call(version, request);
         assert!(code(&response).is_none_or(|code| code == 16), "{response:?}");
     }
     assert_eq!(bench.heartbeat("g", "m", 1), 16);
@@ -68,7 +68,7 @@ fn waiting_requests_fail_when_leadership_is_lost() {
     bench.stable_group("s", 2);
     let (joining, member) = bench.join("g", "");
     bench.advance(3_000);
-    assert_eq!(joined(bench.answer(joining)).error_code, 0);
+    assert_eq!(joined(bench.response_to(joining)).error_code, 0);
     let (joining, _) = bench.join("j", "");
     bench.is_stalled = true;
     let waiting = [
@@ -78,11 +78,11 @@ fn waiting_requests_fail_when_leadership_is_lost() {
         joining,
     ];
     let deletion = DeleteGroupsRequest::default().with_groups_names(vec![GroupId(text("nowhere"))]);
-    bench.ask(2, RequestKind::DeleteGroups(deletion));
+    bench.call(2, RequestKind::DeleteGroups(deletion));
     bench.coordinator.deactivate();
     bench.drain();
     for call in waiting {
-        assert_eq!(code(&bench.answer(call).unwrap()), Some(16));
+        assert_eq!(code(&bench.response_to(call).unwrap()), Some(16));
     }
     assert!(bench.versions.is_empty());
     assert_eq!(bench.coordinator.next_deadline_ms(), None);
@@ -95,7 +95,7 @@ fn a_late_result_for_a_deposed_coordinator_does_nothing() {
     let call = bench.send(9, commit_request("g", 1));
     bench.coordinator.deactivate();
     bench.drain();
-    assert_eq!(commit_code(bench.answer(call)), 16);
+    assert_eq!(commit_code(bench.response_to(call)), 16);
     bench.commit_all();
     assert!(!bench.coordinator.is_active());
     assert_eq!(bench.coordinator.committed_offsets().count(), 0);
@@ -105,13 +105,13 @@ fn a_late_result_for_a_deposed_coordinator_does_nothing() {
 fn members_keep_their_generation_after_a_failover() {
     let mut bench = Bench::new();
     let members = bench.stable_group("g", 3);
-    bench.ask(9, member_commit("g", &members[0], 1, 42));
+    bench.call(9, member_commit("g", &members[0], 1, 42));
     bench.advance(5_000);
     bench.fail_over();
     assert_eq!((bench.state_of("g"), bench.generation_of("g")), ("Stable", 1));
     for member in &members {
         assert_eq!(bench.heartbeat("g", member, 1), 0);
-        let sync = synced(Some(bench.ask(5, sync_request("g", member, 1, &[]))));
+        let sync = synced(Some(bench.call(5, sync_request("g", member, 1, &[]))));
         assert_eq!(&sync.assignment[..], member.as_bytes());
     }
     assert_eq!(bench.coordinator.groups["g"].leader.as_deref(), Some(members[0].as_str()));
@@ -139,9 +139,9 @@ fn a_static_member_keeps_its_new_id_over_a_failover() {
     let body = join_body("g", "").with_group_instance_id(Some(text("i")));
     let call = bench.send(9, RequestKind::JoinGroup(body.clone()));
     bench.advance(3_000);
-    let first = joined(bench.answer(call)).member_id;
-    bench.ask(5, sync_request("g", &first, 1, &[(&first, b"x")]));
-    let second = joined(Some(bench.ask(9, RequestKind::JoinGroup(body)))).member_id;
+    let first = joined(bench.response_to(call)).member_id;
+    bench.call(5, sync_request("g", &first, 1, &[(&first, b"x")]));
+    let second = joined(Some(bench.call(9, RequestKind::JoinGroup(body)))).member_id;
     bench.fail_over();
     assert_eq!(bench.heartbeat("g", &second, 1), 0);
     assert_eq!(bench.heartbeat("g", &first, 1), 25);
@@ -151,7 +151,7 @@ fn a_static_member_keeps_its_new_id_over_a_failover() {
 fn a_corrupt_record_is_skipped_and_counted() {
     let mut bench = Bench::new();
     bench.stable_group("g", 1);
-    bench.ask(9, commit_request("h", 7));
+    bench.call(9, commit_request("h", 7));
     let mut fresh = coordinator(&GroupConfig::default(), 1 << 64);
     assert!(fresh.load(None, b"\x00\x02\x00\x05ab", Some(b"")).is_err());
     assert!(fresh.load(None, b"\x00\x02\x00\x01g", Some(b"\x00\x03\x7f")).is_err());
@@ -167,7 +167,7 @@ fn live_records_contain_the_whole_state_including_appends_in_flight() {
     let mut bench = Bench::new();
     bench.stable_group("g", 2);
     for offset in 0..100 {
-        bench.ask(9, commit_request("h", offset));
+        bench.call(9, commit_request("h", offset));
     }
     bench.is_stalled = true;
     bench.send(9, commit_request("h", 100));
@@ -186,7 +186,7 @@ fn a_group_whose_first_record_fails_is_discarded() {
     bench.is_stalled = true;
     let call = bench.send(3, join_request("g", ""));
     bench.fail_one(AppendError::NotEnoughReplicas);
-    assert_eq!(joined(bench.answer(call)).error_code, 15);
+    assert_eq!(joined(bench.response_to(call)).error_code, 15);
     assert_eq!(bench.state_of("g"), "none");
     assert_eq!(bench.coordinator.next_deadline_ms(), Some(600_000), "only the expiry timer is left");
 }

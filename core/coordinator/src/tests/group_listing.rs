@@ -16,7 +16,7 @@ pub(super) fn listed_as<T>(
     let request = ListGroupsRequest::default()
         .with_states_filter(states.iter().map(|state| text(state)).collect())
         .with_types_filter(types.iter().map(|name| text(name)).collect());
-    match bench.ask(5, RequestKind::ListGroups(request)) {
+    match bench.call(5, RequestKind::ListGroups(request)) {
         GroupResponse::ListGroups(response) => response.groups.iter().map(row).collect(),
         other => panic!("not a ListGroups response: {other:?}"),
     }
@@ -31,7 +31,7 @@ fn listed(bench: &mut Bench, states: &[&str], types: &[&str]) -> Vec<(String, St
 
 pub(super) fn described(bench: &mut Bench, version: i16, group: &str) -> DescribedGroup {
     let request = DescribeGroupsRequest::default().with_groups(vec![GroupId(text(group))]);
-    match bench.ask(version, RequestKind::DescribeGroups(request)) {
+    match bench.call(version, RequestKind::DescribeGroups(request)) {
         GroupResponse::DescribeGroups(mut response) => response.groups.remove(0),
         other => panic!("not a DescribeGroups response: {other:?}"),
     }
@@ -55,7 +55,7 @@ pub(super) fn delete_codes(response: Option<GroupResponse>) -> Vec<i16> {
 fn groups_are_listed_by_state_and_type() {
     let mut bench = Bench::new();
     bench.stable_group("live", 1);
-    bench.ask(9, commit_request("simple", 1));
+    bench.call(9, commit_request("simple", 1));
     let live = ("live".to_owned(), "consumer".to_owned(), "Stable".to_owned());
     let simple = ("simple".to_owned(), String::new(), "Empty".to_owned());
     assert_eq!(listed(&mut bench, &[], &[]), [live.clone(), simple.clone()]);
@@ -91,7 +91,7 @@ fn a_missing_group_is_dead_and_an_error_from_version_6_on() {
 fn a_group_requested_twice_is_described_once() {
     let mut bench = Bench::new();
     let request = DescribeGroupsRequest::default().with_groups(vec![GroupId(text("g")); 3]);
-    let GroupResponse::DescribeGroups(response) = bench.ask(5, RequestKind::DescribeGroups(request)) else {
+    let GroupResponse::DescribeGroups(response) = bench.call(5, RequestKind::DescribeGroups(request)) else {
         panic!("not a DescribeGroups response")
     };
     assert_eq!(response.groups.len(), 1);
@@ -119,8 +119,8 @@ fn members_are_described_with_metadata_in_a_stable_group_only() {
 fn only_empty_groups_are_deleted() {
     let mut bench = Bench::new();
     bench.stable_group("live", 1);
-    bench.ask(9, commit_request("simple", 1));
-    let codes = delete_codes(Some(bench.ask(2, delete_request(&["live", "simple", "nowhere", "simple"]))));
+    bench.call(9, commit_request("simple", 1));
+    let codes = delete_codes(Some(bench.call(2, delete_request(&["live", "simple", "nowhere", "simple"]))));
     assert_eq!(codes, [68, 0, 69, 69]);
     assert_eq!(bench.fetched("simple"), -1);
     assert_eq!(listed(&mut bench, &[], &[]).len(), 1);
@@ -131,33 +131,33 @@ fn only_empty_groups_are_deleted() {
 #[test]
 fn a_group_rejects_writes_until_its_deletion_is_committed() {
     let mut bench = Bench::new();
-    bench.ask(9, commit_request("g", 1));
+    bench.call(9, commit_request("g", 1));
     bench.is_stalled = true;
     let call = bench.send(2, delete_request(&["g"]));
-    assert!(bench.answer(call).is_none());
+    assert!(bench.response_to(call).is_none());
     assert_eq!(bench.fetched("g"), 1, "the group's offsets can still be read");
-    assert_eq!(joined(Some(bench.ask(9, join_request("g", "")))).error_code, 15);
-    assert_eq!(commit_code(Some(bench.ask(9, commit_request("g", 2)))), 15);
-    assert_eq!(delete_codes(Some(bench.ask(2, delete_request(&["g"])))), [69]);
+    assert_eq!(joined(Some(bench.call(9, join_request("g", "")))).error_code, 15);
+    assert_eq!(commit_code(Some(bench.call(9, commit_request("g", 2)))), 15);
+    assert_eq!(delete_codes(Some(bench.call(2, delete_request(&["g"])))), [69]);
     bench.commit_all();
-    assert_eq!(delete_codes(bench.answer(call)), [0]);
+    assert_eq!(delete_codes(bench.response_to(call)), [0]);
     assert_eq!(bench.state_of("g"), "none");
 }
 
 #[test]
 fn a_deletion_that_fails_leaves_the_group() {
     let mut bench = Bench::new();
-    bench.ask(9, commit_request("g", 1));
+    bench.call(9, commit_request("g", 1));
     bench.is_stalled = true;
     let call = bench.send(2, delete_request(&["g"]));
     bench.fail_one(AppendError::NotEnoughReplicas);
-    assert_eq!(delete_codes(bench.answer(call)), [15]);
+    assert_eq!(delete_codes(bench.response_to(call)), [15]);
     assert_eq!((bench.fetched("g"), bench.state_of("g")), (1, "Empty"));
     // After a timeout, the outcome of the deletion is still open. The group stays `Dead` until the result of
     // the append is known.
     let call = bench.send(2, delete_request(&["g"]));
     bench.advance(5_000);
-    assert_eq!(delete_codes(bench.answer(call)), [15]);
+    assert_eq!(delete_codes(bench.response_to(call)), [15]);
     assert_eq!(bench.state_of("g"), "Dead");
     bench.commit_all();
     assert_eq!(bench.state_of("g"), "none");

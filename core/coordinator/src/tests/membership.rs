@@ -5,12 +5,12 @@ use super::*;
 #[test]
 fn a_member_without_an_id_must_rejoin_with_the_assigned_id() {
     let mut bench = Bench::new();
-    let first = joined(Some(bench.ask(4, join_request("g", ""))));
+    let first = joined(Some(bench.call(4, join_request("g", ""))));
     assert_eq!((first.error_code, first.generation_id), (79, -1));
     assert!(first.member_id.starts_with("client-"));
     let call = bench.send(4, join_request("g", &first.member_id));
     bench.advance(3_000);
-    let second = joined(bench.answer(call));
+    let second = joined(bench.response_to(call));
     assert_eq!((second.error_code, second.generation_id), (0, 1));
     assert_eq!(second.member_id, first.member_id);
     assert_eq!((&second.leader, second.members.len()), (&first.member_id, 1));
@@ -22,9 +22,9 @@ fn versions_below_4_join_at_once() {
     for version in 0..4 {
         let mut bench = Bench::new();
         let call = bench.send(version, join_request("g", ""));
-        assert!(bench.answer(call).is_none(), "the response must wait for the initial rebalance delay");
+        assert!(bench.response_to(call).is_none(), "the response must wait for the initial rebalance delay");
         bench.advance(3_000);
-        let response = joined(bench.answer(call));
+        let response = joined(bench.response_to(call));
         assert_eq!((response.error_code, response.generation_id), (0, 1), "version {version}");
     }
 }
@@ -32,9 +32,9 @@ fn versions_below_4_join_at_once() {
 #[test]
 fn an_id_that_is_not_used_within_the_session_timeout_is_forgotten() {
     let mut bench = Bench::new();
-    let member_id = joined(Some(bench.ask(9, join_request("g", "")))).member_id;
+    let member_id = joined(Some(bench.call(9, join_request("g", "")))).member_id;
     bench.advance(10_000);
-    let late = joined(Some(bench.ask(9, join_request("g", &member_id))));
+    let late = joined(Some(bench.call(9, join_request("g", &member_id))));
     assert_eq!(late.error_code, 25);
 }
 
@@ -57,7 +57,7 @@ fn join_errors() {
     for (name, request, code) in rows {
         let mut bench = Bench::new();
         bench.stable_group("g", 1);
-        let response = joined(Some(bench.ask(9, RequestKind::JoinGroup(request.clone()))));
+        let response = joined(Some(bench.call(9, RequestKind::JoinGroup(request.clone()))));
         assert_eq!(response.error_code, *code, "{name}");
         assert_eq!((response.generation_id, response.protocol_name), (-1, None), "{name}");
     }
@@ -66,7 +66,7 @@ fn join_errors() {
 #[test]
 fn a_rejected_join_creates_no_group() {
     let mut bench = Bench::new();
-    bench.ask(9, RequestKind::JoinGroup(join_body("h", "").with_protocols(Vec::new())));
+    bench.call(9, RequestKind::JoinGroup(join_body("h", "").with_protocols(Vec::new())));
     assert_eq!(bench.state_of("h"), "none");
     assert!(bench.log.is_empty());
 }
@@ -78,10 +78,10 @@ fn new_members_extend_the_initial_delay_up_to_the_rebalance_timeout() {
     bench.advance(2_000);
     let (second, _) = bench.join("g", "");
     bench.advance(1_000);
-    assert!(bench.answer(first).is_none(), "the second member extended the delay");
+    assert!(bench.response_to(first).is_none(), "the second member extended the delay");
     bench.advance(3_000);
-    assert_eq!(joined(bench.answer(first)).generation_id, 1);
-    assert_eq!(joined(bench.answer(second)).generation_id, 1);
+    assert_eq!(joined(bench.response_to(first)).generation_id, 1);
+    assert_eq!(joined(bench.response_to(second)).generation_id, 1);
 
     // If new members keep arriving, the delay ends when the rebalance timeout of 60 s expires.
     let mut bench = Bench::new();
@@ -89,10 +89,10 @@ fn new_members_extend_the_initial_delay_up_to_the_rebalance_timeout() {
     for _ in 0..29 {
         bench.advance(2_000);
         bench.join("g", "");
-        assert!(bench.answer(first).is_none());
+        assert!(bench.response_to(first).is_none());
     }
     bench.advance(5_000);
-    assert_eq!(joined(bench.answer(first)).members.len(), 30);
+    assert_eq!(joined(bench.response_to(first)).members.len(), 30);
 }
 
 #[test]
@@ -108,7 +108,7 @@ fn the_protocol_is_chosen_by_vote() {
         .collect();
     bench.advance(6_000);
     for call in calls {
-        assert_eq!(joined(bench.answer(call)).protocol_name.as_deref(), Some("range"));
+        assert_eq!(joined(bench.response_to(call)).protocol_name.as_deref(), Some("range"));
     }
 }
 
@@ -117,28 +117,32 @@ fn only_the_leader_sees_the_members_and_followers_wait_for_its_assignment() {
     let mut bench = Bench::new();
     let joins: Vec<_> = (0..3).map(|_| bench.join("g", "")).collect();
     bench.advance(6_000);
-    let answers: Vec<_> = joins.iter().map(|(call, _)| joined(bench.answer(*call))).collect();
-    let leader = answers[0].leader.clone();
-    for answer in &answers {
-        let expected = if answer.member_id == leader { 3 } else { 0 };
-        assert_eq!((answer.members.len(), &answer.leader), (expected, &leader));
+    let responses: Vec<_> = joins.iter().map(|(call, _)| joined(bench.response_to(*call))).collect();
+    let leader = responses[0].leader.clone();
+    for response in &responses {
+        let expected = if response.member_id == leader { 3 } else { 0 };
+        assert_eq!((response.members.len(), &response.leader), (expected, &leader));
     }
     assert_eq!(bench.state_of("g"), "CompletingRebalance");
     let (leaders, followers): (Vec<_>, Vec<_>) =
-        answers.iter().map(|answer| answer.member_id.to_string()).partition(|id| *id == *leader);
+        responses.iter().map(|response| response.member_id.to_string()).partition(|id| *id == *leader);
     let follower = bench.send(5, sync_request("g", &followers[0], 1, &[]));
-    assert!(bench.answer(follower).is_none());
+    assert!(bench.response_to(follower).is_none());
     bench.is_stalled = true;
     let assigned: [(&str, &[u8]); 1] = [(&followers[0], b"p0")];
     let leader = bench.send(5, sync_request("g", &leaders[0], 1, &assigned));
-    assert!(bench.answer(leader).is_none(), "the response must wait until the assignment is committed");
+    assert!(bench.response_to(leader).is_none(), "the response must wait until the assignment is committed");
     bench.commit_all();
-    assert_eq!(&synced(bench.answer(follower)).assignment[..], b"p0");
-    assert_eq!(&synced(bench.answer(leader)).assignment[..], b"", "the leader assigned nothing to itself");
+    assert_eq!(&synced(bench.response_to(follower)).assignment[..], b"p0");
+    assert_eq!(
+        &synced(bench.response_to(leader)).assignment[..],
+        b"",
+        "the leader assigned nothing to itself"
+    );
     assert_eq!(bench.state_of("g"), "Stable");
     // A late or repeated SyncGroup gets an immediate response.
     for _ in 0..2 {
-        let again = synced(Some(bench.ask(5, sync_request("g", &followers[1], 1, &[]))));
+        let again = synced(Some(bench.call(5, sync_request("g", &followers[1], 1, &[]))));
         assert_eq!((again.error_code, again.protocol_name.as_deref()), (0, Some("range")));
     }
 }
@@ -162,7 +166,7 @@ fn sync_errors() {
         ("group id", body("", member, 1), 24),
     ];
     for (name, request, code) in rows {
-        assert_eq!(synced(Some(bench.ask(5, RequestKind::SyncGroup(request)))).error_code, code, "{name}");
+        assert_eq!(synced(Some(bench.call(5, RequestKind::SyncGroup(request)))).error_code, code, "{name}");
     }
 }
 
@@ -186,10 +190,10 @@ fn a_new_member_rebalances_the_group() {
     let (newcomer, _) = bench.join("g", "");
     assert_eq!(bench.state_of("g"), "PreparingRebalance");
     let calls = [newcomer, bench.join("g", &members[0]).0];
-    assert!(bench.answer(newcomer).is_none());
+    assert!(bench.response_to(newcomer).is_none());
     let last = bench.join("g", &members[1]).0;
     for call in calls.into_iter().chain([last]) {
-        assert_eq!(joined(bench.answer(call)).generation_id, 2);
+        assert_eq!(joined(bench.response_to(call)).generation_id, 2);
     }
 }
 
@@ -205,7 +209,7 @@ fn a_member_that_does_not_rejoin_within_the_rebalance_timeout_is_removed() {
     }
     bench.advance(5_000);
     for call in [newcomer, back] {
-        assert_eq!(joined(bench.answer(call)).generation_id, 2);
+        assert_eq!(joined(bench.response_to(call)).generation_id, 2);
     }
     assert_eq!(bench.heartbeat("g", &members[1], 1), 25);
 }
@@ -216,7 +220,7 @@ fn heartbeats_and_commits_extend_a_session_until_it_expires() {
     let members = bench.stable_group("g", 2);
     bench.advance(9_000);
     bench.heartbeat("g", &members[0], 1);
-    let commit = bench.ask(9, member_commit("g", &members[1], 1, 5));
+    let commit = bench.call(9, member_commit("g", &members[1], 1, 5));
     assert_eq!(commit_code(Some(commit)), 0);
     bench.advance(9_000);
     assert_eq!(bench.state_of("g"), "Stable");
@@ -228,7 +232,7 @@ fn heartbeats_and_commits_extend_a_session_until_it_expires() {
         "the second member sent nothing for 10 s, so its session expired"
     );
     let (call, _) = bench.join("g", &members[0]);
-    assert_eq!(joined(bench.answer(call)).members.len(), 1);
+    assert_eq!(joined(bench.response_to(call)).members.len(), 1);
 }
 
 #[test]
@@ -241,11 +245,11 @@ fn a_member_that_waits_for_others_does_not_expire() {
         bench.heartbeat("g", &members[1], 1);
     }
     assert!(
-        bench.answer(waiting).is_none(),
+        bench.response_to(waiting).is_none(),
         "the member must still be waiting after 50 s, although its session timeout is 10 s"
     );
     bench.join("g", &members[1]);
-    assert_eq!(joined(bench.answer(waiting)).error_code, 0);
+    assert_eq!(joined(bench.response_to(waiting)).error_code, 0);
 }
 
 #[test]
@@ -253,9 +257,9 @@ fn a_member_that_never_syncs_is_removed_after_the_rebalance_timeout() {
     let mut bench = Bench::new();
     let joins: Vec<_> = (0..2).map(|_| bench.join("g", "")).collect();
     bench.advance(6_000);
-    let leader = joined(bench.answer(joins[0].0)).leader.to_string();
+    let leader = joined(bench.response_to(joins[0].0)).leader.to_string();
     let lazy = joins.iter().map(|(_, id)| id.clone()).find(|id| *id != leader).unwrap();
-    bench.ask(5, sync_request("g", &leader, 1, &[(&leader, b"all")]));
+    bench.call(5, sync_request("g", &leader, 1, &[(&leader, b"all")]));
     for _ in 0..12 {
         bench.heartbeat("g", &lazy, 1);
         bench.heartbeat("g", &leader, 1);
@@ -269,7 +273,7 @@ fn a_member_that_never_syncs_is_removed_after_the_rebalance_timeout() {
 fn a_member_that_rejoins_unchanged_gets_the_current_generation() {
     let mut bench = Bench::new();
     let members = bench.stable_group("g", 2);
-    let again = joined(Some(bench.ask(9, join_request("g", &members[1]))));
+    let again = joined(Some(bench.call(9, join_request("g", &members[1]))));
     assert_eq!((again.generation_id, again.members.len()), (1, 0));
     assert_eq!(bench.state_of("g"), "Stable");
     // Changed metadata starts a rebalance, as does any JoinGroup from the leader.
@@ -277,7 +281,7 @@ fn a_member_that_rejoins_unchanged_gets_the_current_generation() {
     bench.send(9, RequestKind::JoinGroup(changed));
     assert_eq!(bench.state_of("g"), "PreparingRebalance");
     let (leader, _) = bench.join("g", &members[0]);
-    assert_eq!(joined(bench.answer(leader)).generation_id, 2);
+    assert_eq!(joined(bench.response_to(leader)).generation_id, 2);
 }
 
 #[test]
@@ -293,14 +297,14 @@ fn a_rebalance_during_the_sync_phase_makes_waiting_members_rejoin() {
     let mut bench = Bench::new();
     let joins: Vec<_> = (0..2).map(|_| bench.join("g", "")).collect();
     bench.advance(6_000);
-    let leader = joined(bench.answer(joins[0].0)).leader.to_string();
+    let leader = joined(bench.response_to(joins[0].0)).leader.to_string();
     let follower = joins.iter().map(|(_, id)| id.clone()).find(|id| *id != leader).unwrap();
     let waiting = bench.send(5, sync_request("g", &follower, 1, &[]));
     bench.is_stalled = true;
     let persisting = bench.send(5, sync_request("g", &leader, 1, &[(&leader, b"all")]));
     bench.join("g", "");
-    assert_eq!(synced(bench.answer(waiting)).error_code, 27);
-    assert_eq!(synced(bench.answer(persisting)).error_code, 27);
+    assert_eq!(synced(bench.response_to(waiting)).error_code, 27);
+    assert_eq!(synced(bench.response_to(persisting)).error_code, 27);
     bench.commit_all();
     assert_eq!(
         bench.state_of("g"),
@@ -318,7 +322,7 @@ fn an_assignment_of_the_previous_generation_does_not_end_the_sync_phase() {
     bench.send(5, sync_request("g", &member, 1, &[(&member, b"old")]));
     let changed = join_body("g", &member).with_protocols(vec![protocol("sticky"), protocol("range")]);
     let call = bench.send(9, RequestKind::JoinGroup(changed));
-    assert_eq!(joined(bench.answer(call)).generation_id, 2);
+    assert_eq!(joined(bench.response_to(call)).generation_id, 2);
     bench.commit_all();
     assert_eq!(bench.state_of("g"), "CompletingRebalance");
     let RequestKind::SyncGroup(request) = sync_request("g", &member, 2, &[(&member, b"new")]) else {
@@ -326,7 +330,7 @@ fn an_assignment_of_the_previous_generation_does_not_end_the_sync_phase() {
     };
     let call = bench.send(5, RequestKind::SyncGroup(request.with_protocol_name(Some(text("sticky")))));
     bench.commit_all();
-    assert_eq!(&synced(bench.answer(call)).assignment[..], b"new");
+    assert_eq!(&synced(bench.response_to(call)).assignment[..], b"new");
 }
 
 #[test]
@@ -334,14 +338,14 @@ fn an_assignment_that_cannot_be_stored_fails_the_sync_and_rebalances() {
     let mut bench = Bench::new();
     let (call, member) = bench.join("g", "");
     bench.advance(3_000);
-    assert_eq!(joined(bench.answer(call)).error_code, 0);
+    assert_eq!(joined(bench.response_to(call)).error_code, 0);
     bench.is_stalled = true;
     let call = bench.send(5, sync_request("g", &member, 1, &[(&member, b"all")]));
     bench.fail_one(AppendError::NotEnoughReplicas);
-    assert_eq!(synced(bench.answer(call)).error_code, 15);
+    assert_eq!(synced(bench.response_to(call)).error_code, 15);
     assert_eq!(bench.heartbeat("g", &member, 1), 27);
     let (call, _) = bench.join("g", &member);
-    assert_eq!(joined(bench.answer(call)).generation_id, 2);
+    assert_eq!(joined(bench.response_to(call)).generation_id, 2);
 }
 
 #[test]
@@ -352,23 +356,23 @@ fn an_assignment_that_is_not_committed_in_time_fails_the_sync() {
     bench.is_stalled = true;
     let call = bench.send(5, sync_request("g", &member, 1, &[(&member, b"all")]));
     bench.advance(4_999);
-    assert!(bench.answer(call).is_none());
+    assert!(bench.response_to(call).is_none());
     bench.advance(1);
-    assert_eq!(synced(bench.answer(call)).error_code, 15);
+    assert_eq!(synced(bench.response_to(call)).error_code, 15);
 }
 
 #[test]
 fn leaving_rebalances_and_the_last_to_leave_empties_the_group() {
     let mut bench = Bench::new();
     let members = bench.stable_group("g", 2);
-    let response = left(Some(bench.ask(5, leave_request("g", &[(&members[1], None)]))));
+    let response = left(Some(bench.call(5, leave_request("g", &[(&members[1], None)]))));
     assert_eq!((response.error_code, response.members[0].error_code), (0, 0));
     assert_eq!(bench.heartbeat("g", &members[0], 1), 27);
     bench.is_stalled = true;
     let last = bench.send(5, leave_request("g", &[(&members[0], None)]));
-    assert!(bench.answer(last).is_none(), "the empty group is persisted first");
+    assert!(bench.response_to(last).is_none(), "the empty group is persisted first");
     bench.commit_all();
-    assert_eq!(left(bench.answer(last)).members[0].error_code, 0);
+    assert_eq!(left(bench.response_to(last)).members[0].error_code, 0);
     assert_eq!((bench.state_of("g"), bench.generation_of("g")), ("Empty", 2));
 }
 
@@ -380,40 +384,40 @@ fn leaving_by_version() {
         let body = LeaveGroupRequest::default().with_group_id(GroupId(text("g"))).with_member_id(text(id));
         RequestKind::LeaveGroup(body)
     };
-    let unknown = left(Some(bench.ask(1, single("m"))));
+    let unknown = left(Some(bench.call(1, single("m"))));
     assert_eq!((unknown.error_code, unknown.members.len()), (25, 0));
-    assert_eq!(left(Some(bench.ask(2, single(&members[0])))).error_code, 0);
+    assert_eq!(left(Some(bench.call(2, single(&members[0])))).error_code, 0);
     let batch =
-        left(Some(bench.ask(3, leave_request("g", &[("m", None), (&members[1], None), ("", Some("i"))]))));
+        left(Some(bench.call(3, leave_request("g", &[("m", None), (&members[1], None), ("", Some("i"))]))));
     let codes: Vec<_> = batch.members.iter().map(|member| member.error_code).collect();
     assert_eq!((batch.error_code, codes), (0, vec![25, 0, 25]));
-    let nowhere = left(Some(bench.ask(5, leave_request("h", &[("m", None)]))));
+    let nowhere = left(Some(bench.call(5, leave_request("h", &[("m", None)]))));
     assert_eq!((nowhere.error_code, nowhere.members[0].error_code), (0, 25));
 }
 
 #[test]
 fn a_pending_member_can_leave() {
     let mut bench = Bench::new();
-    let member_id = joined(Some(bench.ask(9, join_request("g", "")))).member_id;
-    let response = left(Some(bench.ask(5, leave_request("g", &[(&member_id, None)]))));
+    let member_id = joined(Some(bench.call(9, join_request("g", "")))).member_id;
+    let response = left(Some(bench.call(5, leave_request("g", &[(&member_id, None)]))));
     assert_eq!(response.members[0].error_code, 0);
-    assert_eq!(joined(Some(bench.ask(9, join_request("g", &member_id)))).error_code, 25);
+    assert_eq!(joined(Some(bench.call(9, join_request("g", &member_id)))).error_code, 25);
 }
 
 #[test]
 fn group_max_size_is_enforced() {
     let mut bench = Bench::with(GroupConfig { max_size: 2, ..GroupConfig::default() });
     let members = bench.stable_group("g", 2);
-    let third = joined(Some(bench.ask(3, join_request("g", ""))));
+    let third = joined(Some(bench.call(3, join_request("g", ""))));
     assert_eq!((third.error_code, third.member_id.as_str()), (81, ""));
     assert_eq!(bench.heartbeat("g", &members[0], 1), 0, "the existing members are not affected");
     // During the join phase, only members that have joined count.
     bench.join("g", &members[0]);
     let newcomer = bench.send(3, join_request("g", ""));
-    assert!(bench.answer(newcomer).is_none());
+    assert!(bench.response_to(newcomer).is_none());
     let late = bench.send(9, join_request("g", &members[1]));
-    assert_eq!(joined(bench.answer(late)).error_code, 81);
-    assert_eq!(joined(bench.answer(newcomer)).error_code, 0);
+    assert_eq!(joined(bench.response_to(late)).error_code, 81);
+    assert_eq!(joined(bench.response_to(newcomer)).error_code, 0);
     assert_eq!(bench.heartbeat("g", &members[1], 1), 25, "the last member to rejoin is removed");
 }
 
@@ -422,15 +426,15 @@ fn the_first_join_of_a_member_waits_five_minutes_at_most() {
     let mut bench = Bench::new();
     let members = bench.stable_group("g", 1);
     let long = join_body("g", "").with_rebalance_timeout_ms(1_000_000).with_session_timeout_ms(1_800_000);
-    let member_id = joined(Some(bench.ask(9, RequestKind::JoinGroup(long.clone())))).member_id;
+    let member_id = joined(Some(bench.call(9, RequestKind::JoinGroup(long.clone())))).member_id;
     let call = bench.send(9, RequestKind::JoinGroup(long.with_member_id(member_id)));
     for _ in 0..59 {
         bench.advance(5_000);
         bench.heartbeat("g", &members[0], 1);
     }
-    assert!(bench.answer(call).is_none());
+    assert!(bench.response_to(call).is_none());
     bench.advance(5_000);
-    assert_eq!(joined(bench.answer(call)).error_code, 25);
+    assert_eq!(joined(bench.response_to(call)).error_code, 25);
 }
 
 #[test]
@@ -438,13 +442,13 @@ fn a_request_superseded_by_its_retry_gets_a_response() {
     let mut bench = Bench::new();
     let (first, member) = bench.join("g", "");
     let (second, _) = bench.join("g", &member);
-    assert_eq!(joined(bench.answer(first)).error_code, 27);
+    assert_eq!(joined(bench.response_to(first)).error_code, 27);
     bench.advance(3_000);
-    assert_eq!(joined(bench.answer(second)).error_code, 0);
+    assert_eq!(joined(bench.response_to(second)).error_code, 0);
     bench.is_stalled = true;
     let first = bench.send(5, sync_request("g", &member, 1, &[(&member, b"x")]));
     let second = bench.send(5, sync_request("g", &member, 1, &[(&member, b"x")]));
-    assert_eq!(synced(bench.answer(first)).error_code, 27);
+    assert_eq!(synced(bench.response_to(first)).error_code, 27);
     bench.commit_all();
-    assert_eq!(&synced(bench.answer(second)).assignment[..], b"x");
+    assert_eq!(&synced(bench.response_to(second)).assignment[..], b"x");
 }

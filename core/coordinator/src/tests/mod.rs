@@ -138,12 +138,12 @@ impl Bench {
     }
 
     /// Sends a request that must get an immediate response.
-    pub(super) fn ask(&mut self, version: i16, kind: RequestKind) -> GroupResponse {
+    pub(super) fn call(&mut self, version: i16, kind: RequestKind) -> GroupResponse {
         let call = self.send(version, kind);
-        self.answer(call).expect("the request must get an immediate response")
+        self.response_to(call).expect("the request must get an immediate response")
     }
 
-    pub(super) fn answer(&mut self, call: CallId) -> Option<GroupResponse> {
+    pub(super) fn response_to(&mut self, call: CallId) -> Option<GroupResponse> {
         self.replies.remove(&call)
     }
 
@@ -233,9 +233,9 @@ impl Bench {
         if !member_id.is_empty() {
             return (call, member_id);
         }
-        let asked = joined(self.answer(call));
-        assert_eq!(asked.error_code, 79);
-        member_id = asked.member_id.to_string();
+        let requested = joined(self.response_to(call));
+        assert_eq!(requested.error_code, 79);
+        member_id = requested.member_id.to_string();
         (self.send(9, join_request(group, &member_id)), member_id)
     }
 
@@ -247,7 +247,7 @@ impl Bench {
         let mut members: Vec<String> = Vec::new();
         let mut leader = String::new();
         for (call, member_id) in joins {
-            let response = joined(self.answer(call));
+            let response = joined(self.response_to(call));
             assert_eq!(response.error_code, 0);
             leader = response.leader.to_string();
             members.push(member_id);
@@ -262,7 +262,7 @@ impl Bench {
             })
             .collect();
         for (call, member_id) in calls.into_iter().zip(&members) {
-            let response = synced(self.answer(call));
+            let response = synced(self.response_to(call));
             assert_eq!((response.error_code, &response.assignment[..]), (0, member_id.as_bytes()));
         }
         members.sort_by_key(|id| *id != leader);
@@ -284,7 +284,7 @@ impl Bench {
             .with_group_id(GroupId(text(group)))
             .with_member_id(text(member_id))
             .with_generation_id(generation);
-        match self.ask(4, RequestKind::Heartbeat(request)) {
+        match self.call(4, RequestKind::Heartbeat(request)) {
             GroupResponse::Heartbeat(response) => response.error_code,
             other => panic!("not a heartbeat: {other:?}"),
         }
@@ -292,7 +292,7 @@ impl Bench {
 
     /// The committed offset of partition 0 of topic `t`.
     pub(super) fn fetched(&mut self, group: &str) -> i64 {
-        match self.ask(9, fetch_request(group, &[("t", 0)], false)) {
+        match self.call(9, fetch_request(group, &[("t", 0)], false)) {
             GroupResponse::OffsetFetch(response) => {
                 response.groups[0].topics[0].partitions[0].committed_offset
             }

@@ -17,7 +17,7 @@ fn delete_offset(bench: &mut Bench, group: &str) -> OffsetDeleteResponse {
     let topic =
         OffsetDeleteRequestTopic::default().with_name(TopicName(text("t"))).with_partitions(vec![partition]);
     let request = OffsetDeleteRequest::default().with_group_id(GroupId(text(group))).with_topics(vec![topic]);
-    match bench.ask(0, RequestKind::OffsetDelete(request)) {
+    match bench.call(0, RequestKind::OffsetDelete(request)) {
         GroupResponse::OffsetDelete(response) => response,
         other => panic!("not an OffsetDelete response: {other:?}"),
     }
@@ -29,14 +29,14 @@ fn an_offset_is_acknowledged_and_visible_once_its_record_is_committed() {
     bench.is_stalled = true;
     let first = bench.send(9, commit_request("g", 10));
     let second = bench.send(9, commit_request("g", 20));
-    assert!(bench.answer(first).is_none());
+    assert!(bench.response_to(first).is_none());
     assert_eq!(bench.fetched("g"), -1);
     bench.commit_one();
-    assert_eq!(commit_code(bench.answer(first)), 0);
+    assert_eq!(commit_code(bench.response_to(first)), 0);
     assert_eq!(bench.fetched("g"), 10);
-    assert!(bench.answer(second).is_none());
+    assert!(bench.response_to(second).is_none());
     bench.commit_one();
-    assert_eq!(commit_code(bench.answer(second)), 0);
+    assert_eq!(commit_code(bench.response_to(second)), 0);
     assert_eq!(bench.fetched("g"), 20);
 }
 
@@ -53,7 +53,7 @@ fn a_failed_commit_returns_an_error_and_is_never_visible() {
         bench.is_stalled = true;
         let call = bench.send(9, commit_request("g", 10));
         bench.fail_one(error);
-        assert_eq!(commit_code(bench.answer(call)), code, "{error:?}");
+        assert_eq!(commit_code(bench.response_to(call)), code, "{error:?}");
         assert_eq!(bench.fetched("g"), -1);
         assert_eq!(bench.state_of("g"), "none", "the group was created only for the failed commit");
         assert_eq!(bench.coordinator.next_deadline_ms(), Some(600_000), "only the expiry timer is left");
@@ -66,7 +66,7 @@ fn a_commit_that_times_out_may_still_take_effect() {
     bench.is_stalled = true;
     let call = bench.send(9, commit_request("g", 10));
     bench.advance(5_000);
-    assert_eq!(commit_code(bench.answer(call)), 15);
+    assert_eq!(commit_code(bench.response_to(call)), 15);
     assert_eq!(bench.fetched("g"), -1);
     bench.commit_all();
     assert_eq!(bench.fetched("g"), 10, "the state matches the partition log");
@@ -77,7 +77,7 @@ fn members_that_may_commit() {
     let mut bench = Bench::new();
     let members = bench.stable_group("g", 1);
     let member = members[0].as_str();
-    bench.ask(9, commit_request("simple", 1));
+    bench.call(9, commit_request("simple", 1));
     let rows: &[(&str, i16, RequestKind, i16)] = &[
         ("a member", 9, member_commit("g", member, 1, 5), 0),
         ("another generation", 9, member_commit("g", member, 2, 5), 22),
@@ -92,7 +92,7 @@ fn members_that_may_commit() {
         ("a member of a simple group", 9, member_commit("simple", "m", 1, 5), 25),
     ];
     for (who, version, request, code) in rows {
-        let response = bench.ask(*version, request.clone());
+        let response = bench.call(*version, request.clone());
         assert_eq!(commit_code(Some(response)), *code, "{who}, version {version}");
     }
 }
@@ -103,13 +103,13 @@ fn commits_during_a_rebalance() {
     let members = bench.stable_group("g", 2);
     let (call, newcomer) = bench.join("g", "");
     assert_eq!(bench.state_of("g"), "PreparingRebalance");
-    assert_eq!(commit_code(Some(bench.ask(9, member_commit("g", &members[0], 1, 7)))), 0);
+    assert_eq!(commit_code(Some(bench.call(9, member_commit("g", &members[0], 1, 7)))), 0);
     for member in &members {
         bench.join("g", member);
     }
-    assert_eq!(joined(bench.answer(call)).generation_id, 2);
+    assert_eq!(joined(bench.response_to(call)).generation_id, 2);
     assert_eq!(bench.state_of("g"), "CompletingRebalance");
-    assert_eq!(commit_code(Some(bench.ask(9, member_commit("g", &newcomer, 2, 8)))), 27);
+    assert_eq!(commit_code(Some(bench.call(9, member_commit("g", &newcomer, 2, 8)))), 27);
     assert_eq!(bench.fetched("g"), 7);
 }
 
@@ -124,7 +124,7 @@ fn the_metadata_size_limit_applies_per_partition() {
     // units.
     body.topics[0].partitions[0].committed_metadata = Some(text(&"\u{20ac}".repeat(4_096)));
     body.topics[0].partitions.push(second);
-    match bench.ask(9, RequestKind::OffsetCommit(body)) {
+    match bench.call(9, RequestKind::OffsetCommit(body)) {
         GroupResponse::OffsetCommit(response) => {
             let codes: Vec<_> = response.topics[0].partitions.iter().map(|p| p.error_code).collect();
             assert_eq!(codes, [0, 12]);
@@ -137,14 +137,14 @@ fn the_metadata_size_limit_applies_per_partition() {
 #[test]
 fn fetch_by_version() {
     let mut bench = Bench::new();
-    bench.ask(9, commit_request("g", 5));
+    bench.call(9, commit_request("g", 5));
     for version in 1..8 {
         let topic = OffsetFetchRequestTopic::default()
             .with_name(TopicName(text("t")))
             .with_partition_indexes(vec![0, 3]);
         let request =
             OffsetFetchRequest::default().with_group_id(GroupId(text("g"))).with_topics(Some(vec![topic]));
-        let GroupResponse::OffsetFetch(response) = bench.ask(version, RequestKind::OffsetFetch(request))
+        let GroupResponse::OffsetFetch(response) = bench.call(version, RequestKind::OffsetFetch(request))
         else {
             panic!("not an OffsetFetch response")
         };
@@ -156,17 +156,17 @@ fn fetch_by_version() {
     // A null topic list requests all topics. For a missing group the result is empty, which is not an error.
     for (group, count) in [("g", 1), ("h", 0)] {
         let request = OffsetFetchRequest::default().with_group_id(GroupId(text(group))).with_topics(None);
-        let GroupResponse::OffsetFetch(response) = bench.ask(5, RequestKind::OffsetFetch(request)) else {
+        let GroupResponse::OffsetFetch(response) = bench.call(5, RequestKind::OffsetFetch(request)) else {
             panic!("not an OffsetFetch response")
         };
         assert_eq!((response.error_code, response.topics.len()), (0, count));
     }
     // From version 8, a request can list several groups.
-    bench.ask(9, commit_request("h", 6));
+    bench.call(9, commit_request("h", 6));
     let group =
         |name: &str| OffsetFetchRequestGroup::default().with_group_id(GroupId(text(name))).with_topics(None);
     let request = OffsetFetchRequest::default().with_groups(vec![group("g"), group("h"), group("x")]);
-    let GroupResponse::OffsetFetch(response) = bench.ask(8, RequestKind::OffsetFetch(request)) else {
+    let GroupResponse::OffsetFetch(response) = bench.call(8, RequestKind::OffsetFetch(request)) else {
         panic!("not an OffsetFetch response")
     };
     let counts: Vec<_> = response.groups.iter().map(|group| group.topics.len()).collect();
@@ -179,14 +179,14 @@ fn a_fetch_of_stable_offsets_waits_for_the_commits_before_it() {
     bench.is_stalled = true;
     bench.send(9, commit_request("g", 10));
     let fetch = bench.send(9, fetch_request("g", &[("t", 0)], true));
-    assert!(bench.answer(fetch).is_none());
+    assert!(bench.response_to(fetch).is_none());
     let other = bench.send(9, fetch_request("h", &[("t", 0)], true));
     assert!(
-        bench.answer(other).is_some(),
+        bench.response_to(other).is_some(),
         "a group without commits in flight must get an immediate response"
     );
     bench.commit_one();
-    let Some(GroupResponse::OffsetFetch(response)) = bench.answer(fetch) else {
+    let Some(GroupResponse::OffsetFetch(response)) = bench.response_to(fetch) else {
         panic!("no OffsetFetch response")
     };
     assert_eq!(response.groups[0].topics[0].partitions[0].committed_offset, 10);
@@ -194,7 +194,7 @@ fn a_fetch_of_stable_offsets_waits_for_the_commits_before_it() {
     bench.send(9, commit_request("g", 11));
     let fetch = bench.send(9, fetch_request("g", &[("t", 0)], true));
     bench.advance(5_000);
-    let Some(GroupResponse::OffsetFetch(response)) = bench.answer(fetch) else {
+    let Some(GroupResponse::OffsetFetch(response)) = bench.response_to(fetch) else {
         panic!("no OffsetFetch response")
     };
     assert_eq!(response.groups[0].error_code, 16);
@@ -204,10 +204,10 @@ fn a_fetch_of_stable_offsets_waits_for_the_commits_before_it() {
 fn offsets_of_a_topic_in_use_are_not_deleted() {
     let mut bench = Bench::new();
     let members = bench.stable_group("g", 1);
-    bench.ask(9, member_commit("g", &members[0], 1, 5));
+    bench.call(9, member_commit("g", &members[0], 1, 5));
     assert_eq!(delete_offset(&mut bench, "g").topics[0].partitions[0].error_code, 86);
     assert_eq!(bench.fetched("g"), 5);
-    bench.ask(5, leave_request("g", &[(&members[0], None)]));
+    bench.call(5, leave_request("g", &[(&members[0], None)]));
     // An empty group of consumers subscribes to nothing.
     assert_eq!(delete_offset(&mut bench, "g").topics[0].partitions[0].error_code, 0);
     assert_eq!(bench.fetched("g"), -1);
@@ -220,14 +220,14 @@ fn offsets_of_other_protocols_are_not_deleted_while_members_live() {
     let mut bench = Bench::new();
     let call = bench.send(3, RequestKind::JoinGroup(join_body("g", "").with_protocol_type(text("connect"))));
     bench.advance(3_000);
-    assert_eq!(joined(bench.answer(call)).error_code, 0);
+    assert_eq!(joined(bench.response_to(call)).error_code, 0);
     assert_eq!(delete_offset(&mut bench, "g").error_code, 68);
 }
 
 #[test]
 fn a_simple_groups_offsets_expire_seven_days_after_the_commit_and_the_group_with_them() {
     let mut bench = Bench::new();
-    bench.ask(9, commit_request("g", 5));
+    bench.call(9, commit_request("g", 5));
     bench.advance(7 * DAY_MS - 1);
     assert_eq!(bench.fetched("g"), 5);
     bench.advance(600_000);
@@ -240,13 +240,13 @@ fn a_simple_groups_offsets_expire_seven_days_after_the_commit_and_the_group_with
 fn an_empty_groups_offsets_expire_seven_days_after_it_became_empty() {
     let mut bench = Bench::new();
     let members = bench.stable_group("g", 1);
-    bench.ask(9, member_commit("g", &members[0], 1, 5));
+    bench.call(9, member_commit("g", &members[0], 1, 5));
     for _ in 0..8 * 24 * 3600 / 9 {
         bench.advance(9_000);
         bench.heartbeat("g", &members[0], 1);
     }
     assert_eq!(bench.fetched("g"), 5, "offsets of a subscribed topic do not expire");
-    bench.ask(5, leave_request("g", &[(&members[0], None)]));
+    bench.call(5, leave_request("g", &[(&members[0], None)]));
     bench.advance(7 * DAY_MS - 1_000_000);
     assert_eq!(bench.fetched("g"), 5);
     bench.advance(1_000_000 + 600_000);
@@ -260,8 +260,8 @@ fn a_stable_groups_offsets_expire_for_topics_that_it_does_not_read_any_more() {
     let members = bench.stable_group("g", 1);
     let mut old = commit_body("g", 9).with_member_id(text(&members[0])).with_generation_id_or_member_epoch(1);
     old.topics[0].name = TopicName(text("old"));
-    bench.ask(9, RequestKind::OffsetCommit(old));
-    bench.ask(9, member_commit("g", &members[0], 1, 5));
+    bench.call(9, RequestKind::OffsetCommit(old));
+    bench.call(9, member_commit("g", &members[0], 1, 5));
     for _ in 0..9 {
         bench.advance(9_000);
         bench.heartbeat("g", &members[0], 1);
@@ -275,7 +275,7 @@ fn the_expiry_scan_is_split_across_ticks_and_finds_all_offsets() {
     let config = GroupConfig { offsets_retention_ms: 1_000, ..GroupConfig::default() };
     let mut bench = Bench::with(config);
     for index in 0..1_200 {
-        bench.ask(9, commit_request(&format!("g{index}"), 5));
+        bench.call(9, commit_request(&format!("g{index}"), 5));
     }
     bench.now_ms = 600_000;
     let mut left = Vec::new();
@@ -294,7 +294,7 @@ fn the_expiry_scan_is_split_across_ticks_and_finds_all_offsets() {
 fn a_retention_time_from_the_client_is_honoured() {
     let mut bench =
         Bench::with(GroupConfig { offsets_retention_check_interval_ms: 1_000, ..GroupConfig::default() });
-    bench.ask(4, RequestKind::OffsetCommit(commit_body("g", 5).with_retention_time_ms(30_000)));
+    bench.call(4, RequestKind::OffsetCommit(commit_body("g", 5).with_retention_time_ms(30_000)));
     bench.fail_over();
     bench.advance(29_000);
     assert_eq!(bench.fetched("g"), 5);
@@ -308,7 +308,7 @@ fn a_retention_time_from_the_client_is_honoured() {
 fn a_former_coordinator_returns_partition_errors_that_trigger_a_retry() {
     let mut bench = Bench::new();
     bench.coordinator.deactivate();
-    let mut refused = |version| {
+    let mut rejected = |version| {
         let RequestKind::OffsetFetch(mut request) = fetch_request("g", &[("t", 0), ("t", 3)], true) else {
             unreachable!()
         };
@@ -321,24 +321,25 @@ fn a_former_coordinator_returns_partition_errors_that_trigger_a_retry() {
             });
             request = request.with_group_id(group.group_id).with_topics(Some(topics.collect()));
         }
-        let GroupResponse::OffsetFetch(answer) = bench.ask(version, RequestKind::OffsetFetch(request)) else {
+        let GroupResponse::OffsetFetch(response) = bench.call(version, RequestKind::OffsetFetch(request))
+        else {
             panic!("not an OffsetFetch response")
         };
         let (code, codes): (i16, Vec<i16>) = if version >= 8 {
-            let group = &answer.groups[0];
+            let group = &response.groups[0];
             let partitions = group.topics.iter().flat_map(|topic| &topic.partitions);
             (group.error_code, partitions.map(|partition| partition.error_code).collect())
         } else {
-            let partitions = answer.topics.iter().flat_map(|topic| &topic.partitions);
-            (answer.error_code, partitions.map(|partition| partition.error_code).collect())
+            let partitions = response.topics.iter().flat_map(|topic| &topic.partitions);
+            (response.error_code, partitions.map(|partition| partition.error_code).collect())
         };
         (code, codes)
     };
-    assert_eq!(refused(9), (16, vec![88, 88]));
-    assert_eq!(refused(8), (16, vec![88, 88]));
-    assert_eq!(refused(7), (16, vec![88, 88]));
-    assert_eq!(refused(6), (16, vec![]), "this version does not support UNSTABLE_OFFSET_COMMIT");
-    assert_eq!(refused(1), (0, vec![16, 16]), "version 1 has only partition-level errors");
+    assert_eq!(rejected(9), (16, vec![88, 88]));
+    assert_eq!(rejected(8), (16, vec![88, 88]));
+    assert_eq!(rejected(7), (16, vec![88, 88]));
+    assert_eq!(rejected(6), (16, vec![]), "this version does not support UNSTABLE_OFFSET_COMMIT");
+    assert_eq!(rejected(1), (0, vec![16, 16]), "version 1 has only partition-level errors");
 }
 
 #[test]
@@ -360,20 +361,20 @@ fn a_large_append_is_split_into_batches_with_one_response() {
     assert!(sizes.max().unwrap() <= 256 * 1024);
     bench.fail_one(AppendError::NotEnoughReplicas);
     bench.commit_all();
-    assert_eq!(commit_code(bench.answer(call)), 15, "one failed batch fails the whole commit");
+    assert_eq!(commit_code(bench.response_to(call)), 15, "one failed batch fails the whole commit");
 }
 
 #[test]
 fn error_responses_match_the_request_version() {
-    let refused = |version, kind| {
+    let rejected = |version, kind| {
         let request = GroupRequest { version, kind, client_id: text(""), client_host: text("") };
         request.refused(ResponseError::CoordinatorLoadInProgress)
     };
     for (version, name) in [(5, Some("")), (6, Some("")), (7, None)] {
-        let answer = refused(version, RequestKind::JoinGroup(Default::default()));
-        let GroupResponse::JoinGroup(answer) = answer else { panic!("{answer:?}") };
+        let response = rejected(version, RequestKind::JoinGroup(Default::default()));
+        let GroupResponse::JoinGroup(response) = response else { panic!("{response:?}") };
         assert_eq!(
-            answer.protocol_name.as_deref(),
+            response.protocol_name.as_deref(),
             name,
             "the protocol name is not nullable below version 7"
         );
@@ -381,8 +382,8 @@ fn error_responses_match_the_request_version() {
     let topic = TxnOffsetCommitRequestTopic::default().with_partitions(vec![Default::default()]);
     let commit = TxnOffsetCommitRequest::default().with_topics(vec![topic]);
     for (version, code) in [(1, 15), (2, 14)] {
-        let answer = refused(version, RequestKind::TxnOffsetCommit(commit.clone()));
-        let GroupResponse::TxnOffsetCommit(answer) = answer else { panic!("{answer:?}") };
-        assert_eq!(answer.topics[0].partitions[0].error_code, code, "version {version}");
+        let response = rejected(version, RequestKind::TxnOffsetCommit(commit.clone()));
+        let GroupResponse::TxnOffsetCommit(response) = response else { panic!("{response:?}") };
+        assert_eq!(response.topics[0].partitions[0].error_code, code, "version {version}");
     }
 }

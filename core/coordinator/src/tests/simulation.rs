@@ -145,17 +145,17 @@ impl Simulation {
                 let call = self.bench.send(version, RequestKind::JoinGroup(body));
                 self.clients[index].stage = Stage::Joining(call);
             }
-            Stage::Joined(answer) => {
-                let members = &answer.members;
+            Stage::Joined(response) => {
+                let members = &response.members;
                 let assigned: Vec<_> = members.iter().map(|m| m.member_id.to_string()).collect();
                 let bytes: Vec<_> =
-                    assigned.iter().map(|id| format!("{} {id}", answer.generation_id)).collect();
+                    assigned.iter().map(|id| format!("{} {id}", response.generation_id)).collect();
                 let assignments: Vec<_> =
                     assigned.iter().zip(&bytes).map(|(id, bytes)| (id.as_str(), bytes.as_bytes())).collect();
-                self.assigned.extend(assigned.iter().map(|id| (answer.generation_id, id.clone())));
-                let request = sync_request(GROUP, &member_id, answer.generation_id, &assignments);
+                self.assigned.extend(assigned.iter().map(|id| (response.generation_id, id.clone())));
+                let request = sync_request(GROUP, &member_id, response.generation_id, &assignments);
                 let call = self.bench.send(5, request);
-                self.clients[index].stage = Stage::Syncing(call, answer.generation_id);
+                self.clients[index].stage = Stage::Syncing(call, response.generation_id);
             }
             Stage::Stable(generation) => self.act_as_member(index, &member_id, generation),
             Stage::Joining(_) | Stage::Syncing(..) => {}
@@ -188,53 +188,53 @@ impl Simulation {
         for index in 0..CLIENT_COUNT {
             match self.clients[index].stage {
                 Stage::Joining(call) => {
-                    if let Some(response) = self.bench.answer(call) {
+                    if let Some(response) = self.bench.response_to(call) {
                         self.take_join(index, joined(Some(response)));
                     }
                 }
                 Stage::Syncing(call, generation) => {
-                    if let Some(response) = self.bench.answer(call) {
+                    if let Some(response) = self.bench.response_to(call) {
                         self.take_sync(index, generation, &synced(Some(response)));
                     }
                 }
                 _ => {}
             }
         }
-        let answered: Vec<(i64, CallId)> = self
+        let responded: Vec<(i64, CallId)> = self
             .commits
             .iter()
             .filter(|(_, call)| self.bench.replies.contains_key(call))
             .map(|(offset, call)| (*offset, *call))
             .collect();
-        for (offset, call) in answered {
+        for (offset, call) in responded {
             self.commits.remove(&offset);
-            if commit_code(self.bench.answer(call)) == 0 {
+            if commit_code(self.bench.response_to(call)) == 0 {
                 self.acknowledged_offset = self.acknowledged_offset.max(offset);
             }
         }
     }
 
-    fn take_join(&mut self, index: usize, answer: JoinGroupResponse) {
-        match answer.error_code {
+    fn take_join(&mut self, index: usize, response: JoinGroupResponse) {
+        match response.error_code {
             0 => {
-                self.clients[index].member_id = answer.member_id.to_string();
-                let told = self.leaders.entry((self.life, answer.generation_id)).or_default();
-                told.insert(answer.leader.to_string());
+                self.clients[index].member_id = response.member_id.to_string();
+                let reported = self.leaders.entry((self.life, response.generation_id)).or_default();
+                reported.insert(response.leader.to_string());
                 // A static leader may rejoin with a different id, but no other member takes over within a
                 // generation.
                 let identity =
                     |id: &String| id.strip_prefix("instance").map_or(id.clone(), |id| id[..1].into());
-                let identities: BTreeSet<String> = told.iter().map(identity).collect();
-                assert_eq!(identities.len(), 1, "two leaders in a generation: {told:?}");
-                let stage = if answer.skip_assignment {
-                    Stage::Stable(answer.generation_id)
+                let identities: BTreeSet<String> = reported.iter().map(identity).collect();
+                assert_eq!(identities.len(), 1, "two leaders in a generation: {reported:?}");
+                let stage = if response.skip_assignment {
+                    Stage::Stable(response.generation_id)
                 } else {
-                    Stage::Joined(answer)
+                    Stage::Joined(response)
                 };
                 self.clients[index].stage = stage;
             }
             79 => {
-                self.clients[index].member_id = answer.member_id.to_string();
+                self.clients[index].member_id = response.member_id.to_string();
                 self.clients[index].stage = Stage::Out;
             }
             14 | 15 | 16 | 27 => self.clients[index].stage = Stage::Out,
@@ -243,10 +243,10 @@ impl Simulation {
         }
     }
 
-    fn take_sync(&mut self, index: usize, generation: i32, answer: &SyncGroupResponse) {
-        match answer.error_code {
+    fn take_sync(&mut self, index: usize, generation: i32, response: &SyncGroupResponse) {
+        match response.error_code {
             0 => {
-                let assignment = std::str::from_utf8(&answer.assignment).unwrap();
+                let assignment = std::str::from_utf8(&response.assignment).unwrap();
                 let (given, member_id) =
                     assignment.split_once(' ').expect("every member must get an assignment");
                 let given: i32 = given.parse().unwrap();

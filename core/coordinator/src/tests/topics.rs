@@ -12,7 +12,7 @@ use super::*;
 impl Bench {
     /// Re-creates topic `t` with this id, or deletes it if `id` is `None`. Notifies the coordinator that the
     /// previous topic was deleted.
-    fn place_topic(&mut self, id: Option<u128>) {
+    fn recreate_topic(&mut self, id: Option<u128>) {
         let before = self.topics.0.remove("t");
         if let Some(id) = id {
             self.topics.0.insert("t".to_owned(), topic("t", id));
@@ -29,7 +29,7 @@ impl Bench {
     fn fetched_of_all(&mut self, group: &str) -> Option<i64> {
         let group = OffsetFetchRequestGroup::default().with_group_id(GroupId(text(group))).with_topics(None);
         let request = OffsetFetchRequest::default().with_groups(vec![group]);
-        match self.ask(9, RequestKind::OffsetFetch(request)) {
+        match self.call(9, RequestKind::OffsetFetch(request)) {
             GroupResponse::OffsetFetch(response) => {
                 response.groups[0].topics.first().map(|topic| topic.partitions[0].committed_offset)
             }
@@ -69,31 +69,31 @@ fn a_commit_for_a_nonexistent_partition_is_rejected_and_not_stored() {
     for version in 2..=9 {
         let mut bench = Bench::new();
         let request = commit_to(&[("t", &[0, BEYOND, -1]), ("never", &[0, 1])]);
-        assert_eq!(committed(bench.ask(version, RequestKind::OffsetCommit(request))), [0, 3, 3, 3, 3]);
+        assert_eq!(committed(bench.call(version, RequestKind::OffsetCommit(request))), [0, 3, 3, 3, 3]);
         assert_eq!(bench.coordinator.committed_offsets().count(), 1, "version {version}");
         let request = commit_to(&[("never", &[0])]);
-        assert_eq!(committed(bench.ask(version, RequestKind::OffsetCommit(request))), [3]);
+        assert_eq!(committed(bench.call(version, RequestKind::OffsetCommit(request))), [3]);
     }
     // A commit to unknown partitions is rejected without checking or creating the group.
     let mut bench = Bench::new();
     let nowhere = commit_to(&[("never", &[0])]);
     let member = nowhere.with_member_id(text("m")).with_generation_id_or_member_epoch(7);
-    assert_eq!(committed(bench.ask(9, RequestKind::OffsetCommit(member))), [3]);
+    assert_eq!(committed(bench.call(9, RequestKind::OffsetCommit(member))), [3]);
     assert_eq!(bench.state_of("g"), "none");
     let mixed = commit_to(&[("never", &[0]), ("t", &[0, BEYOND])]);
     let member = mixed.with_member_id(text("m")).with_generation_id_or_member_epoch(7);
-    assert_eq!(committed(bench.ask(9, RequestKind::OffsetCommit(member))), [3, 69, 3]);
+    assert_eq!(committed(bench.call(9, RequestKind::OffsetCommit(member))), [3, 69, 3]);
     // A rejected partition keeps its error when the append for the other partitions fails.
     bench.is_stalled = true;
     let call = bench.send(9, RequestKind::OffsetCommit(commit_to(&[("t", &[0, BEYOND])])));
     bench.fail_one(AppendError::NotLeader);
-    assert_eq!(committed(bench.answer(call).unwrap()), [16, 3]);
+    assert_eq!(committed(bench.response_to(call).unwrap()), [16, 3]);
 }
 
 #[test]
 fn offsets_of_nonexistent_topics_cannot_be_deleted() {
     let mut bench = Bench::new();
-    bench.ask(9, commit_request("g", 5));
+    bench.call(9, commit_request("g", 5));
     let partitions =
         [0, BEYOND].map(|index| OffsetDeleteRequestPartition::default().with_partition_index(index)).to_vec();
     let topics = ["t", "never"].map(|name| {
@@ -102,7 +102,7 @@ fn offsets_of_nonexistent_topics_cannot_be_deleted() {
             .with_partitions(partitions.clone())
     });
     let request = OffsetDeleteRequest::default().with_group_id(GroupId(text("g"))).with_topics(topics.into());
-    let GroupResponse::OffsetDelete(response) = bench.ask(0, RequestKind::OffsetDelete(request)) else {
+    let GroupResponse::OffsetDelete(response) = bench.call(0, RequestKind::OffsetDelete(request)) else {
         panic!("not an OffsetDelete response")
     };
     let rows = response.topics.iter().flat_map(|topic| &topic.partitions).map(|row| row.error_code);
@@ -112,10 +112,10 @@ fn offsets_of_nonexistent_topics_cannot_be_deleted() {
 #[test]
 fn deleting_a_topic_deletes_its_offsets() {
     let mut bench = Bench::new();
-    bench.ask(9, commit_request("g", 5));
-    bench.place_topic(None);
-    assert_eq!(committed(bench.ask(9, commit_request("g", 6))), [3]);
-    bench.place_topic(Some(3));
+    bench.call(9, commit_request("g", 5));
+    bench.recreate_topic(None);
+    assert_eq!(committed(bench.call(9, commit_request("g", 6))), [3]);
+    bench.recreate_topic(Some(3));
     assert_eq!((bench.fetched("g"), bench.fetched_of_all("g")), (-1, None));
     bench.fail_over();
     assert_eq!(bench.coordinator.committed_offsets().count(), 0);
@@ -124,11 +124,11 @@ fn deleting_a_topic_deletes_its_offsets() {
 #[test]
 fn a_recreated_topic_does_not_show_the_offsets_of_its_predecessor() {
     let mut bench = Bench::new();
-    bench.ask(9, commit_request("g", 5));
+    bench.call(9, commit_request("g", 5));
     bench.is_stalled = true;
     // This commit is in flight when the topic is deleted.
     bench.send(9, commit_request("g", 6));
-    bench.place_topic(Some(3));
+    bench.recreate_topic(Some(3));
     assert_eq!(
         (bench.fetched("g"), bench.fetched_of_all("g")),
         (-1, None),
@@ -138,7 +138,7 @@ fn a_recreated_topic_does_not_show_the_offsets_of_its_predecessor() {
     assert_eq!((bench.fetched("g"), bench.fetched_of_all("g")), (-1, None));
     let call = bench.send(9, commit_request("g", 1));
     bench.commit_all();
-    assert_eq!(commit_code(bench.answer(call)), 0);
+    assert_eq!(commit_code(bench.response_to(call)), 0);
     assert_eq!((bench.fetched("g"), bench.fetched_of_all("g")), (1, Some(1)));
     bench.fail_over();
     assert_eq!(bench.fetched("g"), 1);
@@ -148,9 +148,9 @@ fn a_recreated_topic_does_not_show_the_offsets_of_its_predecessor() {
 fn a_coordinator_drops_offsets_of_a_topic_deleted_while_it_was_loading() {
     for successor in [None, Some(3)] {
         let mut bench = Bench::new();
-        bench.ask(9, commit_request("g", 5));
+        bench.call(9, commit_request("g", 5));
         bench.is_stalled = true;
-        bench.place_topic(successor);
+        bench.recreate_topic(successor);
         assert_eq!(
             bench.in_flight.len(),
             1,
@@ -177,21 +177,21 @@ fn an_offset_without_an_id_belongs_to_the_topic_that_had_the_name_at_commit_time
     let without_id =
         |offset| RequestKind::OffsetCommit(commit_body("g", offset).with_retention_time_ms(600_000));
     let mut bench = Bench::new();
-    bench.ask(4, without_id(5));
+    bench.call(4, without_id(5));
     bench.fail_over();
     assert_eq!(bench.fetched("g"), 5, "the offset is loaded normally");
     // The topic is re-created while another node is the coordinator. The old offset still exists when this
     // node takes over.
     bench.coordinator.deactivate();
     bench.now_ms += 10;
-    bench.place_topic(Some(3));
+    bench.recreate_topic(Some(3));
     load(&mut bench.coordinator, &bench.log);
     let wall_ms = bench.wall_ms();
     bench.coordinator.activate(bench.now_ms, wall_ms);
     bench.drain();
     assert_eq!(bench.coordinator.committed_offsets().count(), 0);
     bench.now_ms += 10;
-    bench.ask(4, without_id(1));
+    bench.call(4, without_id(1));
     bench.coordinator.deactivate();
     load(&mut bench.coordinator, &bench.log);
     bench.coordinator.activate(bench.now_ms, wall_ms);
@@ -206,7 +206,7 @@ fn topics_are_identified_by_id_from_version_10() {
     let mut request = commit_to(&[("", &[0, BEYOND]), ("", &[0])]);
     request.topics[0].topic_id = id(1);
     request.topics[1].topic_id = id(9);
-    let GroupResponse::OffsetCommit(response) = bench.ask(10, RequestKind::OffsetCommit(request)) else {
+    let GroupResponse::OffsetCommit(response) = bench.call(10, RequestKind::OffsetCommit(request)) else {
         panic!("not an OffsetCommit response")
     };
     assert_eq!(codes(&response), [0, 3, 100]);
@@ -214,14 +214,15 @@ fn topics_are_identified_by_id_from_version_10() {
     assert_eq!(bench.fetched("g"), 5, "an offset committed by topic id can be fetched by topic name");
 
     let mut fetch = |topics: Option<&[u128]>| {
-        let asked = topics.map(|ids| {
+        let requested = topics.map(|ids| {
             let topic =
                 |id| OffsetFetchRequestTopics::default().with_topic_id(id).with_partition_indexes(vec![0]);
             ids.iter().map(|number| topic(id(*number))).collect()
         });
-        let group = OffsetFetchRequestGroup::default().with_group_id(GroupId(text("g"))).with_topics(asked);
+        let group =
+            OffsetFetchRequestGroup::default().with_group_id(GroupId(text("g"))).with_topics(requested);
         let request = OffsetFetchRequest::default().with_groups(vec![group]);
-        let GroupResponse::OffsetFetch(response) = bench.ask(10, RequestKind::OffsetFetch(request)) else {
+        let GroupResponse::OffsetFetch(response) = bench.call(10, RequestKind::OffsetFetch(request)) else {
             panic!("not an OffsetFetch response")
         };
         let row = |topic: &OffsetFetchResponseTopics| {
@@ -233,9 +234,9 @@ fn topics_are_identified_by_id_from_version_10() {
     assert_eq!(fetch(Some(&[1, 2, 9])), [(1, 5, 0), (2, -1, 0), (9, -1, 100)]);
     assert_eq!(fetch(None), [(1, 5, 0)]);
     // A deleted topic and its successor with the same name have different ids.
-    bench.place_topic(Some(3));
+    bench.recreate_topic(Some(3));
     let mut late = commit_to(&[("", &[0])]);
     late.topics[0].topic_id = id(1);
-    assert_eq!(committed(bench.ask(10, RequestKind::OffsetCommit(late))), [100]);
+    assert_eq!(committed(bench.call(10, RequestKind::OffsetCommit(late))), [100]);
     assert_eq!(bench.fetched("g"), -1);
 }

@@ -168,7 +168,7 @@ impl Default for TransactionConfig {
 }
 
 impl TransactionView {
-    pub(super) fn is_wanted(&self, filter: &ListFilter, wall_ms: i64) -> bool {
+    pub(super) fn matches(&self, filter: &ListFilter, wall_ms: i64) -> bool {
         let lasted_ms = wall_ms.saturating_sub(self.started_ms);
         (filter.states.is_empty() || filter.states.contains(&self.state))
             && (filter.producers.is_empty() || filter.producers.contains(&self.producer.id))

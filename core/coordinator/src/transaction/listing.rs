@@ -42,9 +42,9 @@ impl TransactionCoordinator {
         ids.filter_map(|(id, known)| known.view(id)).take(limit).collect()
     }
 
-    pub(super) fn wanted_views(&self, filter: &ListFilter) -> Vec<TransactionView> {
+    pub(super) fn matching_views(&self, filter: &ListFilter) -> Vec<TransactionView> {
         let views = self.transactions.iter().filter_map(|(id, known)| known.view(id));
-        views.filter(|view| view.is_wanted(filter, self.wall_ms)).collect()
+        views.filter(|view| view.matches(filter, self.wall_ms)).collect()
     }
 
     /// Returns the current statistics.
@@ -52,7 +52,7 @@ impl TransactionCoordinator {
     pub fn figures(&self, wall_ms: i64) -> TransactionStats {
         let began_ms = self.open.first().map(|(began_ms, _)| *began_ms);
         let oldest_ms = began_ms.map_or(0, |began_ms| wall_ms.saturating_sub(began_ms).max(0).unsigned_abs());
-        TransactionStats { open: self.open.len(), oldest_ms, ..self.figures }
+        TransactionStats { open: self.open.len(), oldest_ms, ..self.stats }
     }
 
     /// Updates the statistics after an id has changed state.
@@ -70,8 +70,8 @@ impl TransactionCoordinator {
             }
             // A completed transaction loaded from the partition log was already counted by the coordinator
             // that completed it.
-            State::CompleteCommit if began_ms.is_some() => self.figures.committed += 1,
-            State::CompleteAbort if began_ms.is_some() => self.figures.aborted += 1,
+            State::CompleteCommit if began_ms.is_some() => self.stats.committed += 1,
+            State::CompleteAbort if began_ms.is_some() => self.stats.aborted += 1,
             State::CompleteCommit | State::CompleteAbort | State::Empty => {}
         }
     }

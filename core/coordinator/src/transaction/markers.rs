@@ -13,7 +13,7 @@ use crate::{Action, Name};
 
 /// Time after which a marker request without a reply is resent, on the assumption that the request or the
 /// reply was lost.
-const ASK_AGAIN_MS: u64 = 1_000;
+const RESEND_MS: u64 = 1_000;
 /// Delay before retrying a marker that a partition rejected temporarily, for example because it has no
 /// leader.
 const RETRY_MS: u64 = 20;
@@ -56,7 +56,7 @@ impl TransactionCoordinator {
             version: value.client_version,
         };
         self.actions.push(Action::Mark(order));
-        self.timers.schedule(Due::Marker(number), self.now_ms + ASK_AGAIN_MS);
+        self.timers.schedule(Due::Marker(number), self.now_ms + RESEND_MS);
     }
 
     /// Handles a partition leader's reply to a marker request.

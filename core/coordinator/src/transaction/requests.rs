@@ -12,26 +12,26 @@ use super::api::{
     ListFilter, ProducerEpoch, TopicPartition, TransactionOperation, TransactionRequest, TransactionResponse,
 };
 use super::service::{Due, TransactionCoordinator};
-use super::state::{BUMPS_FROM, Begun, State, TransactionValue};
+use super::state::{BUMPS_FROM, Initialized, State, TransactionValue};
 use crate::{CallId, Name};
 
 /// Maximum number of requests waiting for one transaction. Further requests get CONCURRENT_TRANSACTIONS.
 const WAITING_MAX: usize = 256;
 /// Maximum time that a request waits for a pending operation.
-const PATIENCE_MS: u64 = 1_000;
+const TIMEOUT_MS: u64 = 1_000;
 /// Maximum number of partitions in one transaction.
 const PARTITIONS_MAX: usize = 100_000;
 
 impl TransactionCoordinator {
     pub(super) fn serve(&mut self, call: CallId, request: TransactionRequest) {
-        let TransactionRequest { id, question } = request;
-        if let TransactionOperation::List(filter) = &question {
+        let TransactionRequest { id, question: query } = request;
+        if let TransactionOperation::List(filter) = &query {
             return self.list(call, filter);
         }
         if id.is_empty() || id.len() > STRING_BYTES_MAX {
-            return self.refuse(call, ErrorCode::InvalidRequest);
+            return self.reject(call, ErrorCode::InvalidRequest);
         }
-        match question {
+        match query {
             TransactionOperation::Init { timeout_ms, former, spare } => {
                 self.init(call, &id, timeout_ms, former, spare);
             }
@@ -41,7 +41,7 @@ impl TransactionCoordinator {
             TransactionOperation::Verify { producer, partitions } => {
                 match self.verify(&id, producer, &partitions) {
                     Ok(parts) => self.confirm(call, &id, &partitions, parts),
-                    Err(error) => self.refuse(call, error),
+                    Err(error) => self.reject(call, error),
                 }
             }
             TransactionOperation::End { producer, commits, version, spare } => {
@@ -49,17 +49,17 @@ impl TransactionCoordinator {
             }
             TransactionOperation::Describe => {
                 let view = self.transactions.get(&id).and_then(|known| known.view(&id));
-                let answer = view.map(|view| TransactionResponse::Described(Box::new(view)));
+                let response = view.map(|view| TransactionResponse::Described(Box::new(view)));
                 let unknown = TransactionResponse::Refused(ErrorCode::TransactionalIdNotFound);
-                self.reply(call, answer.unwrap_or(unknown));
+                self.reply(call, response.unwrap_or(unknown));
             }
             TransactionOperation::List(_) => {}
         }
     }
 
     fn list(&mut self, call: CallId, filter: &ListFilter) {
-        let answer = TransactionResponse::Listed(self.wanted_views(filter));
-        self.reply(call, answer);
+        let response = TransactionResponse::Listed(self.matching_views(filter));
+        self.reply(call, response);
     }
 
     fn init(
@@ -71,14 +71,14 @@ impl TransactionCoordinator {
         spare: Option<i64>,
     ) {
         if timeout_ms <= 0 || timeout_ms > self.config.max_timeout_ms {
-            return self.refuse(call, ErrorCode::InvalidTransactionTimeout);
+            return self.reject(call, ErrorCode::InvalidTransactionTimeout);
         }
         let Some(known) = self.transactions.get(id) else {
             let Some(producer_id) = spare else {
                 return self.reply(call, TransactionResponse::NeedsProducerId);
             };
-            if !self.has_room() {
-                return self.refuse(call, ErrorCode::CoordinatorNotAvailable);
+            if !self.has_capacity() {
+                return self.reject(call, ErrorCode::CoordinatorNotAvailable);
             }
             let first = TransactionValue::first(producer_id, timeout_ms, self.wall_ms);
             return self.begin_as(call, id, first);
@@ -88,7 +88,7 @@ impl TransactionCoordinator {
             return self.wait(call, id, again);
         };
         if former.is_some_and(|former| !value.knows(former)) {
-            return self.refuse(call, ErrorCode::ProducerFenced);
+            return self.reject(call, ErrorCode::ProducerFenced);
         }
         match value.state {
             State::PrepareCommit | State::PrepareAbort => self.wait(call, id, again),
@@ -99,18 +99,18 @@ impl TransactionCoordinator {
                 self.wait(call, id, again);
             }
             State::Empty | State::CompleteCommit | State::CompleteAbort => {
-                match value.begun(former, spare, timeout_ms, self.wall_ms) {
-                    Begun::Next(next) => self.begin_as(call, id, next),
-                    Begun::NeedsProducerId => self.reply(call, TransactionResponse::NeedsProducerId),
-                    Begun::Fenced => self.refuse(call, ErrorCode::ProducerFenced),
+                match value.initialized(former, spare, timeout_ms, self.wall_ms) {
+                    Initialized::Next(next) => self.begin_as(call, id, next),
+                    Initialized::NeedsProducerId => self.reply(call, TransactionResponse::NeedsProducerId),
+                    Initialized::Fenced => self.reject(call, ErrorCode::ProducerFenced),
                 }
             }
         }
     }
 
     fn begin_as(&mut self, call: CallId, id: &Name, value: TransactionValue) {
-        let answer = TransactionResponse::Producer(value.producer());
-        self.begin_transition(id, Some(value), Some((call, answer)));
+        let response = TransactionResponse::Producer(value.producer());
+        self.begin_transition(id, Some(value), Some((call, response)));
     }
 
     fn add(
@@ -122,17 +122,17 @@ impl TransactionCoordinator {
         version: i16,
     ) {
         let Some(known) = self.transactions.get(id) else {
-            return self.refuse(call, ErrorCode::InvalidProducerIdMapping);
+            return self.reject(call, ErrorCode::InvalidProducerIdMapping);
         };
         let value = known.value.as_ref().filter(|value| !known.is_moving && !value.state.is_ending());
         let Some(value) = value else {
             return self.wait(call, id, TransactionOperation::Add { producer, partitions, version });
         };
         if let Some(error) = producer_mismatch(value, producer) {
-            return self.refuse(call, error);
+            return self.reject(call, error);
         }
         let Some(partitions) = self.named(&partitions) else {
-            return self.refuse(call, ErrorCode::UnknownTopicOrPartition);
+            return self.reject(call, ErrorCode::UnknownTopicOrPartition);
         };
         let Some(value) = self.transactions.get(id).and_then(|known| known.value.as_ref()) else { return };
         let are_in = partitions.iter().all(|partition| value.partitions.contains(partition));
@@ -140,7 +140,7 @@ impl TransactionCoordinator {
             return self.reply(call, TransactionResponse::Added);
         }
         if value.partitions.len() + partitions.len() > PARTITIONS_MAX {
-            return self.refuse(call, ErrorCode::InvalidRequest);
+            return self.reject(call, ErrorCode::InvalidRequest);
         }
         let next = value.with_partitions(partitions, version, self.wall_ms);
         self.begin_transition(id, Some(next), Some((call, TransactionResponse::Added)));
@@ -201,12 +201,12 @@ impl TransactionCoordinator {
             confirmed.filter_map(|(partition, _)| self.named(std::slice::from_ref(partition))).flatten();
         let recreated: Vec<TopicPartition> =
             current.filter(|current| !value.partitions.contains(current)).collect();
-        let answer = TransactionResponse::Verified(parts);
+        let response = TransactionResponse::Verified(parts);
         if recreated.is_empty() || is_planted(Bug::VerifiedByName) {
-            return self.reply(call, answer);
+            return self.reply(call, response);
         }
         if known.is_moving {
-            return self.refuse(call, ErrorCode::ConcurrentTransactions);
+            return self.reject(call, ErrorCode::ConcurrentTransactions);
         }
         let mut next = value.with_partitions(recreated.iter().cloned(), value.client_version, self.wall_ms);
         // Each re-created partition replaces the deleted partition with the same name.
@@ -216,7 +216,7 @@ impl TransactionCoordinator {
                 .any(|new| (&new.topic, new.partition) == (&old.topic, old.partition) && new != old)
         };
         next.partitions.retain(|partition| !is_replaced(partition));
-        self.begin_transition(id, Some(next), Some((call, answer)));
+        self.begin_transition(id, Some(next), Some((call, response)));
     }
 
     fn end(
@@ -229,29 +229,29 @@ impl TransactionCoordinator {
         spare: Option<i64>,
     ) {
         let Some(known) = self.transactions.get(id) else {
-            return self.refuse(call, ErrorCode::InvalidProducerIdMapping);
+            return self.reject(call, ErrorCode::InvalidProducerIdMapping);
         };
         let again = TransactionOperation::End { producer, commits, version, spare };
         let Some(value) = &known.value else { return self.wait(call, id, again) };
-        let judged = match version >= BUMPS_FROM {
+        let validated = match version >= BUMPS_FROM {
             true if known.is_moving => Err(ErrorCode::ConcurrentTransactions),
             true => value.validate_end_with_bump(producer, commits),
             false => value.validate_end(producer, commits, known.is_moving),
         };
-        match judged {
+        match validated {
             Err(ErrorCode::ConcurrentTransactions) => self.wait(call, id, again),
-            Err(error) => self.refuse(call, error),
+            Err(error) => self.reject(call, error),
             Ok(End::Again) => {
-                let answer = TransactionResponse::Producer(value.producer());
-                self.reply(call, answer);
+                let response = TransactionResponse::Producer(value.producer());
+                self.reply(call, response);
             }
             Ok(End::Begin) if value.needs_next_producer(version) && spare.is_none() => {
                 self.reply(call, TransactionResponse::NeedsProducerId);
             }
             Ok(End::Begin) => {
                 let next = value.ended(commits, version, spare, self.wall_ms);
-                let answer = TransactionResponse::Producer(next.completed(self.wall_ms).producer());
-                self.begin_transition(id, Some(next), Some((call, answer)));
+                let response = TransactionResponse::Producer(next.completed(self.wall_ms).producer());
+                self.begin_transition(id, Some(next), Some((call, response)));
             }
         }
     }
@@ -259,21 +259,21 @@ impl TransactionCoordinator {
 
 impl TransactionCoordinator {
     /// Queues a request until the pending operation ends. The request is rejected if that takes too long.
-    fn wait(&mut self, call: CallId, id: &Name, question: TransactionOperation) {
+    fn wait(&mut self, call: CallId, id: &Name, request: TransactionOperation) {
         let known = self.transactions.get_mut(id).filter(|known| known.waiting.len() < WAITING_MAX);
-        let Some(known) = known else { return self.refuse(call, ErrorCode::ConcurrentTransactions) };
-        known.waiting.push((call, TransactionRequest { id: id.clone(), question }));
-        let patience = Due::WaitTimeout(id.clone());
-        if !self.timers.is_scheduled(&patience) {
-            self.timers.schedule(patience, self.now_ms + PATIENCE_MS);
+        let Some(known) = known else { return self.reject(call, ErrorCode::ConcurrentTransactions) };
+        known.waiting.push((call, TransactionRequest { id: id.clone(), question: request }));
+        let timeout = Due::WaitTimeout(id.clone());
+        if !self.timers.is_scheduled(&timeout) {
+            self.timers.schedule(timeout, self.now_ms + TIMEOUT_MS);
         }
     }
 
     /// Rejects the queued requests of an id with CONCURRENT_TRANSACTIONS.
-    pub(super) fn lose_patience(&mut self, id: &Name) {
+    pub(super) fn expire_requests(&mut self, id: &Name) {
         let Some(known) = self.transactions.get_mut(id) else { return };
         let waiting = std::mem::take(&mut known.waiting);
-        waiting.into_iter().for_each(|(call, _)| self.refuse(call, ErrorCode::ConcurrentTransactions));
+        waiting.into_iter().for_each(|(call, _)| self.reject(call, ErrorCode::ConcurrentTransactions));
     }
 }
 

@@ -85,7 +85,7 @@ pub struct TransactionCoordinator {
     pub(super) topics: Arc<dyn Topics>,
     /// The open transactions, oldest first.
     pub(super) open: BTreeSet<(i64, Name)>,
-    pub(super) figures: TransactionStats,
+    pub(super) stats: TransactionStats,
     unreadable_count: u64,
     pub(super) actions: Vec<Action<TransactionResponse>>,
 }
@@ -108,7 +108,7 @@ impl TransactionCoordinator {
             timers: Timers::default(),
             topics,
             open: BTreeSet::new(),
-            figures: TransactionStats::default(),
+            stats: TransactionStats::default(),
             unreadable_count: 0,
             actions: Vec::new(),
         }
@@ -163,7 +163,7 @@ impl TransactionCoordinator {
         let waiting = std::mem::take(&mut self.transactions).into_values().flat_map(|known| known.waiting);
         let replies = std::mem::take(&mut self.in_flight).into_values().filter_map(|moving| moving.reply);
         let calls: Vec<CallId> = waiting.map(|(call, _)| call).chain(replies.map(|(call, _)| call)).collect();
-        calls.into_iter().for_each(|call| self.refuse(call, ErrorCode::NotCoordinator));
+        calls.into_iter().for_each(|call| self.reject(call, ErrorCode::NotCoordinator));
         self.markers.clear();
         self.open.clear();
         self.timers.clear();
@@ -182,8 +182,8 @@ impl TransactionCoordinator {
         (self.now_ms, self.wall_ms) = (now_ms, wall_ms);
         match self.phase {
             Phase::Active => self.serve(call, request),
-            Phase::Loading => self.refuse(call, ErrorCode::CoordinatorLoadInProgress),
-            Phase::Inactive => self.refuse(call, ErrorCode::NotCoordinator),
+            Phase::Loading => self.reject(call, ErrorCode::CoordinatorLoadInProgress),
+            Phase::Inactive => self.reject(call, ErrorCode::NotCoordinator),
         }
     }
 
@@ -195,7 +195,7 @@ impl TransactionCoordinator {
                 Due::Timeout(id) => self.time_out(&id),
                 Due::Completion(id) => self.complete_if_marked(&id),
                 Due::Marker(number) => self.request_marker(number),
-                Due::WaitTimeout(id) => self.lose_patience(&id),
+                Due::WaitTimeout(id) => self.expire_requests(&id),
                 Due::Expiry => self.expire(),
             }
         }
@@ -222,12 +222,12 @@ impl TransactionCoordinator {
         self.actions.push(Action::Reply { call, response });
     }
 
-    pub(super) fn refuse(&mut self, call: CallId, error: ErrorCode) {
+    pub(super) fn reject(&mut self, call: CallId, error: ErrorCode) {
         self.reply(call, TransactionResponse::Refused(error));
     }
 
     /// Whether there is capacity for another transactional id.
-    pub(super) fn has_room(&self) -> bool {
+    pub(super) fn has_capacity(&self) -> bool {
         self.transactions.len() < IDS_MAX
     }
 
@@ -262,19 +262,19 @@ impl TransactionCoordinator {
         if let Err(error) = result {
             // The previous state remains in effect.
             if known.value.is_none() {
-                self.lose_patience(&id);
+                self.expire_requests(&id);
                 self.transactions.remove(&id);
             }
             if let Some((call, _)) = reply {
                 let error = ErrorCode::from_wire(error.client_error().code());
-                self.refuse(call, error);
+                self.reject(call, error);
             }
             let retry_ms = self.now_ms + RETRY_MS;
             self.timers.schedule(Due::Completion(id.clone()), retry_ms);
             return self.serve_waiting(&id);
         }
-        if let Some((call, answer)) = reply {
-            self.reply(call, answer);
+        if let Some((call, response)) = reply {
+            self.reply(call, response);
         }
         match value {
             Some(value) => {
@@ -284,7 +284,7 @@ impl TransactionCoordinator {
             None => {
                 let gone = self.transactions.remove(&id);
                 for (call, _) in gone.into_iter().flat_map(|gone| gone.waiting) {
-                    self.refuse(call, ErrorCode::InvalidProducerIdMapping);
+                    self.reject(call, ErrorCode::InvalidProducerIdMapping);
                 }
             }
         }

@@ -98,7 +98,7 @@ pub(super) struct TransactionValue {
 
 /// The result of InitProducerId.
 #[derive(Debug, PartialEq)]
-pub(super) enum Begun {
+pub(super) enum Initialized {
     /// The next value to persist.
     Next(TransactionValue),
     /// An unused producer id is required.
@@ -146,13 +146,13 @@ impl TransactionValue {
     }
 
     /// Applies InitProducerId while no transaction is in progress.
-    pub(super) fn begun(
+    pub(super) fn initialized(
         &self,
         former: Option<ProducerEpoch>,
         spare: Option<i64>,
         timeout_ms: i32,
         wall_ms: i64,
-    ) -> Begun {
+    ) -> Initialized {
         let next = Self {
             timeout_ms,
             partitions: BTreeSet::new(),
@@ -165,18 +165,18 @@ impl TransactionValue {
         match former {
             Some(former) if repeats(former) && !is_fence => {
                 let previous_producer_id = self.previous_producer_id;
-                return Begun::Next(Self { previous_producer_id, ..next });
+                return Initialized::Next(Self { previous_producer_id, ..next });
             }
-            Some(former) if former.epoch != self.epoch && !repeats(former) => return Begun::Fenced,
+            Some(former) if former.epoch != self.epoch && !repeats(former) => return Initialized::Fenced,
             _ => {}
         }
         let last_epoch = if former.is_some() { self.epoch } else { NO_EPOCH };
         if !self.is_exhausted() {
-            return Begun::Next(Self { epoch: self.epoch + 1, last_epoch, ..next });
+            return Initialized::Next(Self { epoch: self.epoch + 1, last_epoch, ..next });
         }
         match spare {
-            Some(producer_id) => Begun::Next(Self { producer_id, epoch: 0, last_epoch, ..next }),
-            None => Begun::NeedsProducerId,
+            Some(producer_id) => Initialized::Next(Self { producer_id, epoch: 0, last_epoch, ..next }),
+            None => Initialized::NeedsProducerId,
         }
     }
 

@@ -125,7 +125,7 @@ pub struct Bootstrap {
     /// Cluster members learned from other nodes' replies.
     named: BTreeSet<NodeId>,
     /// The latest status of each other node, and when it was received.
-    heard: BTreeMap<NodeId, (u64, Hello)>,
+    statuses: BTreeMap<NodeId, (u64, Hello)>,
 }
 
 impl Bootstrap {
@@ -135,7 +135,7 @@ impl Bootstrap {
         peers.push(node);
         peers.sort_unstable();
         peers.dedup();
-        Self { node, directory, peers, named: BTreeSet::new(), heard: BTreeMap::new() }
+        Self { node, directory, peers, named: BTreeSet::new(), statuses: BTreeMap::new() }
     }
 
     /// Returns this node's status.
@@ -174,37 +174,37 @@ impl Bootstrap {
                     }
                 }
             }
-            self.heard.insert(from, (now_ms, hello));
+            self.statuses.insert(from, (now_ms, hello));
         }
     }
 
     fn recent_statuses(&self, now_ms: u64) -> impl Iterator<Item = &Hello> {
         let late = move |at_ms: u64| at_ms + STATUS_AGE_MAX_MS < now_ms;
-        self.heard.values().filter(move |(at_ms, _)| !late(*at_ms)).map(|(_, hello)| hello)
+        self.statuses.values().filter(move |(at_ms, _)| !late(*at_ms)).map(|(_, hello)| hello)
     }
 
     /// Discards the status of an unreachable node, which may come back with a different directory.
     pub fn lost(&mut self, node: NodeId) {
-        self.heard.remove(&node);
+        self.statuses.remove(&node);
     }
 
     /// Returns the next step.
     #[must_use]
     pub fn decide(&self, now_ms: u64) -> Decision {
-        let heard: Vec<&Hello> = self.recent_statuses(now_ms).collect();
-        if let Some(other) = heard.iter().find(|hello| hello.directory == self.directory) {
+        let statuses: Vec<&Hello> = self.recent_statuses(now_ms).collect();
+        if let Some(other) = statuses.iter().find(|hello| hello.directory == self.directory) {
             return Decision::Obstructed(format!(
                 "node {} has a copy of this node's data directory (meta.properties has the same \
                  directory.id): empty one of the two",
                 other.node
             ));
         }
-        self.as_member(&heard).unwrap_or_else(|| self.form(&heard))
+        self.as_member(&statuses).unwrap_or_else(|| self.form(&statuses))
     }
 
     /// Returns the decision based on replies from cluster members, or `None` if no member has replied.
-    fn as_member(&self, heard: &[&Hello]) -> Option<Decision> {
-        let members: Vec<(&Option<String>, &MetadataReplicas, Option<NodeId>, NodeId)> = heard
+    fn as_member(&self, statuses: &[&Hello]) -> Option<Decision> {
+        let members: Vec<(&Option<String>, &MetadataReplicas, Option<NodeId>, NodeId)> = statuses
             .iter()
             .filter_map(|hello| match &hello.standing {
                 BootstrapStatus::Member { cluster_id, replicas, leader, .. } => {
@@ -233,20 +233,20 @@ impl Bootstrap {
                 false => Decision::Join { peer: own.peer, replicas: (*replicas).clone() },
             });
         }
-        let reachable = |node: &NodeId| heard.iter().any(|hello| hello.node == *node);
+        let reachable = |node: &NodeId| statuses.iter().any(|hello| hello.node == *node);
         let leader = members.iter().find_map(|(_, _, leader, _)| leader.filter(reachable));
         let (_, _, _, any) = members.first()?;
         Some(Decision::Register { through: leader.unwrap_or(*any) })
     }
 
     /// Forms a cluster if all nodes in the peer list have replied, are fresh and agree.
-    fn form(&self, heard: &[&Hello]) -> Decision {
+    fn form(&self, statuses: &[&Hello]) -> Decision {
         let mut founders = vec![Founder { node: self.node, directory: self.directory }];
         let others = || self.peers.iter().copied().filter(|peer| *peer != self.node);
         let mut views = Vec::new();
         for peer in others() {
-            let Some(hello) = heard.iter().find(|hello| hello.node == peer) else {
-                let silent = |peer: &NodeId| !heard.iter().any(|hello| hello.node == *peer);
+            let Some(hello) = statuses.iter().find(|hello| hello.node == peer) else {
+                let silent = |peer: &NodeId| !statuses.iter().any(|hello| hello.node == *peer);
                 let missing: Vec<String> = others().filter(silent).map(|peer| peer.to_string()).collect();
                 let nodes = if missing.len() == 1 { "node" } else { "nodes" };
                 let missing = missing.join(", ");

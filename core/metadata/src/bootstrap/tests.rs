@@ -48,7 +48,7 @@ fn knowing(node: i32, peers: &[i32]) -> Hello {
     own.hello(0)
 }
 
-fn hears(bootstrap: &mut Bootstrap, hello: &Hello, now_ms: u64) {
+fn receives(bootstrap: &mut Bootstrap, hello: &Hello, now_ms: u64) {
     bootstrap.heard(hello.node, hello.clone(), now_ms);
 }
 
@@ -67,9 +67,9 @@ fn fresh_nodes_that_agree_form_the_same_cluster() {
             // Replies from the other nodes are not enough. Each must also know the same directories as this
             // node.
             let mut half = own.clone();
-            hears(&mut half, &fresh(other, &others).hello(0), 0);
+            receives(&mut half, &fresh(other, &others).hello(0), 0);
             assert!(matches!(half.decide(0), Decision::Wait(_)));
-            hears(&mut own, &knowing(other, &[1, 2, 3]), 0);
+            receives(&mut own, &knowing(other, &[1, 2, 3]), 0);
         }
         let peer = PeerId(node as u64);
         assert_eq!(own.decide(0), Decision::Form { peer, founders: expected.clone() });
@@ -79,13 +79,13 @@ fn fresh_nodes_that_agree_form_the_same_cluster() {
 #[test]
 fn different_peer_lists_form_no_cluster() {
     let mut own = fresh(1, &[1, 2]);
-    hears(&mut own, &fresh(2, &[1, 2, 3]).hello(0), 0);
-    let Decision::Obstructed(why) = own.decide(0) else {
+    receives(&mut own, &fresh(2, &[1, 2, 3]).hello(0), 0);
+    let Decision::Obstructed(reason) = own.decide(0) else {
         panic!("expected an obstacle for the operator to fix")
     };
-    assert!(why.contains("[1, 2, 3]") && why.contains("[1, 2]"), "{why}");
+    assert!(reason.contains("[1, 2, 3]") && reason.contains("[1, 2]"), "{reason}");
     let mut copied = fresh(1, &[1, 2]);
-    hears(&mut copied, &Hello { directory: directory(1), ..knowing(2, &[1, 2]) }, 0);
+    receives(&mut copied, &Hello { directory: directory(1), ..knowing(2, &[1, 2]) }, 0);
     assert!(
         matches!(copied.decide(0), Decision::Obstructed(_)),
         "a copied data directory must prevent the cluster from forming"
@@ -95,7 +95,7 @@ fn different_peer_lists_form_no_cluster() {
 #[test]
 fn stale_statuses_and_unreachable_nodes_are_ignored() {
     let mut own = fresh(1, &[1, 2]);
-    hears(&mut own, &knowing(2, &[1, 2]), 0);
+    receives(&mut own, &knowing(2, &[1, 2]), 0);
     assert!(matches!(own.decide(STATUS_AGE_MAX_MS), Decision::Form { .. }));
     assert!(matches!(own.decide(STATUS_AGE_MAX_MS + 1), Decision::Wait(_)));
     own.lost(NodeId(2));
@@ -108,13 +108,13 @@ fn stale_statuses_and_unreachable_nodes_are_ignored() {
 fn a_late_founder_forms_the_cluster_but_one_with_a_new_disk_must_register() {
     let formed = MetadataReplicas { replicas: founders(&[(1, 1), (2, 2), (3, 3)]), ..Default::default() };
     let mut late = fresh(3, &[1, 2, 3]);
-    hears(&mut late, &member(1, formed.clone(), Some(2)), 0);
+    receives(&mut late, &member(1, formed.clone(), Some(2)), 0);
     let expected = Decision::Form { peer: PeerId(3), founders: formed.replicas.clone() };
     assert_eq!(late.decide(0), expected, "a reply from one founding member is enough");
     let mut wiped = Bootstrap::new(NodeId(3), directory(33), nodes(&[1, 2, 3]));
-    hears(&mut wiped, &member(1, formed.clone(), Some(2)), 0);
+    receives(&mut wiped, &member(1, formed.clone(), Some(2)), 0);
     assert_eq!(wiped.decide(0), Decision::Register { through: NodeId(1) }, "the leader has not replied");
-    hears(&mut wiped, &member(2, formed.clone(), Some(2)), 0);
+    receives(&mut wiped, &member(2, formed.clone(), Some(2)), 0);
     assert_eq!(wiped.decide(0), Decision::Register { through: NodeId(2) });
     // Once registered, the node joins without a vote.
     let new = MetadataReplica { node: NodeId(3), peer: PeerId(9), directory: directory(33) };
@@ -122,7 +122,7 @@ fn a_late_founder_forms_the_cluster_but_one_with_a_new_disk_must_register() {
     joining.replicas = vec![formed.replicas[0], formed.replicas[1], new, formed.replicas[2]];
     joining.adding = vec![new];
     joining.removing = vec![formed.replicas[2]];
-    hears(&mut wiped, &member(2, joining.clone(), Some(2)), 0);
+    receives(&mut wiped, &member(2, joining.clone(), Some(2)), 0);
     assert_eq!(wiped.decide(0), Decision::Join { peer: PeerId(9), replicas: joining });
 }
 
@@ -130,14 +130,14 @@ fn a_late_founder_forms_the_cluster_but_one_with_a_new_disk_must_register() {
 fn an_existing_cluster_is_joined_regardless_of_the_peer_lists() {
     let formed = MetadataReplicas { replicas: founders(&[(1, 1)]), ..Default::default() };
     let mut own = fresh(2, &[1, 2, 3]);
-    hears(&mut own, &fresh(3, &[3]).hello(0), 0);
-    hears(&mut own, &member(1, formed.clone(), Some(1)), 0);
+    receives(&mut own, &fresh(3, &[3]).hello(0), 0);
+    receives(&mut own, &member(1, formed.clone(), Some(1)), 0);
     assert_eq!(own.decide(0), Decision::Register { through: NodeId(1) });
     let mut other = member(3, formed, Some(3));
     if let BootstrapStatus::Member { cluster_id, .. } = &mut other.standing {
         *cluster_id = Some("d".to_owned());
     }
-    hears(&mut own, &other, 0);
+    receives(&mut own, &other, 0);
     assert!(
         matches!(own.decide(0), Decision::Obstructed(_)),
         "peers from two different clusters must prevent joining"
@@ -150,10 +150,10 @@ fn an_existing_cluster_is_joined_regardless_of_the_peer_lists() {
 fn a_node_registers_through_a_leader_missing_from_its_peer_list() {
     let replicas = MetadataReplicas { replicas: founders(&[(1, 1), (2, 2), (4, 4)]), ..Default::default() };
     let mut own = Bootstrap::new(NodeId(2), directory(22), nodes(&[1, 2, 3]));
-    hears(&mut own, &member(1, replicas.clone(), Some(4)), 0);
+    receives(&mut own, &member(1, replicas.clone(), Some(4)), 0);
     assert!(own.others().contains(&NodeId(4)));
     assert_eq!(own.decide(0), Decision::Register { through: NodeId(1) }, "the leader has not replied yet");
-    hears(&mut own, &member(4, replicas, Some(4)), 0);
+    receives(&mut own, &member(4, replicas, Some(4)), 0);
     assert_eq!(own.decide(0), Decision::Register { through: NodeId(4) });
 }
 
@@ -202,7 +202,7 @@ proptest! {
                         }
                     };
                     if let Node::Fresh(node) = &mut world[to] {
-                        hears(node, &hello, 0);
+                        receives(node, &hello, 0);
                         if let Decision::Form { founders, .. } = node.decide(0) {
                             promised.insert(dirs[to], founders.clone());
                             world[to] = Node::Formed(founders);

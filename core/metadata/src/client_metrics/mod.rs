@@ -170,7 +170,7 @@ pub(crate) fn check(name: &str, value: &str) -> Result<String, RowError> {
 fn patterns(value: &str) -> Result<BTreeMap<usize, Regex>, String> {
     let mut patterns = BTreeMap::new();
     for condition in split_list(value) {
-        let illegal = |why: String| format!("Illegal client matching pattern: {condition}: {why}");
+        let illegal = |reason: String| format!("Illegal client matching pattern: {condition}: {reason}");
         let parts = condition.split_once('=').filter(|(_, pattern)| !pattern.is_empty());
         let (property, pattern) = parts.ok_or_else(|| illegal("expected PROPERTY=PATTERN".to_owned()))?;
         let at = PROPERTIES.iter().position(|known| *known == property.trim());

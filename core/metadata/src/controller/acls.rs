@@ -50,18 +50,18 @@ impl Controller {
         let mut results = Vec::with_capacity(request.creations.len());
         for creation in &request.creations {
             let binding = self.allow_security().and_then(|()| {
-                binding(creation).map_err(|why| RowError::new(ResponseError::InvalidRequest, why))
+                binding(creation).map_err(|reason| RowError::new(ResponseError::InvalidRequest, reason))
             });
             let binding = binding.and_then(|binding| match is_supported(&self.speculative, &binding) {
                 Ok(()) => Ok(binding),
-                Err(why) => Err(RowError::new(ResponseError::InvalidRequest, why)),
+                Err(reason) => Err(RowError::new(ResponseError::InvalidRequest, reason)),
             });
             let binding = binding.and_then(|binding| match known.len() + added.len() < BINDINGS_MAX {
                 true => Ok(binding),
                 false => {
-                    let why =
+                    let reason =
                         format!("The limit of {BINDINGS_MAX} ACLs has been reached: use prefixed patterns");
-                    Err(RowError::new(ResponseError::PolicyViolation, why))
+                    Err(RowError::new(ResponseError::PolicyViolation, reason))
                 }
             });
             let row = AclCreationResult::default();
@@ -88,10 +88,10 @@ impl Controller {
         let mut removed = BTreeSet::new();
         let known = self.speculative.security().acls.clone();
         let mut results = Vec::with_capacity(request.filters.len());
-        for asked in &request.filters {
+        for requested in &request.filters {
             let found = self.allow_security().and_then(|()| {
-                let filter =
-                    filter(asked).map_err(|why| RowError::new(ResponseError::InvalidRequest, why))?;
+                let filter = filter(requested)
+                    .map_err(|reason| RowError::new(ResponseError::InvalidRequest, reason))?;
                 Ok(known.find(&filter))
             });
             let row = DeleteAclsFilterResult::default();
@@ -161,17 +161,17 @@ pub fn binding(creation: &AclCreation) -> Result<Binding, String> {
 ///
 /// # Errors
 /// A message that names the unknown code.
-pub fn filter(asked: &DeleteAclsFilter) -> Result<Filter, String> {
+pub fn filter(requested: &DeleteAclsFilter) -> Result<Filter, String> {
     let text = |text: &Option<StrBytes>| text.as_ref().map(ToString::to_string);
     Ok(Filter {
-        resource: some(asked.resource_type_filter, ResourceType::from_code, "resource type")?,
-        pattern: PatternFilter::from_code(asked.pattern_type_filter)
-            .ok_or_else(|| format!("Unknown pattern type: {}", asked.pattern_type_filter))?,
-        name: text(&asked.resource_name_filter),
-        principal: text(&asked.principal_filter),
-        host: text(&asked.host_filter),
-        operation: some(asked.operation, Operation::from_code, "operation")?,
-        permission: some(asked.permission_type, Permission::from_code, "permission type")?,
+        resource: some(requested.resource_type_filter, ResourceType::from_code, "resource type")?,
+        pattern: PatternFilter::from_code(requested.pattern_type_filter)
+            .ok_or_else(|| format!("Unknown pattern type: {}", requested.pattern_type_filter))?,
+        name: text(&requested.resource_name_filter),
+        principal: text(&requested.principal_filter),
+        host: text(&requested.host_filter),
+        operation: some(requested.operation, Operation::from_code, "operation")?,
+        permission: some(requested.permission_type, Permission::from_code, "permission type")?,
     })
 }
 
@@ -179,16 +179,16 @@ pub fn filter(asked: &DeleteAclsFilter) -> Result<Filter, String> {
 ///
 /// # Errors
 /// The same as [`filter`].
-pub fn described(asked: &DescribeAclsRequest) -> Result<Filter, String> {
+pub fn described(requested: &DescribeAclsRequest) -> Result<Filter, String> {
     filter(
         &DeleteAclsFilter::default()
-            .with_resource_type_filter(asked.resource_type_filter)
-            .with_resource_name_filter(asked.resource_name_filter.clone())
-            .with_pattern_type_filter(asked.pattern_type_filter)
-            .with_principal_filter(asked.principal_filter.clone())
-            .with_host_filter(asked.host_filter.clone())
-            .with_operation(asked.operation)
-            .with_permission_type(asked.permission_type),
+            .with_resource_type_filter(requested.resource_type_filter)
+            .with_resource_name_filter(requested.resource_name_filter.clone())
+            .with_pattern_type_filter(requested.pattern_type_filter)
+            .with_principal_filter(requested.principal_filter.clone())
+            .with_host_filter(requested.host_filter.clone())
+            .with_operation(requested.operation)
+            .with_permission_type(requested.permission_type),
     )
 }
 

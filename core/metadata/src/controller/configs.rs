@@ -247,7 +247,7 @@ fn plan_resource(
     if matches!(scope, ConfigScope::Topic(_)) {
         check_together(&after)
             .and_then(|()| {
-                tiering::check_change(current, &after, layers, super::tiering_obstacle(state, layers))
+                tiering::check_change(current, &after, layers, super::tiering_blocked_reason(state, layers))
             })
             .map_err(|error| config_error(&error))?;
     }

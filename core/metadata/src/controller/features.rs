@@ -149,15 +149,15 @@ impl Controller {
         for update in &request.feature_updates {
             match self.validate_update(update, version) {
                 Ok(()) => commands.extend(self.change_public(&update.feature, update.max_version_level)),
-                Err(why) => {
-                    let why = format!(
+                Err(reason) => {
+                    let reason = format!(
                         "The update failed for all features since the following feature had an error: Invalid update \
-                         version {} for feature {}. {why}",
+                         version {} for feature {}. {reason}",
                         update.max_version_level, &*update.feature
                     );
                     let response = UpdateFeaturesResponse::default()
                         .with_error_code(ResponseError::InvalidUpdateVersion.code())
-                        .with_error_message(Some(StrBytes::from_string(why)));
+                        .with_error_message(Some(StrBytes::from_string(reason)));
                     return self.finish(Vec::new(), response, Vec::new());
                 }
             }

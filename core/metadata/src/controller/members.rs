@@ -38,10 +38,10 @@ impl Controller {
 
     /// Completes a membership change of the metadata quorum after Raft has reached the target. Ignored if the
     /// target has changed since.
-    pub fn plan_completed_metadata_placement(&mut self, placed: &MetadataReplicas) -> Plan<()> {
+    pub fn plan_completed_metadata_placement(&mut self, assigned: &MetadataReplicas) -> Plan<()> {
         let members = self.speculative.metadata_replicas();
         let mut commands = Vec::new();
-        if !members.is_complete() && **members == *placed {
+        if !members.is_complete() && **members == *assigned {
             commands.push(Command::CompleteMetadataPlacement { replicas: members.target() });
         }
         self.finish(commands, (), Vec::new())

@@ -85,7 +85,7 @@ impl Controller {
             serde_json::from_slice(json).map_err(|error| format!("the request cannot be decoded: {error}"));
         match request.and_then(|request| commands_for(&request, is_supported, &mut draft, context)) {
             Ok(commands) => self.finish_request(commands, Ok(()), Vec::new(), context.request),
-            Err(why) => self.finish(Vec::new(), Err(why), Vec::new()),
+            Err(reason) => self.finish(Vec::new(), Err(reason), Vec::new()),
         }
     }
 }
@@ -154,8 +154,8 @@ fn commands_for(
                 }),
             })
         }
-        MirrorRequest::Fail { topic, why } => change_each(state, [topic], |_, _, topic| {
-            let failed = MirrorTopic { phase: Phase::Failed, failure: Some(why.clone()), ..topic.clone() };
+        MirrorRequest::Fail { topic, why: reason } => change_each(state, [topic], |_, _, topic| {
+            let failed = MirrorTopic { phase: Phase::Failed, failure: Some(reason.clone()), ..topic.clone() };
             Ok(if topic.phase.is_copying() { failed } else { topic })
         }),
         MirrorRequest::FellBehind { topic } => {
@@ -240,7 +240,7 @@ fn change_each<'a>(
             return Err(format!("there is no mirror topic with the id {}", id.0));
         };
         let after = change(*id, topic.partitions.len(), (**before).clone())
-            .map_err(|why| format!("topic {} {why}", topic.name))?;
+            .map_err(|reason| format!("topic {} {reason}", topic.name))?;
         if after != **before {
             commands.push(Command::ChangeMirrors { change: MirrorChange::Topic { id: *id, topic: after } });
         }
@@ -281,7 +281,7 @@ fn merged_configs(
         merged.insert(name.clone(), check_topic_config(name, value)?);
     }
     check_together(&merged)?;
-    tiering::check_change(current, &merged, layers, super::tiering_obstacle(state, layers))?;
+    tiering::check_change(current, &merged, layers, super::tiering_blocked_reason(state, layers))?;
     Ok(merged)
 }
 
@@ -299,11 +299,11 @@ fn create(
     if is_reserved(name) || topic.partitions == 0 {
         return Err("it is internal or has no partitions".to_owned());
     }
-    let configs =
-        merged_configs(&ConfigMap::new(), topic, &draft.state, context).map_err(|why| why.to_string())?;
+    let configs = merged_configs(&ConfigMap::new(), topic, &draft.state, context)
+        .map_err(|reason| reason.to_string())?;
     let replicas = usize::try_from(draft.default_replication_factor(context.snapshot)).unwrap_or(1).max(1);
-    let placed = Placer::new(draft, context.snapshot, None).automatic(topic.partitions, replicas);
-    let partitions = placed.map_err(|error| error.message)?;
+    let assigned = Placer::new(draft, context.snapshot, None).automatic(topic.partitions, replicas);
+    let partitions = assigned.map_err(|error| error.message)?;
     let id: Uuid = (context.random)();
     let mirror = MirrorTopic {
         source: source.to_owned(),
@@ -336,8 +336,8 @@ fn update(
         Some(_) => {}
     }
     let mut commands = Vec::new();
-    let merged =
-        merged_configs(&existing.configs, topic, &draft.state, context).map_err(|why| why.to_string())?;
+    let merged = merged_configs(&existing.configs, topic, &draft.state, context)
+        .map_err(|reason| reason.to_string())?;
     let changed = merged.into_iter().filter(|(name, value)| existing.configs.get(name) != Some(value));
     let changes: BTreeMap<_, _> = changed.map(|(name, value)| (name, Some(value))).collect();
     if !changes.is_empty() {
@@ -345,10 +345,10 @@ fn update(
     }
     if topic.partitions > count {
         let replicas = existing.partitions.first().map_or(1, |partition| partition.target().len());
-        let placed = Placer::new(draft, context.snapshot, Some(existing))
+        let assigned = Placer::new(draft, context.snapshot, Some(existing))
             .automatic(topic.partitions - count, replicas);
         let (first, partitions) =
-            (i32::try_from(count).unwrap_or(i32::MAX), placed.map_err(|error| error.message)?);
+            (i32::try_from(count).unwrap_or(i32::MAX), assigned.map_err(|error| error.message)?);
         commands.push(Command::AddPartitions { id, first, partitions });
     }
     Ok(commands)

@@ -276,7 +276,7 @@ fn unsupported_config_error(state: &MetadataState, name: &str, value: &str) -> O
 }
 
 /// Returns why topics cannot use tiered storage, if they cannot.
-fn tiering_obstacle(state: &MetadataState, layers: &BrokerLayers) -> Option<&'static str> {
+fn tiering_blocked_reason(state: &MetadataState, layers: &BrokerLayers) -> Option<&'static str> {
     if layers.effective(tiering::SYSTEM_ENABLE).as_deref() != Some("true") {
         return Some("Tiered Storage functionality is disabled in the broker. Set store.url on every node.");
     }

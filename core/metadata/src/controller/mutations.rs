@@ -15,7 +15,7 @@ pub struct MutationQuota<'a> {
     now_ms: u64,
     /// Whether the client supports THROTTLING_QUOTA_EXCEEDED. If not, the request is carried out in full and
     /// the client is throttled.
-    may_refuse: bool,
+    may_reject: bool,
     wait_ms: u64,
 }
 
@@ -26,11 +26,11 @@ impl<'a> MutationQuota<'a> {
         let key = QuotaKey::ControllerMutationRate;
         let (entity, per_second) = quotas.limit(key, &mutator.user, &mutator.client_id)?;
         let bucket = buckets.bucket(entity, now_ms);
-        Some(Self { bucket, per_second, now_ms, may_refuse: mutator.knows_refusal, wait_ms: 0 })
+        Some(Self { bucket, per_second, now_ms, may_reject: mutator.knows_refusal, wait_ms: 0 })
     }
 
     fn take(&mut self, partitions: u32) -> Result<(), RowError> {
-        let taken = match self.may_refuse {
+        let taken = match self.may_reject {
             true => self.bucket.take(partitions, self.per_second, self.now_ms),
             false => {
                 let wait_ms = self.bucket.take_anyway(partitions, self.per_second, self.now_ms);
@@ -94,14 +94,15 @@ mod tests {
             Self { world: World::with(1, &[]), quotas, buckets: Buckets::default() }
         }
 
-        fn ask<R>(
+        fn run<R>(
             &mut self,
-            knows_refusal: bool,
+            knows_rejection: bool,
             now_ms: u64,
             plan: impl FnOnce(&mut Controller, &mut PlanContext<'_>) -> Plan<R>,
         ) -> R {
             let Self { world, quotas, buckets } = self;
-            let mutator = Mutator { user: "u".to_owned(), client_id: "c".to_owned(), knows_refusal };
+            let mutator =
+                Mutator { user: "u".to_owned(), client_id: "c".to_owned(), knows_refusal: knows_rejection };
             let plan = world.plan(|controller, context| {
                 let PlanContext { snapshot, random, request, .. } = context;
                 let quota = MutationQuota::find(quotas, buckets, &mutator, now_ms);
@@ -115,12 +116,12 @@ mod tests {
         }
 
         /// Creates three topics of eight partitions each.
-        fn create(&mut self, knows_refusal: bool, validate_only: bool) -> (Vec<i16>, i32) {
+        fn create(&mut self, knows_rejection: bool, validate_only: bool) -> (Vec<i16>, i32) {
             let request = topics(&["a", "b", "c"]).with_validate_only(validate_only);
             let plan = |controller: &mut Controller, context: &mut PlanContext<'_>| {
                 controller.plan_create_topics(&request, context)
             };
-            let response = self.ask(knows_refusal, 1_000, plan);
+            let response = self.run(knows_rejection, 1_000, plan);
             (response.topics.iter().map(|row| row.error_code).collect(), response.throttle_time_ms)
         }
     }
@@ -160,12 +161,12 @@ mod tests {
         let more =
             CreatePartitionsTopic::default().with_name(name("a")).with_count(20).with_assignments(None);
         let more = CreatePartitionsRequest::default().with_topics(vec![more]);
-        let made =
-            cluster.ask(true, 1_000, |controller, context| controller.plan_create_partitions(&more, context));
-        assert_eq!((made.results[0].error_code, made.throttle_time_ms), (0, 0));
+        let created_count =
+            cluster.run(true, 1_000, |controller, context| controller.plan_create_partitions(&more, context));
+        assert_eq!((created_count.results[0].error_code, created_count.throttle_time_ms), (0, 0));
         let deletion = DeleteTopicsRequest::default().with_topic_names(vec![name("b")]);
         for (now_ms, code) in [(1_000, EXCEEDED), (2_000, 0)] {
-            let deleted = cluster.ask(true, now_ms, |controller, context| {
+            let deleted = cluster.run(true, now_ms, |controller, context| {
                 controller.plan_delete_topics(&deletion, 5, context)
             });
             assert_eq!(deleted.responses[0].error_code, code, "error code at {now_ms} ms");

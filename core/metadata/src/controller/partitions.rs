@@ -37,8 +37,8 @@ impl Controller {
                 if retry && command.is_some() {
                     return Err(super::outcome_unknown());
                 }
-                let made = if request.validate_only { 0 } else { command.as_ref().map_or(0, added) };
-                context.take(made).map(|()| command)
+                let created_count = if request.validate_only { 0 } else { command.as_ref().map_or(0, added) };
+                context.take(created_count).map(|()| command)
             });
             let error = match planned {
                 Ok(Some(command)) => {

@@ -150,32 +150,32 @@ impl<'a> Placer<'a> {
         nodes: &[NodeId],
         expected: Option<usize>,
     ) -> Result<PartitionAssignment, RowError> {
-        let refuse = |message: String| Err(RowError::new(ResponseError::InvalidReplicaAssignment, message));
+        let reject = |message: String| Err(RowError::new(ResponseError::InvalidReplicaAssignment, message));
         if nodes.is_empty() {
-            return refuse("The manual partition assignment includes an empty replica list.".to_owned());
+            return reject("The manual partition assignment includes an empty replica list.".to_owned());
         }
         let mut seen = BTreeSet::new();
         for node in nodes {
             if !self.draft.state.brokers().contains_key(node) {
-                return refuse(format!(
+                return reject(format!(
                     "The manual partition assignment includes broker {node}, but no such broker is registered."
                 ));
             }
             if !seen.insert(node) {
-                return refuse(format!(
+                return reject(format!(
                     "The manual partition assignment includes the broker {node} more than once."
                 ));
             }
         }
         if let Some(expected) = expected.filter(|expected| *expected != nodes.len()) {
-            return refuse(format!(
+            return reject(format!(
                 "The manual partition assignment includes a partition with {} replica(s), but this is not consistent \
                  with previous partitions, which have {expected} replica(s).",
                 nodes.len()
             ));
         }
         if nodes.iter().all(|node| self.snapshot.fenced.contains(node)) {
-            return refuse(format!(
+            return reject(format!(
                 "All brokers specified in the manual partition assignment for partition {partition} are fenced or in \
                  controlled shutdown."
             ));

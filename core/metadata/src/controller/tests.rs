@@ -366,10 +366,10 @@ fn a_forwarded_retry_does_not_fail_with_topic_already_exists() {
     let id = Some(RequestId { node: NodeId(2), incarnation: 1, sequence: 1 });
     let request = CreateTopicsRequest::default().with_topics(vec![topic("a", 1, 1)]);
     let plan = world.with_context(id, |controller, context| controller.plan_create_topics(&request, context));
-    let made = world.commit(plan);
+    let created = world.commit(plan);
     let plan = world.with_context(id, |controller, context| controller.plan_create_topics(&request, context));
     assert!(plan.commands.is_empty());
-    assert_eq!(plan.response, made);
+    assert_eq!(plan.response, created);
     let delete = DeleteTopicsRequest::default().with_topic_names(vec![name("a")]);
     let id = Some(RequestId { node: NodeId(2), incarnation: 1, sequence: 2 });
     for expected in [1, 0] {
@@ -616,7 +616,7 @@ fn topics_are_auto_created() {
 }
 
 /// Returns the level of `transaction.version` and the features epoch, as reported to clients.
-fn told(world: &World) -> (i16, i16) {
+fn reported(world: &World) -> (i16, i16) {
     let features = world.builder.current().features;
     (features.transaction_version, features.epoch)
 }
@@ -634,17 +634,17 @@ fn update_features_changes_feature_levels() {
             .with_validate_only(validate_only);
         let plan = world.plan(|controller, context| controller.plan_feature_updates(&request, 2, context));
         let response = world.commit(plan);
-        (response.error_code, response.error_message.map(|why| why.to_string()).unwrap_or_default())
+        (response.error_code, response.error_message.map(|reason| reason.to_string()).unwrap_or_default())
     };
     const NAME: &str = "transaction.version";
-    let (code, why) = update(&mut world, NAME, 2, 1, false);
-    assert!(code == 95 && why.contains("once every node of the cluster has been upgraded"), "{why}");
+    let (code, reason) = update(&mut world, NAME, 2, 1, false);
+    assert!(code == 95 && reason.contains("once every node of the cluster has been upgraded"), "{reason}");
     let newer = |world: &mut World| {
         let plan = world.plan(|controller, _| controller.plan_features(u16::MAX, false));
         world.commit(plan);
     };
     newer(&mut world);
-    assert_eq!(told(&world), (2, 1));
+    assert_eq!(reported(&world), (2, 1));
     for (feature, level, upgrade_type, expected) in [
         (NAME, 3, 1, "only supports versions 0-2"),
         (NAME, -1, 1, "cannot be less than 0"),
@@ -653,21 +653,21 @@ fn update_features_changes_feature_levels() {
         ("group.version", 2, 1, "only supports versions 0-1"),
         ("no.such.version", 1, 1, "does not support this feature"),
     ] {
-        let (code, why) = update(&mut world, feature, level, upgrade_type, false);
-        assert!(code == 95 && why.contains(expected), "{feature} {level}: {why}");
+        let (code, reason) = update(&mut world, feature, level, upgrade_type, false);
+        assert!(code == 95 && reason.contains(expected), "{feature} {level}: {reason}");
     }
     assert_eq!(update(&mut world, NAME, 1, 2, true).0, 0);
-    assert_eq!(told(&world), (2, 1), "validate_only changes nothing");
+    assert_eq!(reported(&world), (2, 1), "validate_only changes nothing");
     assert_eq!(update(&mut world, NAME, 0, 2, false).0, 0);
     newer(&mut world);
-    assert_eq!(told(&world), (0, 2), "the administrator's level is kept");
+    assert_eq!(reported(&world), (0, 2), "the administrator's level is kept");
     assert!(update(&mut world, NAME, 1, 2, false).1.contains("Can't downgrade to a newer version"));
     assert_eq!(update(&mut world, NAME, 2, 1, false).0, 0);
-    assert_eq!(told(&world), (2, 3), "the features epoch never decreases");
+    assert_eq!(reported(&world), (2, 3), "the features epoch never decreases");
     // An older node joins before any transaction has been used.
     let older = world.plan(|controller, _| controller.plan_fewer_features(1));
     world.commit(older);
-    assert_eq!(told(&world), (0, 4));
+    assert_eq!(reported(&world), (0, 4));
     newer(&mut world);
     let names = ["__transaction_state"];
     let plan = world.plan(|controller, context| controller.plan_auto_creation(&names, context));

@@ -28,7 +28,7 @@ impl Controller {
         }
         match self.allow_security().and_then(|()| self.validate_token_change(change)) {
             Ok(command) => self.finish_request(vec![command], Ok(()), Vec::new(), context.request),
-            Err(refusal) => self.finish(Vec::new(), Err(refusal), Vec::new()),
+            Err(rejection) => self.finish(Vec::new(), Err(rejection), Vec::new()),
         }
     }
 
@@ -39,17 +39,17 @@ impl Controller {
                 (fingerprint, user, *now_ms, *after_ms)
             }
         };
-        let refusal = |code: ResponseError| RowError::new(code, code.to_string());
+        let rejection = |code: ResponseError| RowError::new(code, code.to_string());
         let token = self.speculative.security().token_by(fingerprint);
-        let mut token = token.cloned().ok_or_else(|| refusal(ResponseError::DelegationTokenNotFound))?;
+        let mut token = token.cloned().ok_or_else(|| rejection(ResponseError::DelegationTokenNotFound))?;
         if !token.grant.is_kept_by(user) {
-            return Err(refusal(ResponseError::DelegationTokenOwnerMismatch));
+            return Err(rejection(ResponseError::DelegationTokenOwnerMismatch));
         }
         let Some(after_ms) = after_ms else {
             return Ok(Command::ChangeTokens { removed: vec![token.id], stored: None });
         };
         if token.grant.expires_at_ms < now_ms {
-            return Err(refusal(ResponseError::DelegationTokenExpired));
+            return Err(rejection(ResponseError::DelegationTokenExpired));
         }
         token.grant.expires_at_ms = now_ms.saturating_add(after_ms).min(token.grant.expires_at_ms_max);
         Ok(Command::ChangeTokens { removed: Vec::new(), stored: Some(Box::new(token)) })
@@ -61,11 +61,11 @@ impl Controller {
             all.partition(|token| token.grant.expires_at_ms < new.grant.issued_at_ms);
         let own = good.iter().filter(|token| token.grant.requester == new.grant.requester).count();
         if good.len() >= TOKENS_MAX || own >= TOKENS_OF_USER_MAX {
-            let why = format!(
+            let reason = format!(
                 "the limit of {TOKENS_MAX} tokens per cluster or {TOKENS_OF_USER_MAX} per requesting \
                      user has been reached"
             );
-            return Err(RowError::new(ResponseError::PolicyViolation, why));
+            return Err(RowError::new(ResponseError::PolicyViolation, reason));
         }
         let removed = ended.into_iter().map(|token| token.id.clone()).collect();
         Ok(Command::ChangeTokens { removed, stored: Some(Box::new(new.clone())) })

@@ -54,7 +54,7 @@ impl Controller {
         for topic in singles {
             if let Some(existing) = draft.state.topic(&topic.name).filter(|_| retry) {
                 awaited.push(existing.id);
-                rows.push(made_row(existing, &layers, &mut echo));
+                rows.push(created_row(existing, &layers, &mut echo));
                 continue;
             }
             let planned = match too_many {
@@ -68,15 +68,15 @@ impl Controller {
                 if retry {
                     return Err(super::outcome_unknown());
                 }
-                let made = if request.validate_only { 0 } else { new.partitions.len() };
-                context.take(made).map(|()| new)
+                let created_count = if request.validate_only { 0 } else { new.partitions.len() };
+                context.take(created_count).map(|()| new)
             });
             match planned {
                 Ok(new) => {
                     let command = create_command((context.random)(), &topic.name, new);
-                    let made = apply_create(&mut draft, &command);
-                    awaited.push(made.id);
-                    rows.push(made_row(&made, &layers, &mut echo));
+                    let created_count = apply_create(&mut draft, &command);
+                    awaited.push(created_count.id);
+                    rows.push(created_row(&created_count, &layers, &mut echo));
                     commands.push(command);
                 }
                 Err(error) => rows.push(failed_row(&topic.name, &error)),
@@ -199,8 +199,8 @@ fn plan_topic(
     if is_internal(name) {
         return plan_internal(topic, draft, context);
     }
-    let obstacle = super::tiering_obstacle(state, &context.snapshot.layers);
-    let configs = requested_configs(topic, obstacle, &context.snapshot.layers, config_bytes_left)?;
+    let blocked_reason = super::tiering_blocked_reason(state, &context.snapshot.layers);
+    let configs = requested_configs(topic, blocked_reason, &context.snapshot.layers, config_bytes_left)?;
     if let Some(message) =
         configs.iter().find_map(|(name, value)| unsupported_config_error(state, name, value))
     {
@@ -259,26 +259,26 @@ fn plan_internal(
 
 fn requested_configs(
     topic: &CreatableTopic,
-    tiering_obstacle: Option<&str>,
+    tiering_blocked_reason: Option<&str>,
     layers: &BrokerLayers,
     bytes_left: &mut usize,
 ) -> Result<ConfigMap, RowError> {
-    let refuse = |message: String| RowError::new(ResponseError::InvalidConfig, message);
+    let reject = |message: String| RowError::new(ResponseError::InvalidConfig, message);
     let mut configs = ConfigMap::new();
     for config in &topic.configs {
         let Some(value) = &config.value else {
-            return Err(refuse(format!("Null value not supported for topic configs: {}", &*config.name)));
+            return Err(reject(format!("Null value not supported for topic configs: {}", &*config.name)));
         };
         *bytes_left = bytes_left.checked_sub(value.len()).ok_or_else(|| {
             let message = "The total size of the config values in this request is too large.";
             RowError::new(ResponseError::PolicyViolation, message)
         })?;
-        let value = check_topic_config(&config.name, value).map_err(|error| refuse(error.to_string()))?;
+        let value = check_topic_config(&config.name, value).map_err(|error| reject(error.to_string()))?;
         configs.insert(config.name.to_string(), value);
     }
     check_together(&configs)
-        .and_then(|()| tiering::check_change(&ConfigMap::new(), &configs, layers, tiering_obstacle))
-        .map_err(|error| refuse(error.to_string()))?;
+        .and_then(|()| tiering::check_change(&ConfigMap::new(), &configs, layers, tiering_blocked_reason))
+        .map_err(|error| reject(error.to_string()))?;
     Ok(configs)
 }
 
@@ -335,12 +335,12 @@ fn assigned_partitions(
     for (number, assignment) in (0i32..).zip(sorted) {
         let nodes: Vec<NodeId> = assignment.broker_ids.iter().map(|id| NodeId(id.0)).collect();
         let expected = partitions.first().map(|first| first.replicas.len());
-        let placed = placer.manual(assignment.partition_index, &nodes, expected)?;
+        let assigned = placer.manual(assignment.partition_index, &nodes, expected)?;
         if assignment.partition_index != number {
             let message = "partitions should be a consecutive 0-based integer sequence";
             return Err(RowError::new(ResponseError::InvalidReplicaAssignment, message));
         }
-        partitions.push(placed);
+        partitions.push(assigned);
     }
     Ok(partitions)
 }
@@ -409,7 +409,7 @@ impl Echo {
     }
 }
 
-fn made_row(topic: &Topic, layers: &BrokerLayers, echo: &mut Echo) -> CreatableTopicResult {
+fn created_row(topic: &Topic, layers: &BrokerLayers, echo: &mut Echo) -> CreatableTopicResult {
     let count = |number: usize| i32::try_from(number).unwrap_or(i32::MAX);
     let replicas = topic.partitions.first().map_or(0, |partition| partition.replicas.len());
     CreatableTopicResult::default()

@@ -59,17 +59,17 @@ impl Controller {
         let mut seen = BTreeSet::new();
         for PasswordChange { key, credential } in changes {
             if !seen.insert(key) {
-                let why = "A user credential cannot be altered twice in the same request";
-                return Err(RowError::new(ResponseError::DuplicateResource, why));
+                let reason = "A user credential cannot be altered twice in the same request";
+                return Err(RowError::new(ResponseError::DuplicateResource, reason));
             }
             if credential.is_none() && !known.contains_key(key) {
-                let why = "Attempt to delete a user credential that does not exist";
-                return Err(RowError::new(ResponseError::ResourceNotFound, why));
+                let reason = "Attempt to delete a user credential that does not exist";
+                return Err(RowError::new(ResponseError::ResourceNotFound, reason));
             }
         }
         if known.len() + more + changes.len() > CREDENTIALS_MAX {
-            let why = format!("The limit of {CREDENTIALS_MAX} credentials has been reached");
-            return Err(RowError::new(ResponseError::PolicyViolation, why));
+            let reason = format!("The limit of {CREDENTIALS_MAX} credentials has been reached");
+            return Err(RowError::new(ResponseError::PolicyViolation, reason));
         }
         Ok(())
     }
@@ -85,7 +85,7 @@ impl Controller {
         let mut seen = BTreeSet::new();
         for entry in &request.entries {
             let command = self.allow_security().and_then(|()| {
-                let invalid = |why: String| RowError::new(ResponseError::InvalidRequest, why);
+                let invalid = |reason: String| RowError::new(ResponseError::InvalidRequest, reason);
                 let (entity, changes) = quotas(entry).map_err(invalid)?;
                 if !seen.insert(entity.clone()) {
                     return Err(invalid("An entity cannot be altered twice in the same request".to_owned()));

@@ -216,9 +216,9 @@ const ALTER_CLIENT_QUOTAS: (i16, i16) = (49, 1);
 
 /// Encodes a request.
 #[must_use]
-pub fn encode_ask(ask: &Ask) -> Bytes {
+pub fn encode_ask(send: &Ask) -> Bytes {
     let mut message = BytesMut::new();
-    let head = match ask {
+    let head = match send {
         Ask::Hello { raft } => AskHead::Hello { raft: raft.clone() },
         Ask::LogEnd => AskHead::LogEnd,
         Ask::Transfer { transfers } => AskHead::Transfer { transfers: transfers.clone() },
@@ -255,9 +255,9 @@ pub fn decode_ask(bytes: &Bytes) -> Result<Ask, ForwardError> {
 
 /// Encodes a reply.
 #[must_use]
-pub fn encode_answer(answer: &Answer) -> Bytes {
+pub fn encode_answer(response: &Answer) -> Bytes {
     let mut message = BytesMut::new();
-    let head = match answer {
+    let head = match response {
         Answer::Hello(hello) => AnswerHead::Hello { hello: hello.clone() },
         Answer::LogEnd { peer, end } => AnswerHead::LogEnd { peer: *peer, end: *end },
         Answer::Done { index, reply } => {
@@ -397,8 +397,8 @@ fn reply_head(reply: &ControllerReply, out: &mut BytesMut) -> ReplyHead {
             return ReplyHead::AutoCreate { failed };
         }
         ControllerReply::Done => return ReplyHead::Done,
-        ControllerReply::Refused(code, why) => {
-            return ReplyHead::Refused { code: code.code(), why: why.clone() };
+        ControllerReply::Refused(code, reason) => {
+            return ReplyHead::Refused { code: code.code(), why: reason.clone() };
         }
         ControllerReply::NotController => return ReplyHead::NotController,
     };
@@ -415,7 +415,7 @@ fn reply_of(head: ReplyHead, message: &mut Bytes) -> Result<ControllerReply, For
         }
         ReplyHead::AlterPasswords { results } => return Ok(ControllerReply::AlterPasswords(results)),
         ReplyHead::Done => return Ok(ControllerReply::Done),
-        ReplyHead::Refused { code, why } => return Ok(ControllerReply::Refused(error(code), why)),
+        ReplyHead::Refused { code, why: reason } => return Ok(ControllerReply::Refused(error(code), reason)),
         ReplyHead::NotController => return Ok(ControllerReply::NotController),
     };
     let kind = (key, version);

@@ -17,9 +17,9 @@ fn name(name: &'static str) -> TopicName {
 
 fn round_trip(request: ControllerRequest) -> String {
     let id = RequestId { node: NodeId(2), incarnation: u64::MAX, sequence: 7 };
-    let ask = Ask::Request { id, timeout_ms: 5, request };
-    let read = decode_ask(&encode_ask(&ask)).expect("the request decodes");
-    assert_eq!(format!("{read:?}"), format!("{ask:?}"));
+    let send = Ask::Request { id, timeout_ms: 5, request };
+    let read = decode_ask(&encode_ask(&send)).expect("the request decodes");
+    assert_eq!(format!("{read:?}"), format!("{send:?}"));
     format!("{read:?}")
 }
 
@@ -66,15 +66,15 @@ fn replies_round_trip() {
         ControllerReply::Refused(ResponseError::DuplicateBrokerRegistration, "why".to_owned()),
     ];
     for reply in replies {
-        let answer = Answer::Done { index: RaftIndex(u64::MAX), reply };
-        let read = decode_answer(&encode_answer(&answer)).expect("the reply decodes");
-        assert_eq!(format!("{read:?}"), format!("{answer:?}"));
+        let response = Answer::Done { index: RaftIndex(u64::MAX), reply };
+        let read = decode_answer(&encode_answer(&response)).expect("the reply decodes");
+        assert_eq!(format!("{read:?}"), format!("{response:?}"));
     }
     let standing = BootstrapStatus::Fresh { peers: vec![NodeId(1)], known: Vec::new() };
     let hello = Hello { node: NodeId(1), directory: Uuid::from_u128(1), standing };
-    for answer in [Answer::Hello(hello), Answer::NotController { leader: Some(NodeId(-1)) }] {
-        let read = decode_answer(&encode_answer(&answer)).expect("the reply decodes");
-        assert_eq!(format!("{read:?}"), format!("{answer:?}"));
+    for response in [Answer::Hello(hello), Answer::NotController { leader: Some(NodeId(-1)) }] {
+        let read = decode_answer(&encode_answer(&response)).expect("the reply decodes");
+        assert_eq!(format!("{read:?}"), format!("{response:?}"));
     }
 }
 

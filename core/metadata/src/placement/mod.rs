@@ -36,7 +36,7 @@ pub fn ring(candidates: &[Candidate]) -> Vec<&Candidate> {
         within_rack = if same_rack { within_rack + 1 } else { 0 };
         keyed.push((within_rack, *candidate));
     }
-    keyed.sort_by_key(|(turn, candidate)| (*turn, candidate.rack.as_deref(), candidate.node));
+    keyed.sort_by_key(|(rank, candidate)| (*rank, candidate.rack.as_deref(), candidate.node));
     keyed.into_iter().map(|(_, candidate)| candidate).collect()
 }
 

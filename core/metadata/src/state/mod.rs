@@ -203,12 +203,12 @@ pub struct MetadataState {
     pub(super) last_group: u64,
     pub(super) last_peer: u64,
     pub(super) next_producer_id: i64,
-    pub(super) requests: Arc<AnsweredRequests>,
+    pub(super) requests: Arc<CompletedRequests>,
 }
 
 /// The most recently completed requests, oldest first.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(super) struct AnsweredRequests {
+pub(super) struct CompletedRequests {
     pub(super) order: VecDeque<RequestId>,
     pub(super) set: BTreeSet<RequestId>,
 }
@@ -451,12 +451,12 @@ impl MetadataState {
                 self.record_leader(id, *partition, (*term, *leader), in_sync)
             }
             Command::PlaceReplicas { id, partition, replicas } => {
-                self.place_replicas(id, *partition, replicas)
+                self.assign_replicas(id, *partition, replicas)
             }
             Command::CompletePlacement { id, partition, replicas, index } => {
                 self.complete_placement(id, *partition, replicas, *index)
             }
-            Command::PlaceMetadataReplicas { replicas } => self.place_metadata_replicas(replicas),
+            Command::PlaceMetadataReplicas { replicas } => self.assign_metadata_replicas(replicas),
             Command::CompleteMetadataPlacement { replicas } => self.complete_metadata_placement(replicas),
             Command::MarkDraining { node, draining } => self.mark_draining(*node, *draining),
             Command::SetFeature { name, level } => {

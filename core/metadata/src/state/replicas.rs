@@ -89,8 +89,8 @@ impl MetadataReplicas {
         self.replicas.iter().find(|replica| replica.peer == peer).map(|replica| replica.node)
     }
 
-    fn place(&mut self, target: &[MetadataReplica]) {
-        let (replicas, adding, removing) = placed(&self.replicas, &self.adding, target);
+    fn assign(&mut self, target: &[MetadataReplica]) {
+        let (replicas, adding, removing) = assigned(&self.replicas, &self.adding, target);
         *self = Self { replicas, adding, removing };
     }
 }
@@ -117,8 +117,8 @@ impl Partition {
         !self.adding.is_empty() || !self.removing.is_empty()
     }
 
-    fn place(&mut self, target: &[Replica]) {
-        let (replicas, adding, removing) = placed(&self.replicas, &self.adding, target);
+    fn assign(&mut self, target: &[Replica]) {
+        let (replicas, adding, removing) = assigned(&self.replicas, &self.adding, target);
         (self.replicas, self.adding, self.removing) = (replicas.into(), adding.into(), removing.into());
     }
 }
@@ -168,7 +168,7 @@ impl MetadataState {
         let mut target = members.target();
         target.retain(|replica| replica.node != node);
         target.push(MetadataReplica { node, peer, directory });
-        members.place(&target);
+        members.assign(&target);
     }
 
     /// Gives all replicas of a node new peer ids, because their logs and votes are lost.
@@ -192,7 +192,7 @@ impl MetadataState {
                     false => replica,
                 };
                 let target: Vec<Replica> = partition.target().into_iter().map(renew).collect();
-                partition.place(&target);
+                partition.assign(&target);
             }
             let topic = self.topic_by_id(&id).expect("found above").clone();
             let number = |number: usize| (Arc::clone(&topic), i32::try_from(number).unwrap_or(i32::MAX));
@@ -216,8 +216,8 @@ impl MetadataState {
                 // log to copy.
                 let stays = partition.target().iter().any(|replica| replica.node == node);
                 let has_others = partition.base().iter().any(|replica| replica.node != node);
-                let is_made = !stays && has_others;
-                let goes = partition.removing.iter().filter(|replica| is_made && replica.node == node);
+                let is_created = !stays && has_others;
+                let goes = partition.removing.iter().filter(|replica| is_created && replica.node == node);
                 leaving.extend(goes.map(|replica| (topic.id, number, *replica)));
             }
         }
@@ -250,7 +250,7 @@ impl MetadataState {
         if target.is_empty() {
             return conflict(format!("broker {node} is the last one in the cluster"));
         }
-        Arc::make_mut(&mut self.metadata_replicas).place(&target);
+        Arc::make_mut(&mut self.metadata_replicas).assign(&target);
         Arc::make_mut(&mut self.brokers).remove(&node);
         Arc::make_mut(&mut self.draining).remove(&node);
         let all = Arc::make_mut(&mut self.departed);
@@ -271,7 +271,7 @@ impl MetadataState {
         Ok(Change::DrainingMarked(node))
     }
 
-    pub(super) fn place_replicas(
+    pub(super) fn assign_replicas(
         &mut self,
         id: &Uuid,
         number: i32,
@@ -283,7 +283,7 @@ impl MetadataState {
         if target.is_empty() || !target.iter().all(fits) || !distinct(target) {
             return conflict(format!("invalid replicas for {id}-{number}: {target:?}"));
         }
-        partition.place(target);
+        partition.assign(target);
         let highest = target.iter().map(|replica| replica.peer.0).max().unwrap_or(0);
         self.last_peer = last_peer.max(highest);
         Ok(Change::ReplicasPlaced(self.topic_by_id(id).expect("looked up above").clone(), number))
@@ -310,7 +310,10 @@ impl MetadataState {
         Ok(Change::ReplicasPlaced(self.topic_by_id(id).expect("looked up above").clone(), number))
     }
 
-    pub(super) fn place_metadata_replicas(&mut self, target: &[MetadataReplica]) -> Result<Change, Conflict> {
+    pub(super) fn assign_metadata_replicas(
+        &mut self,
+        target: &[MetadataReplica],
+    ) -> Result<Change, Conflict> {
         let highest = self.highest_peer();
         let known = &self.metadata_replicas.replicas;
         let fits = |replica: &MetadataReplica| replica.peer.0 > highest || known.contains(replica);
@@ -322,7 +325,7 @@ impl MetadataState {
         let members = Arc::make_mut(&mut self.metadata_replicas);
         match members.replicas.is_empty() {
             true => members.replicas = target.to_vec(),
-            false => members.place(target),
+            false => members.assign(target),
         }
         self.last_peer = self.highest_peer();
         Ok(Change::MetadataReplicasPlaced)
@@ -345,7 +348,7 @@ impl MetadataState {
 }
 
 /// Returns the `replicas`, `adding` and `removing` lists after setting `target`.
-fn placed<T: Copy + PartialEq>(replicas: &[T], adding: &[T], target: &[T]) -> (Vec<T>, Vec<T>, Vec<T>) {
+fn assigned<T: Copy + PartialEq>(replicas: &[T], adding: &[T], target: &[T]) -> (Vec<T>, Vec<T>, Vec<T>) {
     let base = without(replicas, adding);
     let leaving = without(replicas, target);
     let mut all = target.to_vec();

@@ -47,7 +47,7 @@ fn a_conflict_changes_nothing() {
     state.apply(&recorded).unwrap();
     let older = Command::RecordLeader { id, partition: 0, term: Term(4), leader: NodeId(2), in_sync: vec![] };
     let before = state.clone();
-    let refused = [
+    let rejected = [
         create(2, "a.b", 2, 2),
         create(1, "c", 2, 2),
         Command::CreateTopic { id: missing, name: "d".into(), configs: ConfigMap::new(), partitions: vec![] },
@@ -73,7 +73,7 @@ fn a_conflict_changes_nothing() {
         },
         older,
     ];
-    for command in refused {
+    for command in rejected {
         assert!(state.apply(&command).is_err(), "{command:?}");
         assert_eq!(state, before, "{command:?}");
     }
@@ -196,7 +196,7 @@ fn replicas(of: &[(i32, u64)]) -> Vec<Replica> {
 }
 
 /// Creates one topic with one partition, whose replicas are peer 1 on node 1 and peer 2 on node 2.
-fn placed_on_two() -> (MetadataState, Uuid) {
+fn assigned_to_two() -> (MetadataState, Uuid) {
     let mut state = MetadataState::default();
     let id = Uuid::from_u128(1);
     let partitions = vec![placement(1, &[(1, 1), (2, 2)])];
@@ -211,7 +211,7 @@ fn partition(state: &MetadataState) -> &Partition {
 
 #[test]
 fn adding_and_removing_replicas_are_listed_until_the_reassignment_completes() {
-    let (mut state, id) = placed_on_two();
+    let (mut state, id) = assigned_to_two();
     let target = replicas(&[(3, 3), (1, 1)]);
     state.apply(&Command::PlaceReplicas { id, partition: 0, replicas: target.clone() }).unwrap();
     let now = partition(&state);
@@ -255,7 +255,7 @@ fn adding_and_removing_replicas_are_listed_until_the_reassignment_completes() {
 /// vote.
 #[test]
 fn a_replica_being_removed_gets_a_new_id_when_its_disk_is_replaced() {
-    let (mut state, id) = placed_on_two();
+    let (mut state, id) = assigned_to_two();
     let target = replicas(&[(1, 1)]);
     state.apply(&register(2, 22)).unwrap();
     state.apply(&Command::PlaceReplicas { id, partition: 0, replicas: target.clone() }).unwrap();
@@ -270,17 +270,17 @@ fn a_replica_being_removed_gets_a_new_id_when_its_disk_is_replaced() {
 
 #[test]
 fn a_cancelled_replica_stays_listed_until_raft_has_removed_it() {
-    let (mut state, id) = placed_on_two();
-    let place = |replicas| Command::PlaceReplicas { id, partition: 0, replicas };
-    state.apply(&place(replicas(&[(1, 1), (2, 2), (3, 3)]))).unwrap();
+    let (mut state, id) = assigned_to_two();
+    let assign = |replicas| Command::PlaceReplicas { id, partition: 0, replicas };
+    state.apply(&assign(replicas(&[(1, 1), (2, 2), (3, 3)]))).unwrap();
     let original = replicas(&[(1, 1), (2, 2)]);
-    state.apply(&place(original.clone())).unwrap();
+    state.apply(&assign(original.clone())).unwrap();
     let now = partition(&state);
     assert_eq!((now.base(), now.target()), (original.clone(), original.clone()));
     assert_eq!((&*now.adding, &*now.removing), (&replicas(&[(3, 3)])[..], &replicas(&[(3, 3)])[..]));
     // A cancelled replica can be requested again.
     let mut wanted = state.clone();
-    wanted.apply(&place(replicas(&[(3, 3), (1, 1)]))).unwrap();
+    wanted.apply(&assign(replicas(&[(3, 3), (1, 1)]))).unwrap();
     assert_eq!(partition(&wanted).base(), original);
     assert_eq!(&*partition(&wanted).removing, replicas(&[(2, 2)]));
     state
@@ -402,8 +402,8 @@ fn the_base_membership_keeps_a_replica_that_lost_its_log_during_removal() {
     state
         .apply(&Command::CreateTopic { id, name: "a".to_owned(), configs: ConfigMap::new(), partitions })
         .unwrap();
-    let place = |list: &[(i32, u64)]| Command::PlaceReplicas { id, partition: 0, replicas: replicas(list) };
-    state.apply(&place(&[(1, 5), (2, 6), (4, 8)])).unwrap();
+    let assign = |list: &[(i32, u64)]| Command::PlaceReplicas { id, partition: 0, replicas: replicas(list) };
+    state.apply(&assign(&[(1, 5), (2, 6), (4, 8)])).unwrap();
     let original = replicas(&[(1, 5), (2, 6), (3, 7)]);
     let members = |state: &MetadataState| {
         let mut base = partition(state).base();

@@ -39,18 +39,18 @@ impl ClientRequests {
 
     /// Records that a WAL write is durable, so produce requests that wait only for the local disk must be
     /// rechecked.
-    pub(crate) fn turn_durable(&mut self) {
+    pub(crate) fn on_wal_durable(&mut self) {
         self.is_local_due = true;
     }
 
     /// Records that a Raft group's quorum has responded. Produce requests with acks=1 also need quorum
     /// contact, so they must be rechecked.
-    pub(crate) fn contact_heard(&mut self, group: RaftGroupId) {
+    pub(crate) fn on_quorum_contact(&mut self, group: RaftGroupId) {
         self.is_local_due |= self.local_waits.contains(&group);
     }
 
     /// Acknowledges the produce requests that wait only for the local disk, if any may have become ready.
-    pub(crate) fn answer_local(&mut self, context: &mut ShardContext) {
+    pub(crate) fn acknowledge_local(&mut self, context: &mut ShardContext) {
         if !std::mem::take(&mut self.is_local_due) {
             return;
         }
@@ -105,7 +105,7 @@ impl ClientRequests {
 
     /// Rechecks the produce requests that wait for more replicas than a quorum, after followers have advanced
     /// or left the ISR.
-    pub(crate) fn settle_lagging(&mut self, context: &mut ShardContext) {
+    pub(crate) fn recheck_lagging(&mut self, context: &mut ShardContext) {
         for group in std::mem::take(&mut context.changed.progressed) {
             let Some(partition) = context.partitions.get(&group) else { continue };
             let wanted = context.required_in_sync(group);
@@ -123,8 +123,8 @@ impl ClientRequests {
                 if holds {
                     self.produce_decided(context, group, first.who, true);
                 } else if let Waiting::Produce { slice, item, .. } = first.who {
-                    let refused = ProduceOutcome::refused(ErrorCode::NotEnoughReplicasAfterAppend);
-                    self.item_decided(context, slice, item, refused);
+                    let rejected = ProduceOutcome::refused(ErrorCode::NotEnoughReplicasAfterAppend);
+                    self.item_decided(context, slice, item, rejected);
                 }
             }
         }

@@ -10,7 +10,7 @@
 //! (`wal::producer_state`).
 //!
 //! Bounds: waiting batches count against the shard's memory budget, and each verification times out after
-//! [`PATIENCE_MS`].
+//! [`TIMEOUT_MS`].
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -32,7 +32,7 @@ use crate::message::{
 
 /// Timeout for the coordinator's response. The coordinator may first have to wait for the previous
 /// transaction to end. Clients retry after a timeout.
-const PATIENCE_MS: u64 = 2_000;
+const TIMEOUT_MS: u64 = 2_000;
 
 /// First TxnOffsetCommit version in which the client relies on the coordinators to add the partition.
 const OFFSETS_ADDED_FROM: i16 = 5;
@@ -47,7 +47,7 @@ enum Waiting {
 
 /// A pending verification request, and the writes that wait for its response.
 #[derive(Debug)]
-struct Asked {
+struct PendingRequest {
     number: u64,
     transaction: Arc<ProduceTransaction>,
     deadline_ms: u64,
@@ -57,12 +57,12 @@ struct Asked {
 /// The pending verification requests, by partition and producer.
 #[derive(Debug, Default)]
 pub(super) struct Verifications {
-    asked: BTreeMap<(RaftGroupId, i64), Asked>,
+    pending: BTreeMap<(RaftGroupId, i64), PendingRequest>,
 }
 
 impl Verifications {
     pub(super) fn is_empty(&self) -> bool {
-        self.asked.is_empty()
+        self.pending.is_empty()
     }
 }
 
@@ -73,7 +73,7 @@ impl ClientRequests {
     /// Returns whether earlier batches of the producer are waiting for verification, in which case a new
     /// batch must wait too.
     pub(super) fn must_wait_for_verification(&self, group: RaftGroupId, producer_id: i64) -> bool {
-        self.admissions.asked.contains_key(&(group, producer_id))
+        self.verifications.pending.contains_key(&(group, producer_id))
     }
 
     /// Makes a batch wait for its transaction to be verified.
@@ -85,7 +85,7 @@ impl ClientRequests {
     ) {
         let Some(transaction) = batch.item.transaction.clone() else { return };
         context.memory.held_bytes += batch.bytes();
-        self.ask_coordinator(context, batch.item.group, producer, transaction, Waiting::Batch(batch));
+        self.send_to_coordinator(context, batch.item.group, producer, transaction, Waiting::Batch(batch));
     }
 
     /// Queues a TxnOffsetCommit request whose transaction needs verification, and returns `None`. Returns any
@@ -99,7 +99,7 @@ impl ClientRequests {
     ) -> Option<Box<GroupRequest>> {
         let RequestKind::TxnOffsetCommit(commit) = &request.kind else { return Some(request) };
         let producer = ProducerEpoch { id: commit.producer_id.0, epoch: commit.producer_epoch };
-        let Ok((partition, _)) = context.led(group) else { return Some(request) };
+        let Ok((partition, _)) = context.leader_partition(group) else { return Some(request) };
         let is_admitted = partition.producers.is_admitted(producer.id, producer.epoch);
         if is_admitted && !self.must_wait_for_verification(group, producer.id) {
             return Some(request);
@@ -107,11 +107,11 @@ impl ClientRequests {
         let adds = request.version >= OFFSETS_ADDED_FROM;
         let id: Arc<str> = commit.transactional_id.as_str().into();
         let transaction = Arc::new(ProduceTransaction { id, adds, knows_abortable: adds });
-        self.ask_coordinator(context, group, producer, transaction, Waiting::Offsets(call, request));
+        self.send_to_coordinator(context, group, producer, transaction, Waiting::Offsets(call, request));
         None
     }
 
-    fn ask_coordinator(
+    fn send_to_coordinator(
         &mut self,
         context: &mut ShardContext,
         group: RaftGroupId,
@@ -119,8 +119,8 @@ impl ClientRequests {
         transaction: Arc<ProduceTransaction>,
         waiting: Waiting,
     ) {
-        if let Some(asked) = self.admissions.asked.get_mut(&(group, producer.id)) {
-            return asked.waiting.push_back(waiting);
+        if let Some(pending) = self.verifications.pending.get_mut(&(group, producer.id)) {
+            return pending.waiting.push_back(waiting);
         }
         let Some(partition) = context.partitions.get_mut(&group) else { return };
         let number = partition.producers.ask_admission(producer.id, producer.epoch);
@@ -136,18 +136,18 @@ impl ClientRequests {
         let coordinator = context.snapshot.coordinator_partition(TRANSACTION_STATE, &candidate.id);
         let coordinator = coordinator.and_then(|(_, view)| Some((view.group, view.leader?.node)));
         // Without a coordinator the verification times out immediately, and the client retries later.
-        let deadline_ms = context.now.mono_ms + coordinator.map_or(0, |_| PATIENCE_MS);
-        let asked = Asked { number, transaction, deadline_ms, waiting: VecDeque::from([waiting]) };
-        self.admissions.asked.insert((group, producer.id), asked);
-        context.set_timer(deadline_ms, Timer::Admission(group, producer.id));
+        let deadline_ms = context.now.mono_ms + coordinator.map_or(0, |_| TIMEOUT_MS);
+        let pending = PendingRequest { number, transaction, deadline_ms, waiting: VecDeque::from([waiting]) };
+        self.verifications.pending.insert((group, producer.id), pending);
+        context.set_timer(deadline_ms, Timer::Verification(group, producer.id));
         if let Some((to, node)) = coordinator {
             let message = TransactionMessage::MayBegin(candidate);
-            context.tell(node, PeerMessage::Transaction { group: to, message });
+            context.send_to_node(node, PeerMessage::Transaction { group: to, message });
         }
     }
 
     /// Handles the coordinator's response. Returns the offset commits that may proceed now.
-    pub(crate) fn verification_answered(
+    pub(crate) fn on_verification_response(
         &mut self,
         context: &mut ShardContext,
         group: RaftGroupId,
@@ -156,11 +156,11 @@ impl ClientRequests {
         error: ErrorCode,
     ) -> Vec<AdmittedOffsets> {
         let key = (group, producer_id);
-        if self.admissions.asked.get(&key).is_none_or(|asked| asked.number != number) {
+        if self.verifications.pending.get(&key).is_none_or(|pending| pending.number != number) {
             return Vec::new();
         }
-        let Some(asked) = self.admissions.asked.remove(&key) else { return Vec::new() };
-        context.timers.remove(&(asked.deadline_ms, Timer::Admission(group, producer_id)));
+        let Some(pending) = self.verifications.pending.remove(&key) else { return Vec::new() };
+        context.timers.remove(&(pending.deadline_ms, Timer::Verification(group, producer_id)));
         let Some(partition) = context.partitions.get_mut(&group) else { return Vec::new() };
         let mut error = error;
         if error == ErrorCode::None && !partition.producers.grant_admission(producer_id, number) {
@@ -169,11 +169,11 @@ impl ClientRequests {
         }
         if error != ErrorCode::None {
             partition.producers.drop_admission(producer_id, number);
-            self.refuse_waiting(context, asked, error);
+            self.reject_waiting(context, pending, error);
             return Vec::new();
         }
         let mut admitted = Vec::new();
-        for waiting in asked.waiting {
+        for waiting in pending.waiting {
             match waiting {
                 Waiting::Batch(batch) => {
                     context.memory.held_bytes -= batch.bytes();
@@ -192,18 +192,18 @@ impl ClientRequests {
         group: RaftGroupId,
         producer_id: i64,
     ) {
-        let Some(asked) = self.admissions.asked.remove(&(group, producer_id)) else { return };
+        let Some(pending) = self.verifications.pending.remove(&(group, producer_id)) else { return };
         if let Some(partition) = context.partitions.get_mut(&group) {
-            partition.producers.drop_admission(producer_id, asked.number);
+            partition.producers.drop_admission(producer_id, pending.number);
         }
-        self.refuse_waiting(context, asked, ErrorCode::CoordinatorNotAvailable);
+        self.reject_waiting(context, pending, ErrorCode::CoordinatorNotAvailable);
     }
 
     /// Rejects all writes that wait for verification. Shutdown does not wait for them, because the
     /// coordinator may have stopped.
     pub(crate) fn reject_unverified(&mut self, context: &mut ShardContext) {
-        while let Some((&(group, producer_id), asked)) = self.admissions.asked.first_key_value() {
-            context.timers.remove(&(asked.deadline_ms, Timer::Admission(group, producer_id)));
+        while let Some((&(group, producer_id), pending)) = self.verifications.pending.first_key_value() {
+            context.timers.remove(&(pending.deadline_ms, Timer::Verification(group, producer_id)));
             self.verification_timed_out(context, group, producer_id);
         }
     }
@@ -211,27 +211,27 @@ impl ClientRequests {
     /// Rejects a partition's pending verifications because this replica lost leadership or the partition was
     /// deleted.
     pub(crate) fn reject_verifications(&mut self, context: &mut ShardContext, group: RaftGroupId) {
-        let of_group = self.admissions.asked.range((group, i64::MIN)..=(group, i64::MAX));
+        let of_group = self.verifications.pending.range((group, i64::MIN)..=(group, i64::MAX));
         let producers: Vec<i64> = of_group.map(|((_, producer_id), _)| *producer_id).collect();
         for producer_id in producers {
-            if let Some(asked) = self.admissions.asked.remove(&(group, producer_id)) {
-                context.timers.remove(&(asked.deadline_ms, Timer::Admission(group, producer_id)));
-                self.refuse_waiting(context, asked, ErrorCode::NotLeaderOrFollower);
+            if let Some(pending) = self.verifications.pending.remove(&(group, producer_id)) {
+                context.timers.remove(&(pending.deadline_ms, Timer::Verification(group, producer_id)));
+                self.reject_waiting(context, pending, ErrorCode::NotLeaderOrFollower);
             }
         }
     }
 
-    fn refuse_waiting(&mut self, context: &mut ShardContext, asked: Asked, error: ErrorCode) {
-        for waiting in asked.waiting {
+    fn reject_waiting(&mut self, context: &mut ShardContext, pending: PendingRequest, error: ErrorCode) {
+        for waiting in pending.waiting {
             match waiting {
                 Waiting::Batch(batch) => {
                     context.memory.held_bytes -= batch.bytes();
                     let outcome = match error {
                         ErrorCode::NotLeaderOrFollower => context.not_leader(batch.item.group),
-                        error => ProduceOutcome::refused(for_producer(error, &asked.transaction)),
+                        error => ProduceOutcome::refused(for_producer(error, &pending.transaction)),
                     };
                     context.expect_gaps(batch.item.group);
-                    self.item_decided(context, batch.slice, batch.place, outcome);
+                    self.item_decided(context, batch.slice, batch.index, outcome);
                 }
                 Waiting::Offsets(call, request) => {
                     let response = request.refused(for_offsets(error, request.version));

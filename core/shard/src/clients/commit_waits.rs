@@ -41,7 +41,7 @@ impl CommitWaits {
     }
 
     /// Makes a delayed fetch return the available data as soon as it is served.
-    pub(super) fn hurry(&mut self, call: Call) {
+    pub(super) fn expedite(&mut self, call: Call) {
         if let Some(Request::Fetch(slice) | Request::FetchFrom { slice, .. }) =
             self.held.get_mut(&call).map(|held| &mut held.request)
         {

@@ -18,7 +18,7 @@ impl ShardContext {
         self.fitness.has_hung_node() && !self.driver.is_quorum(group, |peer| !hangs(peer))
     }
 
-    pub(super) fn refusal_for_hung_disk(&self, group: RaftGroupId) -> Option<ProduceOutcome> {
+    pub(super) fn rejection_for_hung_disk(&self, group: RaftGroupId) -> Option<ProduceOutcome> {
         (self.fitness.hangs_alone(self.node) || self.needs_hung_disk(group)).then(|| {
             self.leading(group).err().unwrap_or(ProduceOutcome::refused(ErrorCode::KafkaStorageError))
         })

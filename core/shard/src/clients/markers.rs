@@ -21,7 +21,7 @@ use crate::partition::{Partition, Waiter, Waiting};
 
 /// The requester of a marker.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum MarkerAsker {
+pub(crate) enum MarkerRequester {
     /// The coordinator of the transaction.
     Coordinator {
         /// Its node.
@@ -38,7 +38,7 @@ pub(crate) enum MarkerAsker {
 #[derive(Debug)]
 struct Written {
     item: MarkerItem,
-    askers: Vec<MarkerAsker>,
+    requesters: Vec<MarkerRequester>,
 }
 
 /// A client request in which some markers have no outcome yet.
@@ -64,8 +64,8 @@ impl ClientRequests {
         }
         let request = context.number();
         self.markers.requests.insert(request, MarkerRequest { call, outcomes: vec![None; items.len()] });
-        for (place, item) in items.iter().enumerate() {
-            self.write_marker(context, *item, MarkerAsker::Client { request, place });
+        for (index, item) in items.iter().enumerate() {
+            self.write_marker(context, *item, MarkerRequester::Client { request, place: index });
         }
         if items.is_empty() {
             self.markers.requests.remove(&request);
@@ -74,39 +74,47 @@ impl ClientRequests {
     }
 
     /// Writes a marker, and answers the requester when it is committed.
-    pub(crate) fn write_marker(&mut self, context: &mut ShardContext, item: MarkerItem, asker: MarkerAsker) {
+    pub(crate) fn write_marker(
+        &mut self,
+        context: &mut ShardContext,
+        item: MarkerItem,
+        requester: MarkerRequester,
+    ) {
         let (group, producer_id) = (item.group, item.producer.id);
         let of_producer = (group, producer_id, 0)..=(group, producer_id, u64::MAX);
         let mut of_producer = self.markers.written.range_mut(of_producer);
         if let Some((_, written)) = of_producer.find(|(_, written)| written.item == item) {
-            return written.askers.push(asker);
+            return written.requesters.push(requester);
         }
         // A marker would take an offset of the source. It is needed only if the producer has written here,
         // which means that the topic is promoted and this node's metadata is stale.
         let is_unused = |(partition, _): (&Partition, _)| !partition.producers.is_in_transaction(producer_id);
-        if context.is_mirror(group) && context.led(group).is_ok_and(is_unused) {
-            return self.answer_marker(context, asker, ErrorCode::None);
+        if context.is_mirror(group) && context.leader_partition(group).is_ok_and(is_unused) {
+            return self.respond_to_marker(context, requester, ErrorCode::None);
         }
         match self.propose_marker(context, item) {
-            Ok(_) if is_planted(Bug::MarkerNotAwaited) => self.answer_marker(context, asker, ErrorCode::None),
+            Ok(_) if is_planted(Bug::MarkerNotAwaited) => {
+                self.respond_to_marker(context, requester, ErrorCode::None)
+            }
             Ok(number) => {
-                let written = Written { item, askers: vec![asker] };
+                let written = Written { item, requesters: vec![requester] };
                 self.markers.written.insert((group, producer_id, number), written);
             }
-            Err(error) => self.answer_marker(context, asker, error),
+            Err(error) => self.respond_to_marker(context, requester, error),
         }
     }
 
     fn propose_marker(&mut self, context: &mut ShardContext, item: MarkerItem) -> Result<u64, ErrorCode> {
         let MarkerItem { group, producer, marker, version } = item;
-        let (partition, term) = context.led(group)?;
+        let (partition, term) = context.leader_partition(group)?;
         let checked = partition.producers.check_marker(producer.id, producer.epoch, marker, version);
-        checked.map_err(|refusal| match refusal {
+        checked.map_err(|rejection| match rejection {
             MarkerRefusal::InvalidEpoch => ErrorCode::InvalidProducerEpoch,
             MarkerRefusal::CoordinatorFenced => ErrorCode::TransactionCoordinatorFenced,
         })?;
         let mut data = marker.batch(producer.id, producer.epoch, context.now.wall_ms);
-        let is_full = !context.has_room(data.len() as u64) || context.takes_no_proposals(group, data.len());
+        let is_full =
+            !context.has_capacity(data.len() as u64) || context.takes_no_proposals(group, data.len());
         if is_full || !context.serves() {
             return Err(ErrorCode::NotEnoughReplicas);
         }
@@ -137,18 +145,26 @@ impl ClientRequests {
     ) {
         let Some(written) = self.markers.written.remove(&(group, producer_id, number)) else { return };
         let error = if is_applied { ErrorCode::None } else { ErrorCode::NotLeaderOrFollower };
-        written.askers.into_iter().for_each(|asker| self.answer_marker(context, asker, error));
+        written
+            .requesters
+            .into_iter()
+            .for_each(|requester| self.respond_to_marker(context, requester, error));
     }
 
-    fn answer_marker(&mut self, context: &mut ShardContext, asker: MarkerAsker, error: ErrorCode) {
-        match asker {
-            MarkerAsker::Coordinator { node, group, token } => {
+    fn respond_to_marker(
+        &mut self,
+        context: &mut ShardContext,
+        requester: MarkerRequester,
+        error: ErrorCode,
+    ) {
+        match requester {
+            MarkerRequester::Coordinator { node, group, token } => {
                 let message = TransactionMessage::Ended { token, error };
-                context.tell(node, PeerMessage::Transaction { group, message });
+                context.send_to_node(node, PeerMessage::Transaction { group, message });
             }
-            MarkerAsker::Client { request, place } => {
+            MarkerRequester::Client { request, place: index } => {
                 let Some(pending) = self.markers.requests.get_mut(&request) else { return };
-                pending.outcomes[place] = Some(error);
+                pending.outcomes[index] = Some(error);
                 let outcomes: Option<Vec<ErrorCode>> = pending.outcomes.iter().copied().collect();
                 if let Some(outcomes) = outcomes {
                     let call = pending.call;

@@ -32,7 +32,7 @@ impl ShardContext {
     }
 
     fn copies_in(&self, group: RaftGroupId, term: Term) -> bool {
-        self.led(group).is_ok_and(|(partition, current)| {
+        self.leader_partition(group).is_ok_and(|(partition, current)| {
             let is_copying = self.snapshot.mirrors.is_copying(&partition.name.topic_id);
             current == term && (is_copying || is_planted(Bug::MirroredAfterPromotion))
         })
@@ -83,7 +83,7 @@ impl ClientRequests {
 }
 
 fn position(context: &mut ShardContext, query: &MirrorQuery) -> Option<MirrorPosition> {
-    let (partition, term) = context.led(query.group).ok()?;
+    let (partition, term) = context.leader_partition(query.group).ok()?;
     let position = MirrorPosition {
         term,
         log_start: partition.log_start,

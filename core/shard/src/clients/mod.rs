@@ -30,7 +30,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use chronik_wal::types::{KafkaOffset, RaftGroupId};
 
 pub use self::fetch::{FetchWatch, trim};
-pub(crate) use self::markers::MarkerAsker;
+pub(crate) use self::markers::MarkerRequester;
 pub use self::offsets::special;
 pub use self::opening::{Opened, ValidateJob};
 
@@ -54,11 +54,11 @@ pub(super) struct ClientRequests {
     /// Produce requests with batches that wait for memory or WAL space, in arrival order.
     stalled: VecDeque<Stalled>,
     /// The time since which the first stalled request has been waiting.
-    no_room_since_ms: Option<u64>,
+    stalled_since_ms: Option<u64>,
     opening: Opening,
     held: HeldBatches,
-    doubted: OutOfSequenceBatches,
-    admissions: Verifications,
+    out_of_sequence: OutOfSequenceBatches,
+    verifications: Verifications,
     markers: Markers,
     /// Raft groups with produce requests that wait only for the local disk.
     local_waits: BTreeSet<RaftGroupId>,
@@ -112,7 +112,7 @@ impl ClientRequests {
     }
 
     /// Returns whether produced batches are waiting for memory or WAL space.
-    pub(super) fn waits_for_room(&self) -> bool {
+    pub(super) fn waits_for_capacity(&self) -> bool {
         !self.stalled.is_empty()
     }
 

@@ -60,7 +60,7 @@ pub struct PendingOffsets {
     queries: Vec<OffsetQuery>,
     /// The result of each query. While a query's file search is running, its element holds the fallback
     /// result, which is used if the search finds nothing.
-    answers: Vec<OffsetAnswer>,
+    results: Vec<OffsetAnswer>,
     searching: usize,
 }
 
@@ -81,12 +81,12 @@ enum Lookup {
 }
 
 impl OffsetAnswer {
-    pub(super) fn refused(error: ErrorCode) -> Self {
+    pub(super) fn rejected(error: ErrorCode) -> Self {
         Self { error, offset: KafkaOffset(-1), timestamp: -1, epoch: LeaderEpoch::UNKNOWN }
     }
 
     fn nothing() -> Self {
-        Self::refused(ErrorCode::None)
+        Self::rejected(ErrorCode::None)
     }
 }
 
@@ -99,16 +99,16 @@ impl ClientRequests {
         let mut pending = PendingOffsets {
             call,
             queries: queries.to_vec(),
-            answers: Vec::with_capacity(queries.len()),
+            results: Vec::with_capacity(queries.len()),
             searching: 0,
         };
-        for (place, query) in queries.iter().enumerate() {
-            let (answer, searching) = self.look_up_or_search(context, number, place, query, KafkaOffset(0));
-            pending.answers.push(answer);
+        for (index, query) in queries.iter().enumerate() {
+            let (response, searching) = self.look_up_or_search(context, number, index, query, KafkaOffset(0));
+            pending.results.push(response);
             pending.searching += usize::from(searching);
         }
         if pending.searching == 0 {
-            return context.reply(call, Reply::Offsets(pending.answers));
+            return context.reply(call, Reply::Offsets(pending.results));
         }
         self.offset_requests.insert(number, pending);
     }
@@ -123,18 +123,18 @@ impl ClientRequests {
         query: &OffsetQuery,
         from: KafkaOffset,
     ) -> (OffsetAnswer, bool) {
-        let has_objects = context.led(query.group).is_ok_and(|(partition, term)| {
+        let has_objects = context.leader_partition(query.group).is_ok_and(|(partition, term)| {
             partition.log_start < partition.local_start() && check_epoch(query.current_epoch, term).is_ok()
         });
         if has_objects && query.timestamp >= 0 {
             match self.search_remote(context, request, item, query, from) {
-                RemoteSearch::Known(answer) => return (answer, false),
+                RemoteSearch::Known(response) => return (response, false),
                 RemoteSearch::Waits => return (OffsetAnswer::nothing(), true),
                 RemoteSearch::NoMatch => {}
             }
         }
         let (timestamp, otherwise) = match self.look_up(context, query) {
-            Lookup::Known(answer) => return (answer, false),
+            Lookup::Known(response) => return (response, false),
             Lookup::InFiles(timestamp, otherwise) => (timestamp, otherwise),
         };
         let found = context.partitions.get(&query.group);
@@ -145,12 +145,12 @@ impl ClientRequests {
     }
 
     fn look_up(&self, context: &ShardContext, query: &OffsetQuery) -> Lookup {
-        let (partition, term) = match context.led(query.group) {
+        let (partition, term) = match context.leader_partition(query.group) {
             Ok(led) => led,
-            Err(error) => return Lookup::Known(OffsetAnswer::refused(error)),
+            Err(error) => return Lookup::Known(OffsetAnswer::rejected(error)),
         };
         if let Err(code) = check_epoch(query.current_epoch, term) {
-            return Lookup::Known(OffsetAnswer::refused(code));
+            return Lookup::Known(OffsetAnswer::rejected(code));
         }
         let end = end_of(partition, query.isolation);
         let at = |offset: KafkaOffset| {
@@ -172,7 +172,7 @@ impl ClientRequests {
             }
             special::MAX_TIMESTAMP => self.look_up_max_timestamp(context, query.group, partition, end),
             timestamp if timestamp >= 0 => self.look_up_time(context, query.group, partition, timestamp, end),
-            _ => Lookup::Known(OffsetAnswer::refused(ErrorCode::UnsupportedVersion)),
+            _ => Lookup::Known(OffsetAnswer::rejected(ErrorCode::UnsupportedVersion)),
         }
     }
 
@@ -229,10 +229,10 @@ impl ClientRequests {
         else {
             return;
         };
-        let answer = match result {
+        let response = match result {
             Ok(Some(record)) => match context.partitions.get(&query.group) {
                 Some(partition) => Some(found(Some(record), partition)),
-                None => Some(OffsetAnswer::refused(context.absence(query.group))),
+                None => Some(OffsetAnswer::rejected(context.absence(query.group))),
             },
             // Keep the fallback that was found in memory when the search began.
             Ok(None) => None,
@@ -242,10 +242,10 @@ impl ClientRequests {
                 if !error.lacks_descriptor() {
                     tracing::error!(%error, "searching a segment by time failed");
                 }
-                Some(OffsetAnswer::refused(ErrorCode::KafkaStorageError))
+                Some(OffsetAnswer::rejected(ErrorCode::KafkaStorageError))
             }
         };
-        self.search_done(context, request, item, answer);
+        self.search_done(context, request, item, response);
     }
 
     /// Repeats a search that was interrupted. `from` is as in [`Self::look_up_or_search`].
@@ -259,26 +259,26 @@ impl ClientRequests {
         let Some(query) = self.offset_requests.get(&request).map(|pending| pending.queries[item]) else {
             return;
         };
-        let (answer, is_searching) = self.look_up_or_search(context, request, item, &query, from);
+        let (response, is_searching) = self.look_up_or_search(context, request, item, &query, from);
         match self.offset_requests.get_mut(&request) {
-            Some(pending) if is_searching => pending.answers[item] = answer,
-            _ => self.search_done(context, request, item, Some(answer)),
+            Some(pending) if is_searching => pending.results[item] = response,
+            _ => self.search_done(context, request, item, Some(response)),
         }
     }
 
-    /// Ends a search, with its fallback result if `answer` is `None`. Replies if it was the request's last
+    /// Ends a search, with its fallback result if `response` is `None`. Replies if it was the request's last
     /// search.
     pub(super) fn search_done(
         &mut self,
         context: &mut ShardContext,
         request: u64,
         item: usize,
-        answer: Option<OffsetAnswer>,
+        response: Option<OffsetAnswer>,
     ) {
         let Some(pending) = self.offset_requests.get_mut(&request) else { return };
         pending.searching -= 1;
-        if let (Some(place), Some(answer)) = (pending.answers.get_mut(item), answer) {
-            *place = answer;
+        if let (Some(index), Some(response)) = (pending.results.get_mut(item), response) {
+            *index = response;
         }
         if pending.searching == 0
             && let Some(pending) = self.offset_requests.remove(&request)
@@ -286,23 +286,24 @@ impl ClientRequests {
             if let Some(deadline_ms) = self.search_deadlines.remove(&request) {
                 context.timers.remove(&(deadline_ms, Timer::Offsets(request)));
             }
-            context.reply(pending.call, Reply::Offsets(pending.answers));
+            context.reply(pending.call, Reply::Offsets(pending.results));
         }
     }
 
     pub(crate) fn epoch_ends(&mut self, context: &mut ShardContext, call: Call, queries: &[EpochQuery]) {
-        let answers = queries.iter().map(|query| self.epoch_end(context, query)).collect();
-        context.reply(call, Reply::EpochEnds(answers));
+        let responses = queries.iter().map(|query| self.epoch_end(context, query)).collect();
+        context.reply(call, Reply::EpochEnds(responses));
     }
 
     fn epoch_end(&self, context: &ShardContext, query: &EpochQuery) -> EpochAnswer {
-        let refused = |error| EpochAnswer { error, epoch: LeaderEpoch::UNKNOWN, end_offset: KafkaOffset(-1) };
-        let (partition, term) = match context.led(query.group) {
+        let rejected =
+            |error| EpochAnswer { error, epoch: LeaderEpoch::UNKNOWN, end_offset: KafkaOffset(-1) };
+        let (partition, term) = match context.leader_partition(query.group) {
             Ok(led) => led,
-            Err(error) => return refused(error),
+            Err(error) => return rejected(error),
         };
         if let Err(code) = check_epoch(query.current_epoch, term) {
-            return refused(code);
+            return rejected(code);
         }
         let end = context.driver.log_end_offset(query.group).unwrap_or_default();
         let (epoch, end_offset) = partition.epochs.end_offset_for(query.epoch, end);
@@ -324,8 +325,8 @@ impl ClientRequests {
         let least_ms = if is_alone { LOCAL_MS } else { QUORUM_MS };
         let deadline_ms = context.now.mono_ms + u64::from(timeout_ms).max(least_ms);
         let mut outcomes = Vec::with_capacity(items.len());
-        for (place, item) in items.iter().enumerate() {
-            let who = Waiting::Delete { request: number, item: place as u32 };
+        for (index, item) in items.iter().enumerate() {
+            let who = Waiting::Delete { request: number, item: index as u32 };
             let compacted = context
                 .partitions
                 .get(&item.group)
@@ -367,7 +368,7 @@ impl ClientRequests {
         // A deletion is acknowledged only once a restore would not undo it.
         let outcome = |(outcome, group): (&Option<Result<_, _>>, &RaftGroupId)| match *outcome {
             Some(Ok(log_start)) if context.awaits_marker(*group, log_start) => context
-                .led(*group)
+                .leader_partition(*group)
                 .err()
                 .or((!context.serves()).then_some(ErrorCode::NotLeaderOrFollower))
                 .map(Err),

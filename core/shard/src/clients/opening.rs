@@ -85,7 +85,7 @@ pub struct ValidateJob(Vec<(BytesMut, Option<ProduceLimits>)>);
 pub struct Opened {
     records: BytesMut,
     /// The validation result; `None` if the batch needed no validation.
-    judged: Option<Result<(), BatchError>>,
+    validated: Option<Result<(), BatchError>>,
 }
 
 impl ValidateJob {
@@ -93,12 +93,12 @@ impl ValidateJob {
     #[must_use]
     pub fn run(self) -> Vec<Opened> {
         let open = |(mut records, limits): (BytesMut, Option<ProduceLimits>)| {
-            let judged = limits.map(|limits| {
+            let validated = limits.map(|limits| {
                 let info = validate_produced(&records, &limits)?;
                 store_max_timestamp(&mut records, &info);
                 Ok(())
             });
-            Opened { records, judged }
+            Opened { records, validated }
         };
         self.0.into_iter().map(open).collect()
     }
@@ -144,7 +144,7 @@ impl ClientRequests {
     pub(crate) fn opened(&mut self, context: &mut ShardContext, batches: Vec<Opened>) {
         let away = std::mem::take(&mut self.opening.away);
         assert_eq!(away.len(), batches.len(), "a validation job returns every batch");
-        for (mut held, Opened { records, judged }) in away.into_iter().zip(batches) {
+        for (mut held, Opened { records, validated }) in away.into_iter().zip(batches) {
             self.opening.is_back(held.item.group);
             context.memory.opening_bytes -= records.len() as u64;
             held.item.records = records;
@@ -152,8 +152,8 @@ impl ClientRequests {
                 context.expect_gaps(held.item.group);
                 continue;
             }
-            let (slice, place) = (held.slice, held.place);
-            let outcome = match judged {
+            let (slice, index) = (held.slice, held.index);
+            let outcome = match validated {
                 Some(Err(error)) => Some(self.invalid_batch_outcome(context, held.item.group, &error)),
                 Some(Ok(())) => {
                     held.item.header = HeaderTrust::Checked;
@@ -162,7 +162,7 @@ impl ClientRequests {
                 None => self.hold_or_propose(context, held),
             };
             if let Some(outcome) = outcome {
-                self.item_decided(context, slice, place, outcome);
+                self.item_decided(context, slice, index, outcome);
             }
         }
         self.open_next(context);

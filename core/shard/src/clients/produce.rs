@@ -23,7 +23,7 @@ use super::mirrored;
 use super::waiting_batches::WaitingBatch;
 use crate::Timer;
 use crate::clients::ClientRequests;
-use crate::clients::producers::refusal_at_limit;
+use crate::clients::producers::rejection_at_limit;
 use crate::context::ShardContext;
 use crate::message::{Acks, Call, HeaderTrust, ProduceItem, ProduceOutcome, ProduceSlice, Reply};
 use crate::metrics::limits::Limit;
@@ -39,7 +39,7 @@ const ENTRY_OVERHEAD_BYTES: u64 = 128;
 pub(crate) const LOCAL_MS: u64 = 30_000;
 
 /// Minimum timeout, so that even a request with a timeout of zero waits for one disk write.
-const PATIENCE_MIN_MS: u64 = 100;
+const TIMEOUT_MIN_MS: u64 = 100;
 
 /// A produce request in which some batches have no outcome yet.
 #[derive(Debug)]
@@ -72,7 +72,7 @@ impl ClientRequests {
             return context.reply(call, Reply::Unavailable);
         }
         if !context.serves() {
-            return self.refuse_produce(context, call, &slice);
+            return self.reject_produce(context, call, &slice);
         }
         self.begin_produce(context, Writer::Client(call), slice);
     }
@@ -86,7 +86,7 @@ impl ClientRequests {
         mut message: ShareMessage,
     ) {
         if self.stalled.len() >= context.limits.pending_max || !context.serves() {
-            return context.answer_share(from, message.answer(ErrorCode::NotLeaderOrFollower));
+            return context.send_share_response(from, message.answer(ErrorCode::NotLeaderOrFollower));
         }
         let records = message.records.take().unwrap_or_default().into();
         let items = vec![ProduceItem { group, records, header: HeaderTrust::Claimed, transaction: None }];
@@ -96,7 +96,7 @@ impl ClientRequests {
 
     fn begin_produce(&mut self, context: &mut ShardContext, writer: Writer, slice: ProduceSlice) {
         let number = context.number();
-        let deadline_ms = context.now.mono_ms + patience_ms(&slice);
+        let deadline_ms = context.now.mono_ms + timeout_ms(&slice);
         let undecided = slice.items.len();
         let outcomes = vec![None; undecided];
         self.produces.insert(number, PendingProduce { writer, undecided, deadline_ms, outcomes });
@@ -111,7 +111,7 @@ impl ClientRequests {
     }
 
     /// Rejects a request because this node is shutting down, and reports the new leaders.
-    fn refuse_produce(&mut self, context: &mut ShardContext, call: Call, slice: &ProduceSlice) {
+    fn reject_produce(&mut self, context: &mut ShardContext, call: Call, slice: &ProduceSlice) {
         let outcomes: Vec<_> = slice.items.iter().map(|item| context.not_leader(item.group)).collect();
         let is_any_led = outcomes.iter().any(|outcome| outcome.leader.is_some());
         context.reply(call, if is_any_led { Reply::Produce(outcomes) } else { Reply::Unavailable });
@@ -122,36 +122,36 @@ impl ClientRequests {
     pub(crate) fn retry_stalled(&mut self, context: &mut ShardContext) {
         while let Some(first) = self.stalled.front_mut() {
             let (slice, acks) = (first.slice, first.acks);
-            let Some((place, item)) = first.items.pop_front() else {
+            let Some((index, item)) = first.items.pop_front() else {
                 self.stalled.pop_front();
                 continue;
             };
-            if let Some(outcome) = context.refusal_for_hung_disk(item.group) {
+            if let Some(outcome) = context.rejection_for_hung_disk(item.group) {
                 context.expect_gaps(item.group);
-                self.item_decided(context, slice, place, outcome);
+                self.item_decided(context, slice, index, outcome);
                 continue;
             }
-            // Call `is_ready_for` before `has_room`. If the batch is too large for a standard WAL segment,
+            // Call `is_ready_for` before `has_capacity`. If the batch is too large for a standard WAL segment,
             // that call starts the creation of a larger segment.
             let lacks_space = context.lacks_space_for(item.group);
-            let has_room = !lacks_space
+            let has_capacity = !lacks_space
                 && context.wal.is_ready_for(item.records.len())
-                && context.has_room(item.records.len() as u64)
+                && context.has_capacity(item.records.len() as u64)
                 // A batch for a partition that another node leads needs no disk space, because it is only
                 // rejected with a leader hint.
-                && (context.has_space_to_produce() || context.led(item.group).is_err());
-            if !has_room && !lacks_space && !context.disk_is_full() {
+                && (context.has_space_to_produce() || context.leader_partition(item.group).is_err());
+            if !has_capacity && !lacks_space && !context.disk_is_full() {
                 if let Some(first) = self.stalled.front_mut() {
-                    first.items.push_front((place, item));
+                    first.items.push_front((index, item));
                 }
-                self.no_room_since_ms.get_or_insert(context.now.mono_ms);
+                self.stalled_since_ms.get_or_insert(context.now.mono_ms);
                 return;
             }
-            if let Some(since_ms) = self.no_room_since_ms.take() {
+            if let Some(since_ms) = self.stalled_since_ms.take() {
                 context.metrics.pauses.note(Cause::Room, context.now.mono_ms.saturating_sub(since_ms));
             }
-            let outcome = match has_room {
-                true => self.propose_item(context, slice, place, acks, item),
+            let outcome = match has_capacity {
+                true => self.propose_item(context, slice, index, acks, item),
                 // Waiting does not help until disk space is freed. Return an error, which the client retries.
                 false => {
                     context.limit_hit(Limit::DiskSpace, lacks_space.into());
@@ -160,7 +160,7 @@ impl ClientRequests {
                 }
             };
             if let Some(outcome) = outcome {
-                self.item_decided(context, slice, place, outcome);
+                self.item_decided(context, slice, index, outcome);
             }
         }
     }
@@ -171,11 +171,11 @@ impl ClientRequests {
         &mut self,
         context: &mut ShardContext,
         slice: u64,
-        place: u32,
+        index: u32,
         acks: Acks,
         item: ProduceItem,
     ) -> Option<ProduceOutcome> {
-        let held = self.queue_for_validation(context, WaitingBatch { slice, place, acks, item })?;
+        let held = self.queue_for_validation(context, WaitingBatch { slice, index, acks, item })?;
         self.hold_or_propose(context, held)
     }
 
@@ -202,7 +202,7 @@ impl ClientRequests {
         held: WaitingBatch,
         is_sure: bool,
     ) -> Option<ProduceOutcome> {
-        let WaitingBatch { slice, place, acks, item } = held;
+        let WaitingBatch { slice, index: position, acks, item } = held;
         let term = match context.leading(item.group) {
             Ok(term) => term,
             Err(outcome) => return Some(outcome),
@@ -220,7 +220,7 @@ impl ClientRequests {
         let producer = item.transaction.as_ref().and_then(|_| producer_of(&item.records));
         if let Some(producer) = producer.filter(|known| self.must_wait_for_verification(item.group, known.id))
         {
-            self.await_verification(context, producer, WaitingBatch { slice, place, acks, item });
+            self.await_verification(context, producer, WaitingBatch { slice, index: position, acks, item });
             return None;
         }
         let begins_at_zero = item.transaction.as_ref().is_some_and(|transaction| transaction.adds);
@@ -233,7 +233,7 @@ impl ClientRequests {
             }
             Checked::OutOfSequence { records, .. } => {
                 let item = ProduceItem { records, ..item };
-                self.doubt(context, WaitingBatch { slice, place, acks, item });
+                self.hold_out_of_sequence(context, WaitingBatch { slice, index: position, acks, item });
                 return None;
             }
             Checked::NotAdmitted(records) => {
@@ -241,25 +241,29 @@ impl ClientRequests {
                 let Some(producer) = producer else {
                     return Some(ProduceOutcome::refused(ErrorCode::TransactionalIdAuthorizationFailed));
                 };
-                self.await_verification(context, producer, WaitingBatch { slice, place, acks, item });
+                self.await_verification(
+                    context,
+                    producer,
+                    WaitingBatch { slice, index: position, acks, item },
+                );
                 return None;
             }
             Checked::Duplicate { base_offset, log_append_time_ms } => {
                 return Some(self.acknowledged(context, item.group, base_offset, log_append_time_ms));
             }
             Checked::InFlight { index, term, base_offset, log_append_time_ms } => {
-                let who = Waiting::Produce { slice, item: place, base_offset, log_append_time_ms };
+                let who = Waiting::Produce { slice, item: position, base_offset, log_append_time_ms };
                 self.wait_for_acks(context, item.group, Waiter { index, term, who }, acks);
                 return None;
             }
         };
-        if let Some(refused) = refusal_at_limit(context, item.group, &accepted.info) {
-            return Some(refused);
+        if let Some(rejected) = rejection_at_limit(context, item.group, &accepted.info) {
+            return Some(rejected);
         }
         context.metrics.batch_in(&accepted.info);
         match self.propose_batch(context, item.group, accepted) {
             Ok((waiter, base_offset, log_append_time_ms)) => {
-                let who = Waiting::Produce { slice, item: place, base_offset, log_append_time_ms };
+                let who = Waiting::Produce { slice, item: position, base_offset, log_append_time_ms };
                 self.wait_for_acks(context, item.group, Waiter { who, ..waiter }, acks);
                 None
             }
@@ -368,8 +372,8 @@ impl ClientRequests {
         outcome: ProduceOutcome,
     ) {
         let Some(pending) = self.produces.get_mut(&slice) else { return };
-        let Some(place) = pending.outcomes.get_mut(item as usize) else { return };
-        if place.replace(outcome).is_none() {
+        let Some(index) = pending.outcomes.get_mut(item as usize) else { return };
+        if index.replace(outcome).is_none() {
             pending.undecided -= 1;
         }
         if pending.undecided == 0 {
@@ -380,8 +384,8 @@ impl ClientRequests {
     /// Handles a request's timeout. Batches without an outcome get REQUEST_TIMED_OUT, and those not yet
     /// proposed are dropped.
     pub(crate) fn produce_timed_out(&mut self, context: &mut ShardContext, slice: u64) {
-        if let Ok(place) = self.stalled.binary_search_by_key(&slice, |stalled| stalled.slice) {
-            let stalled = self.stalled.remove(place);
+        if let Ok(index) = self.stalled.binary_search_by_key(&slice, |stalled| stalled.slice) {
+            let stalled = self.stalled.remove(index);
             stalled
                 .into_iter()
                 .flat_map(|stalled| stalled.items)
@@ -399,7 +403,7 @@ impl ClientRequests {
         match pending.writer {
             Writer::Client(call) => context.reply(call, Reply::Produce(outcomes)),
             Writer::ShareGroup(node, message) => {
-                context.answer_share(node, message.answer(outcomes[0].error))
+                context.send_share_response(node, message.answer(outcomes[0].error))
             }
         }
     }
@@ -413,9 +417,9 @@ fn producer_of(records: &[u8]) -> Option<ProducerEpoch> {
 
 /// Returns the timeout of a request. Kafka's `timeout.ms` limits the wait for replicas, so it applies only to
 /// acks=all.
-fn patience_ms(slice: &ProduceSlice) -> u64 {
+fn timeout_ms(slice: &ProduceSlice) -> u64 {
     match slice.acks {
-        Acks::All => u64::from(slice.timeout_ms).max(PATIENCE_MIN_MS),
+        Acks::All => u64::from(slice.timeout_ms).max(TIMEOUT_MIN_MS),
         Acks::None | Acks::Leader => LOCAL_MS,
     }
 }

@@ -12,15 +12,15 @@ use crate::metrics::limits::Limit;
 
 impl ClientRequests {
     pub(crate) fn describe_producers(&self, context: &mut ShardContext, call: Call, groups: &[RaftGroupId]) {
-        let producers = |group: &_| Ok(context.led(*group)?.0.producers.views().collect());
-        let answers = groups.iter().map(producers).collect();
-        context.reply(call, Reply::Producers(answers));
+        let producers = |group: &_| Ok(context.leader_partition(*group)?.0.producers.views().collect());
+        let responses = groups.iter().map(producers).collect();
+        context.reply(call, Reply::Producers(responses));
     }
 }
 
 /// Returns the rejection for a batch that would grow the producer state beyond a limit. Existing state is
 /// never evicted for a new producer, so retries stay deduplicated.
-pub(super) fn refusal_at_limit(
+pub(super) fn rejection_at_limit(
     context: &mut ShardContext,
     group: RaftGroupId,
     info: &BatchInfo,

@@ -101,7 +101,7 @@ impl ClientRequests {
 
     /// Records that a request no longer waits for this Raft group. Removes and returns the request if it
     /// waits for no other Raft group.
-    pub(crate) fn take_heard(&mut self, number: u64, group: RaftGroupId) -> Option<(Call, Request)> {
+    pub(crate) fn take_confirmed(&mut self, number: u64, group: RaftGroupId) -> Option<(Call, Request)> {
         let waiting = self.contacts.waiting.get_mut(&number)?;
         waiting.missing.remove(&group);
         if !waiting.missing.is_empty() {

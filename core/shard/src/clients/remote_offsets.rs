@@ -41,7 +41,7 @@ impl ClientRequests {
                 RemoteSearch::Known(found(is_visible.then_some(record), partition))
             }
             Err(Unavailable::Failed) => {
-                RemoteSearch::Known(OffsetAnswer::refused(ErrorCode::KafkaStorageError))
+                RemoteSearch::Known(OffsetAnswer::rejected(ErrorCode::KafkaStorageError))
             }
             Err(Unavailable::Loading) => {
                 self.remote_searches.insert((query.group, request, item), from);
@@ -68,7 +68,7 @@ impl ClientRequests {
         let keys = self.remote_searches.keys().filter(|key| request.is_none_or(|request| key.1 == request));
         for key in keys.copied().collect::<Vec<_>>() {
             self.remote_searches.remove(&key);
-            self.search_done(context, key.1, key.2, Some(OffsetAnswer::refused(ErrorCode::RequestTimedOut)));
+            self.search_done(context, key.1, key.2, Some(OffsetAnswer::rejected(ErrorCode::RequestTimedOut)));
         }
     }
 }

@@ -27,7 +27,7 @@ use crate::message::{Acks, ProduceItem};
 #[derive(Debug)]
 pub struct WaitingBatch {
     pub(super) slice: u64,
-    pub(super) place: u32,
+    pub(super) index: u32,
     pub(super) acks: Acks,
     pub(super) item: ProduceItem,
 }
@@ -62,13 +62,13 @@ impl HeldBatches {
 /// Batches that are out of sequence, by Raft group.
 #[derive(Debug, Default)]
 pub(super) struct OutOfSequenceBatches {
-    groups: BTreeMap<RaftGroupId, Doubted>,
+    groups: BTreeMap<RaftGroupId, OutOfSequence>,
 }
 
 #[derive(Debug, Default)]
-struct Doubted {
+struct OutOfSequence {
     /// Batches that arrived before the current quorum check started.
-    asked: Vec<WaitingBatch>,
+    checked: Vec<WaitingBatch>,
     /// Batches that wait for the next quorum check.
     later: Vec<WaitingBatch>,
 }
@@ -91,8 +91,8 @@ impl ClientRequests {
         debug_assert!(
             context.memory.held_bytes == 0
                 || !(self.held.groups.is_empty()
-                    && self.doubted.groups.is_empty()
-                    && self.admissions.is_empty()),
+                    && self.out_of_sequence.groups.is_empty()
+                    && self.verifications.is_empty()),
             "memory is counted for batches that no longer wait"
         );
         let groups: Vec<RaftGroupId> = self.held.groups.keys().copied().collect();
@@ -113,13 +113,13 @@ impl ClientRequests {
     }
 
     /// Holds an out-of-sequence batch until the quorum has responded.
-    pub(super) fn doubt(&mut self, context: &mut ShardContext, batch: WaitingBatch) {
+    pub(super) fn hold_out_of_sequence(&mut self, context: &mut ShardContext, batch: WaitingBatch) {
         let group = batch.item.group;
         context.memory.held_bytes += batch.bytes();
         let is_new = context.driver.ask_quorum(group);
-        let doubted = self.doubted.groups.entry(group).or_default();
+        let doubted = self.out_of_sequence.groups.entry(group).or_default();
         match is_new {
-            true => doubted.asked.push(batch),
+            true => doubted.checked.push(batch),
             false => doubted.later.push(batch),
         }
     }
@@ -127,8 +127,11 @@ impl ClientRequests {
     /// Proposes or rejects a Raft group's out-of-sequence batches, after its quorum has responded or this
     /// replica has lost leadership.
     pub(crate) fn retry_out_of_sequence(&mut self, context: &mut ShardContext, group: RaftGroupId) {
-        let Some(Doubted { asked, later }) = self.doubted.groups.remove(&group) else { return };
-        for batch in asked {
+        let Some(OutOfSequence { checked: requested, later }) = self.out_of_sequence.groups.remove(&group)
+        else {
+            return;
+        };
+        for batch in requested {
             context.memory.held_bytes -= batch.bytes();
             self.propose_waiting(context, batch, true);
         }
@@ -150,12 +153,12 @@ impl ClientRequests {
 
     /// Proposes a batch that has waited, unless its request has timed out.
     fn propose_waiting(&mut self, context: &mut ShardContext, batch: WaitingBatch, is_sure: bool) {
-        let (slice, place) = (batch.slice, batch.place);
+        let (slice, index) = (batch.slice, batch.index);
         if !self.produces.contains_key(&slice) {
             return context.expect_gaps(batch.item.group);
         }
         if let Some(outcome) = self.propose_now(context, batch, is_sure) {
-            self.item_decided(context, slice, place, outcome);
+            self.item_decided(context, slice, index, outcome);
         }
     }
 }

@@ -25,7 +25,7 @@ const ELECTIONS_MAX: usize = 1_000;
 
 /// Interval at which the transfer request is repeated. A failed transfer is aborted after an election
 /// timeout.
-const ASK_AGAIN_MS: u64 = 1_500;
+const RETRY_MS: u64 = 1_500;
 
 /// A leader election that a client requested.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -76,7 +76,7 @@ impl ControllerHost {
     }
 
     /// Completes the elections whose requested leader appears in the current snapshot.
-    pub(crate) fn look_at_elections(&mut self, context: &mut ShardContext) {
+    pub(crate) fn check_elections(&mut self, context: &mut ShardContext) {
         let snapshot = self.builder.current();
         let mut done = Vec::new();
         for (number, pending) in &mut self.elections.pending {
@@ -95,7 +95,7 @@ impl ControllerHost {
         context: &mut ShardContext,
         number: u64,
     ) -> Vec<(RaftGroupId, NodeId)> {
-        self.look_at_elections(context);
+        self.check_elections(context);
         let now_ms = context.now.mono_ms;
         let Some(pending) = self.elections.pending.get(&number) else { return Vec::new() };
         if pending.deadline_ms <= now_ms {
@@ -103,8 +103,8 @@ impl ControllerHost {
             return Vec::new();
         }
         let (left, deadline_ms) = (pending.left.clone(), pending.deadline_ms);
-        let own = self.ask_leaders(context, &left);
-        context.set_timer(deadline_ms.min(now_ms + ASK_AGAIN_MS), Timer::Election(number));
+        let own = self.request_transfers(context, &left);
+        context.set_timer(deadline_ms.min(now_ms + RETRY_MS), Timer::Election(number));
         own
     }
 
@@ -116,7 +116,11 @@ impl ControllerHost {
 
     /// Sends transfer requests to leaders on other nodes, and returns the transfers that this node must
     /// perform.
-    fn ask_leaders(&self, context: &mut ShardContext, elections: &[Election]) -> Vec<(RaftGroupId, NodeId)> {
+    fn request_transfers(
+        &self,
+        context: &mut ShardContext,
+        elections: &[Election],
+    ) -> Vec<(RaftGroupId, NodeId)> {
         let mut by_leader: BTreeMap<NodeId, Vec<(RaftGroupId, NodeId)>> = BTreeMap::new();
         for election in elections {
             let view = self.builder.current().partition(&election.topic_id, election.partition);

@@ -16,7 +16,7 @@ use chronik_wal::types::{NodeId, PeerId, RaftGroupId, RaftIndex};
 use uuid::Uuid;
 
 use super::ControllerHost;
-use super::PlanAsker;
+use super::PlanRequester;
 use crate::context::ShardContext;
 use crate::message::{PeerMessage, PeerOut};
 use crate::metrics::limits::Limit;
@@ -43,7 +43,7 @@ impl ControllerHost {
         } else if peers.iter().all(|peer| *peer == node) {
             let founder = MetadataReplica { node, peer: PeerId(1), directory };
             let replicas = MetadataReplicas { replicas: vec![founder], ..MetadataReplicas::default() };
-            self.make_metadata_group(context, founder.peer, replicas)?;
+            self.create_metadata_group(context, founder.peer, replicas)?;
         } else {
             self.bootstrap = Some(Bootstrap::new(node, directory, peers.to_vec()));
         }
@@ -55,8 +55,8 @@ impl ControllerHost {
     pub(crate) fn bootstrap(&mut self, context: &mut ShardContext) {
         let Some(bootstrap) = &self.bootstrap else { return };
         let body = encode_ask(&Ask::Hello { raft: self.own.raft.clone() });
-        let asked: Vec<NodeId> = bootstrap.others().intersection(&context.nodes_up).copied().collect();
-        for node in asked {
+        let requested: Vec<NodeId> = bootstrap.others().intersection(&context.nodes_up).copied().collect();
+        for node in requested {
             context.out.peer.push(PeerOut { node, message: PeerMessage::Ask { id: 0, body: body.clone() } });
         }
         self.decide_bootstrap(context);
@@ -66,9 +66,9 @@ impl ControllerHost {
     fn decide_bootstrap(&mut self, context: &mut ShardContext) {
         let now_ms = context.now.mono_ms;
         let Some(bootstrap) = &self.bootstrap else { return };
-        let made = match bootstrap.decide(now_ms) {
-            Decision::Wait(why) => return self.report_join_error(context, &why, false),
-            Decision::Obstructed(why) => return self.report_join_error(context, &why, true),
+        let created = match bootstrap.decide(now_ms) {
+            Decision::Wait(reason) => return self.report_join_error(context, &reason, false),
+            Decision::Obstructed(reason) => return self.report_join_error(context, &reason, true),
             Decision::Register { through } => {
                 self.forwards.set_hint(Some(through));
                 self.report_join_error(context, "this node is joining its cluster", false);
@@ -77,14 +77,14 @@ impl ControllerHost {
             Decision::Form { peer, founders } => {
                 tracing::info!(peer = peer.0, members = founders.len(), "forming the metadata quorum");
                 let replicas = MetadataReplicas { replicas: founders, ..MetadataReplicas::default() };
-                self.make_metadata_group(context, peer, replicas)
+                self.create_metadata_group(context, peer, replicas)
             }
             Decision::Join { peer, replicas } => {
                 tracing::info!(peer = peer.0, "joining the metadata quorum");
-                self.make_metadata_group(context, peer, replicas)
+                self.create_metadata_group(context, peer, replicas)
             }
         };
-        match made {
+        match created {
             Ok(()) => self.end_bootstrap(context),
             Err(error) => context.fail(error.to_string()),
         }
@@ -92,13 +92,13 @@ impl ControllerHost {
 
     fn end_bootstrap(&mut self, context: &mut ShardContext) {
         self.bootstrap = None;
-        self.obstacle = None;
+        self.blocked_reason = None;
         self.leaders.begin();
         self.run_tasks_within(context, 0);
     }
 
     /// Creates Raft group 0 with these members. The initial metadata contains only the member list.
-    fn make_metadata_group(
+    fn create_metadata_group(
         &mut self,
         context: &mut ShardContext,
         peer: PeerId,
@@ -130,11 +130,11 @@ impl ControllerHost {
 
     /// Handles a request from another node to this node's shard 0. Returns the leadership transfers that the
     /// other node asks for, if any.
-    pub(crate) fn asked(
+    pub(crate) fn on_peer_request(
         &mut self,
         context: &mut ShardContext,
         from: NodeId,
-        ask: u64,
+        request_id: u64,
         body: &Bytes,
     ) -> Vec<(RaftGroupId, NodeId)> {
         match decode_ask(body) {
@@ -144,17 +144,17 @@ impl ControllerHost {
                     self.builder.guest_known(from, raft);
                 }
                 let hello = self.hello(context);
-                self.answer_node(context, from, ask, &Answer::Hello(hello));
+                self.respond_to_node(context, from, request_id, &Answer::Hello(hello));
             }
-            Ok(Ask::LogEnd) => self.tell_log_end(context, from, ask),
+            Ok(Ask::LogEnd) => self.report_log_end(context, from, request_id),
             Ok(Ask::Transfer { transfers }) => return transfers,
             Ok(Ask::Request { id, timeout_ms, request }) => {
                 if !self.leads() || self.has_too_many_plans() {
                     let leader = self.metadata_leader(context);
-                    self.answer_node(context, from, ask, &Answer::NotController { leader });
+                    self.respond_to_node(context, from, request_id, &Answer::NotController { leader });
                 } else {
-                    let asker = PlanAsker::Node { node: from, ask };
-                    self.plan_request(context, asker, id, &request, timeout_ms);
+                    let requester = PlanRequester::Node { node: from, ask: request_id };
+                    self.plan_request(context, requester, id, &request, timeout_ms);
                 }
             }
             Err(error) => {
@@ -182,14 +182,14 @@ impl ControllerHost {
     }
 
     /// Handles another node's report of its bootstrap state.
-    pub(crate) fn hello_heard(&mut self, context: &mut ShardContext, from: NodeId, hello: Hello) {
+    pub(crate) fn on_hello(&mut self, context: &mut ShardContext, from: NodeId, hello: Hello) {
         let now_ms = context.now.mono_ms;
         let Some(bootstrap) = &mut self.bootstrap else { return };
         let before = bootstrap.hello(now_ms);
         bootstrap.heard(from, hello, now_ms);
-        let has_news = bootstrap.hello(now_ms) != before;
+        let has_changes = bootstrap.hello(now_ms) != before;
         self.decide_bootstrap(context);
-        if has_news {
+        if has_changes {
             // This node's state has changed, so exchange states again soon instead of at the next regular
             // poll.
             self.run_tasks_within(context, SOON_MS);
@@ -198,16 +198,16 @@ impl ControllerHost {
 
     /// Reports why this node cannot join its cluster: immediately in `/health`, and rate-limited in the
     /// server log.
-    pub(crate) fn report_join_error(&mut self, context: &mut ShardContext, why: &str, is_error: bool) {
+    pub(crate) fn report_join_error(&mut self, context: &mut ShardContext, reason: &str, is_error: bool) {
         let now_ms = context.now.mono_ms;
-        let is_new = self.obstacle.as_deref() != Some(why);
+        let is_new = self.blocked_reason.as_deref() != Some(reason);
         if is_new {
-            self.obstacle = Some(why.to_owned());
+            self.blocked_reason = Some(reason.to_owned());
         }
         if self.may_log_join_error(now_ms) {
             match is_error {
-                true => tracing::error!("{why}"),
-                false => tracing::info!("{why}"),
+                true => tracing::error!("{reason}"),
+                false => tracing::info!("{reason}"),
             }
         }
     }

@@ -49,7 +49,7 @@ const METADATA_MS: u32 = 5_000;
 
 /// The originator of a request, which receives the reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Asker {
+pub(crate) enum Requester {
     /// A connection of this node. A call id of 0 means that no reply is wanted.
     Client(Call),
     /// This node, which requests a block of producer ids.
@@ -70,12 +70,12 @@ enum Stage {
     /// receiver recognizes duplicates.
     Sent { to: NodeId, at_ms: u64 },
     /// The response has arrived. It is delivered once this node has applied the metadata log up to `index`.
-    Answered { index: RaftIndex, reply: ControllerReply },
+    Responded { index: RaftIndex, reply: ControllerReply },
 }
 
 #[derive(Debug)]
 struct Forward {
-    asker: Asker,
+    requester: Requester,
     request: Box<ControllerRequest>,
     deadline_ms: u64,
     stage: Stage,
@@ -110,19 +110,19 @@ impl Forwards {
     }
 
     /// Returns a message id for a query that is not a forwarded request.
-    pub(super) fn new_question(&mut self) -> u64 {
+    pub(super) fn new_query_id(&mut self) -> u64 {
         self.sequence += 1;
-        self.ask_number(self.sequence)
+        self.message_id(self.sequence)
     }
 
     /// Returns the message id of a request. It depends on the incarnation, so it differs from the ids used
     /// before a restart.
-    fn ask_number(&self, sequence: u64) -> u64 {
+    fn message_id(&self, sequence: u64) -> u64 {
         self.incarnation.wrapping_add(sequence)
     }
 
     /// Returns the unanswered request that was sent with this message id.
-    fn asked_as(&mut self, number: u64) -> Option<&mut Forward> {
+    fn find_by_message_id(&mut self, number: u64) -> Option<&mut Forward> {
         let forward = self.by_sequence.get_mut(&number.wrapping_sub(self.incarnation))?;
         matches!(forward.stage, Stage::Sent { .. } | Stage::Waiting).then_some(forward)
     }
@@ -140,33 +140,33 @@ impl ControllerHost {
         if timeout_ms == 0 {
             // Do not start the change: where possible, a request that is reported as timed out should have no
             // effect.
-            let why = "the request was not started because its timeout is 0".to_owned();
-            let refused = ControllerReply::Refused(ResponseError::RequestTimedOut, why);
-            return self.tell_asker(context, Asker::Client(call), refused);
+            let reason = "the request was not started because its timeout is 0".to_owned();
+            let rejected = ControllerReply::Refused(ResponseError::RequestTimedOut, reason);
+            return self.reply_to(context, Requester::Client(call), rejected);
         }
-        self.submit(context, Asker::Client(call), request, timeout_ms.max(CHANGE_MS_MIN));
+        self.submit(context, Requester::Client(call), request, timeout_ms.max(CHANGE_MS_MIN));
     }
 
     /// Submits a request for the active controller.
     pub(crate) fn submit(
         &mut self,
         context: &mut ShardContext,
-        asker: Asker,
+        requester: Requester,
         request: ControllerRequest,
         timeout_ms: u32,
     ) {
         let deadline_ms = context.now.mono_ms + u64::from(timeout_ms);
         if self.forwards.by_sequence.len() >= FORWARDS_MAX {
-            let why = "too many metadata changes are pending on this node".to_owned();
-            return self.tell_asker(
+            let reason = "too many metadata changes are pending on this node".to_owned();
+            return self.reply_to(
                 context,
-                asker,
-                ControllerReply::Refused(ResponseError::NotController, why),
+                requester,
+                ControllerReply::Refused(ResponseError::NotController, reason),
             );
         }
         self.forwards.sequence += 1;
         let sequence = self.forwards.sequence;
-        let forward = Forward { asker, request: Box::new(request), deadline_ms, stage: Stage::Waiting };
+        let forward = Forward { requester, request: Box::new(request), deadline_ms, stage: Stage::Waiting };
         self.forwards.by_sequence.insert(sequence, forward);
         context.set_timer(deadline_ms, Timer::Forward(sequence));
         self.proceed(context, sequence);
@@ -178,13 +178,13 @@ impl ControllerHost {
         let leader = self.metadata_leader(context);
         let leads = self.leads();
         let id = RequestId { node: context.node, incarnation: self.forwards.incarnation, sequence };
-        let number = self.forwards.ask_number(sequence);
+        let number = self.forwards.message_id(sequence);
         let Some(forward) = self.forwards.by_sequence.get_mut(&sequence) else { return };
         let timeout_ms = u32::try_from(forward.deadline_ms.saturating_sub(now_ms)).unwrap_or(u32::MAX);
         if leads && !too_many {
             forward.stage = Stage::Planned;
             let request = forward.request.clone();
-            return self.plan_request(context, super::PlanAsker::Own(sequence), id, &request, timeout_ms);
+            return self.plan_request(context, super::PlanRequester::Own(sequence), id, &request, timeout_ms);
         }
         let reachable = leader.filter(|leader| context.nodes_up.contains(leader));
         let Some(to) = reachable.filter(|_| !leads) else { return self.run_tasks_within(context, RETRY_MS) };
@@ -192,8 +192,8 @@ impl ControllerHost {
             && !self.state.has_security()
             && context.is_older_than(to, SECURITY_FROM)
         {
-            let refusal = ControllerReply::Refused(ResponseError::UnsupportedVersion, NOT_YET.to_owned());
-            return self.end_forward(context, sequence, Some(refusal));
+            let rejection = ControllerReply::Refused(ResponseError::UnsupportedVersion, NOT_YET.to_owned());
+            return self.end_forward(context, sequence, Some(rejection));
         }
         let known_from = match *forward.request {
             ControllerRequest::UseGroups => Some(GROUPS_FROM),
@@ -233,7 +233,7 @@ impl ControllerHost {
                     let is_elsewhere = leads || leader.is_some_and(|leader| leader != *to);
                     is_elsewhere || at_ms + RESEND_MS <= now_ms || !context.nodes_up.contains(to)
                 }
-                Stage::Planned | Stage::Answered { .. } => false,
+                Stage::Planned | Stage::Responded { .. } => false,
             };
             if stale {
                 forward.stage = Stage::Waiting;
@@ -252,23 +252,29 @@ impl ControllerHost {
     }
 
     /// Handles a response from another node.
-    pub(crate) fn answered(&mut self, context: &mut ShardContext, from: NodeId, number: u64, body: &Bytes) {
-        let answer = match decode_answer(body) {
-            Ok(answer) => answer,
+    pub(crate) fn on_response(
+        &mut self,
+        context: &mut ShardContext,
+        from: NodeId,
+        number: u64,
+        body: &Bytes,
+    ) {
+        let response = match decode_answer(body) {
+            Ok(response) => response,
             Err(error) => {
                 return tracing::warn!(node = from.0, %error, "cannot decode a controller response from another node");
             }
         };
-        match answer {
-            Answer::Hello(hello) => self.hello_heard(context, from, hello),
-            Answer::LogEnd { peer, end } => self.log_end_told(context, number, peer, end),
+        match response {
+            Answer::Hello(hello) => self.on_hello(context, from, hello),
+            Answer::LogEnd { peer, end } => self.on_log_end(context, number, peer, end),
             Answer::Done { index, reply } => {
-                let Some(forward) = self.forwards.asked_as(number) else { return };
-                forward.stage = Stage::Answered { index, reply };
+                let Some(forward) = self.forwards.find_by_message_id(number) else { return };
+                forward.stage = Stage::Responded { index, reply };
                 self.forwards_applied(context);
             }
             Answer::NotController { leader } => {
-                let Some(forward) = self.forwards.asked_as(number) else { return };
+                let Some(forward) = self.forwards.find_by_message_id(number) else { return };
                 if !matches!(forward.stage, Stage::Sent { to, .. } if to == from) {
                     return;
                 }
@@ -286,7 +292,7 @@ impl ControllerHost {
         let joins = !context.driver.contains(RaftGroupId::METADATA);
         let readable = self.readable();
         let is_due = |(sequence, forward): (&u64, &Forward)| match &forward.stage {
-            Stage::Answered { index, .. } if joins || *index <= readable => Some(*sequence),
+            Stage::Responded { index, .. } if joins || *index <= readable => Some(*sequence),
             _ => None,
         };
         let due: Vec<u64> = self.forwards.by_sequence.iter().filter_map(is_due).collect();
@@ -310,11 +316,11 @@ impl ControllerHost {
         {
             forward.stage = Stage::Waiting;
         }
-        let why = "the active controller did not respond in time".to_owned();
+        let reason = "the active controller did not respond in time".to_owned();
         self.end_forward(
             context,
             sequence,
-            Some(ControllerReply::Refused(ResponseError::RequestTimedOut, why)),
+            Some(ControllerReply::Refused(ResponseError::RequestTimedOut, reason)),
         );
     }
 
@@ -322,22 +328,22 @@ impl ControllerHost {
     fn end_forward(&mut self, context: &mut ShardContext, sequence: u64, reply: Option<ControllerReply>) {
         let Some(forward) = self.forwards.by_sequence.remove(&sequence) else { return };
         context.timers.remove(&(forward.deadline_ms, Timer::Forward(sequence)));
-        let answered = match forward.stage {
-            Stage::Answered { reply, .. } => Some(reply),
+        let responded = match forward.stage {
+            Stage::Responded { reply, .. } => Some(reply),
             Stage::Waiting | Stage::Planned | Stage::Sent { .. } => None,
         };
-        if let Some(reply) = answered.or(reply) {
-            self.tell_asker(context, forward.asker, reply);
+        if let Some(reply) = responded.or(reply) {
+            self.reply_to(context, forward.requester, reply);
         }
     }
 
-    fn tell_asker(&mut self, context: &mut ShardContext, asker: Asker, reply: ControllerReply) {
-        match asker {
-            Asker::Client(Call { id: 0, .. }) => {}
-            Asker::Client(call) => context.reply(call, Reply::Controller(Box::new(reply))),
-            Asker::ProducerIds => self.producer_ids_asked(context),
-            Asker::Registration => self.registration_answered(context, &reply),
-            Asker::Coordinator(wait) => {
+    fn reply_to(&mut self, context: &mut ShardContext, requester: Requester, reply: ControllerReply) {
+        match requester {
+            Requester::Client(Call { id: 0, .. }) => {}
+            Requester::Client(call) => context.reply(call, Reply::Controller(Box::new(reply))),
+            Requester::ProducerIds => self.on_producer_ids_response(context),
+            Requester::Registration => self.on_registration_response(context, &reply),
+            Requester::Coordinator(wait) => {
                 // The published snapshot is sent before this event, so the coordinator's shard already has it
                 // when the event arrives.
                 let is_known = matches!(reply, ControllerReply::AutoCreate(_));
@@ -347,23 +353,29 @@ impl ControllerHost {
     }
 
     /// Requests the latest metadata for a coordinator of this node (shard 0 only).
-    pub(crate) fn metadata_asked(&mut self, context: &mut ShardContext, wait: MetadataWait) {
-        self.submit(context, Asker::Coordinator(wait), ControllerRequest::CATCH_UP, METADATA_MS);
+    pub(crate) fn request_metadata(&mut self, context: &mut ShardContext, wait: MetadataWait) {
+        self.submit(context, Requester::Coordinator(wait), ControllerRequest::CATCH_UP, METADATA_MS);
     }
 
     /// Sends the response to another node's request.
-    pub(crate) fn answer_node(
+    pub(crate) fn respond_to_node(
         &mut self,
         context: &mut ShardContext,
         node: NodeId,
-        ask: u64,
-        answer: &Answer,
+        request_id: u64,
+        response: &Answer,
     ) {
-        self.send_answer(context, node, ask, encode_answer(answer));
+        self.send_response(context, node, request_id, encode_answer(response));
     }
 
-    /// Like [`Self::answer_node`], for a response that is already encoded.
-    pub(crate) fn send_answer(&mut self, context: &mut ShardContext, node: NodeId, ask: u64, body: Bytes) {
-        context.out.peer.push(PeerOut { node, message: PeerMessage::Answer { id: ask, body } });
+    /// Like [`Self::respond_to_node`], for a response that is already encoded.
+    pub(crate) fn send_response(
+        &mut self,
+        context: &mut ShardContext,
+        node: NodeId,
+        request_id: u64,
+        body: Bytes,
+    ) {
+        context.out.peer.push(PeerOut { node, message: PeerMessage::Answer { id: request_id, body } });
     }
 }

@@ -26,7 +26,7 @@ use crate::context::ShardContext;
 use crate::message::{LeaderEvent, PeerMessage, PeerOut};
 
 /// Interval at which all partitions that this node leads are announced again.
-const TELL_ALL_EVERY_MS: u64 = 3_000;
+const ANNOUNCE_ALL_EVERY_MS: u64 = 3_000;
 /// Maximum number of events per message: about 100 KiB.
 const EVENTS_PER_MESSAGE_MAX: usize = 2_048;
 /// Maximum number of events kept for unknown topics. Events are repeated every few seconds, so none is lost
@@ -42,25 +42,25 @@ pub struct KnownLeaders {
     /// The partitions that this node leads, as last announced.
     led: BTreeMap<(Uuid, i32), LeaderEvent>,
     /// Changes to announce at the end of the step.
-    news: Vec<LeaderEvent>,
+    changes: Vec<LeaderEvent>,
     /// Events of partitions that are not known yet.
     pending: BTreeMap<(Uuid, i32), LeaderEvent>,
-    told_all_at_ms: Option<u64>,
+    announced_all_at_ms: Option<u64>,
     /// When each node last announced its leaders.
-    heard: BTreeMap<NodeId, u64>,
+    received: BTreeMap<NodeId, u64>,
     /// The time since which each unreachable broker has been down.
     down_since: BTreeMap<NodeId, u64>,
 }
 
 impl KnownLeaders {
     /// Returns when a node last announced its leaders. Only cluster members send these announcements.
-    pub(crate) fn heard_at_ms(&self, node: NodeId) -> Option<u64> {
-        self.heard.get(&node).copied()
+    pub(crate) fn received_at_ms(&self, node: NodeId) -> Option<u64> {
+        self.received.get(&node).copied()
     }
 
     /// Makes a full announcement due, because this node has just become a cluster member.
     pub(crate) fn begin(&mut self) {
-        self.told_all_at_ms = None;
+        self.announced_all_at_ms = None;
     }
 
     /// Applies an event, or keeps it until its partition is known.
@@ -103,7 +103,7 @@ impl KnownLeaders {
             }
         }
         self.led.insert(key, event.clone());
-        self.news.push(event);
+        self.changes.push(event);
     }
 
     /// Applies the kept events of newly created partitions, and drops those of deleted topics.
@@ -145,14 +145,14 @@ impl ControllerHost {
     }
 
     /// Handles another node's announcement of the partitions it leads.
-    pub(crate) fn leaders_told(
+    pub(crate) fn on_leaders_announced(
         &mut self,
         context: &mut ShardContext,
         from: NodeId,
         events: Vec<LeaderEvent>,
     ) {
         let now_ms = context.now.mono_ms;
-        self.leaders.heard.insert(from, now_ms);
+        self.leaders.received.insert(from, now_ms);
         for event in events.into_iter().filter(|event| event.leader == from) {
             self.leaders.take(event, &mut self.builder);
         }
@@ -160,15 +160,15 @@ impl ControllerHost {
 
     /// Announces this step's leader changes to the other nodes.
     pub(crate) fn announce_changes(&mut self, context: &mut ShardContext) {
-        if self.leaders.news.is_empty() {
+        if self.leaders.changes.is_empty() {
             return;
         }
-        let news = std::mem::take(&mut self.leaders.news);
+        let news = std::mem::take(&mut self.leaders.changes);
         let nodes: Vec<NodeId> = context.nodes_up.iter().copied().collect();
-        nodes.into_iter().for_each(|node| self.tell_node(context, node, &news));
+        nodes.into_iter().for_each(|node| self.announce_to(context, node, &news));
     }
 
-    fn tell_node(&mut self, context: &mut ShardContext, node: NodeId, events: &[LeaderEvent]) {
+    fn announce_to(&mut self, context: &mut ShardContext, node: NodeId, events: &[LeaderEvent]) {
         // An empty list is sent too, to show that this node is alive.
         let chunks = events.chunks(EVENTS_PER_MESSAGE_MAX).chain(events.is_empty().then_some(events));
         for chunk in chunks {
@@ -176,13 +176,13 @@ impl ControllerHost {
         }
     }
 
-    fn tell_all_to(&mut self, context: &mut ShardContext, nodes: &[NodeId]) {
+    fn announce_all_to(&mut self, context: &mut ShardContext, nodes: &[NodeId]) {
         if self.bootstrap.is_some() {
             // A node that has not joined the cluster yet must not appear to be a live member.
             return;
         }
         let led: Vec<LeaderEvent> = self.leaders.led.values().cloned().collect();
-        nodes.iter().for_each(|node| self.tell_node(context, *node, &led));
+        nodes.iter().for_each(|node| self.announce_to(context, *node, &led));
     }
 
     /// Handles a peer connection coming up or going down.
@@ -191,18 +191,18 @@ impl ControllerHost {
         context: &mut ShardContext,
         node: NodeId,
         reachable: bool,
-        refused: bool,
+        rejected: bool,
     ) {
-        if refused {
-            self.leaders.heard.remove(&node);
+        if rejected {
+            self.leaders.received.remove(&node);
         }
         if !reachable {
-            self.survey_lost(node);
+            self.on_check_connection_lost(node);
         }
         if reachable {
             self.leaders.down_since.remove(&node);
             self.builder.broker_reachable(node, true);
-            self.tell_all_to(context, &[node]);
+            self.announce_all_to(context, &[node]);
         } else if let Some(bootstrap) = &mut self.bootstrap {
             bootstrap.lost(node);
         }
@@ -216,14 +216,14 @@ impl ControllerHost {
 
     /// Repeats the full announcement when it is due, and fences brokers that have been unreachable for too
     /// long or have withdrawn.
-    pub(crate) fn tell_again(&mut self, context: &mut ShardContext) {
+    pub(crate) fn announce_again(&mut self, context: &mut ShardContext) {
         let now_ms = context.now.mono_ms;
         let nodes: Vec<NodeId> = context.nodes_up.iter().copied().collect();
         let in_contact = self.is_in_contact(context);
-        let told = &mut self.leaders.told_all_at_ms;
-        let due = told.is_none_or(|at_ms| at_ms + TELL_ALL_EVERY_MS <= now_ms);
+        let reported = &mut self.leaders.announced_all_at_ms;
+        let due = reported.is_none_or(|at_ms| at_ms + ANNOUNCE_ALL_EVERY_MS <= now_ms);
         if due {
-            *told = Some(now_ms);
+            *reported = Some(now_ms);
         }
         let brokers: Vec<NodeId> =
             self.state.brokers().keys().copied().filter(|node| *node != context.node).collect();
@@ -241,7 +241,7 @@ impl ControllerHost {
             self.builder.broker_reachable(node, !fenced);
         }
         if due {
-            self.tell_all_to(context, &nodes);
+            self.announce_all_to(context, &nodes);
         }
     }
 

@@ -53,7 +53,7 @@ use uuid::Uuid;
 pub use chronik_core_metadata::requests::{ControllerReply, ControllerRequest};
 pub use state::{apply_batch, try_apply_batch};
 
-pub(crate) use crate::controller::proposals::PlanAsker;
+pub(crate) use crate::controller::proposals::PlanRequester;
 
 use chronik_core_metadata::bootstrap::Bootstrap;
 use chronik_core_metadata::controller::Controller;
@@ -66,7 +66,7 @@ use chronik_core_metadata::state::{Broker, Change, MetadataState};
 use self::elections::Elections;
 use self::forward::Forwards;
 use self::leaders::KnownLeaders;
-use self::refusals::Refusals;
+use self::refusals::ResponseCache;
 use self::registration::Registration;
 use super::message::Call;
 use crate::controller::proposals::PendingPlan;
@@ -77,7 +77,7 @@ const COMPLAIN_EVERY_MS: u64 = 5_000;
 /// A metadata snapshot that waits to be published. It is published once this node has durably stored a commit
 /// index that covers all its entries.
 struct Unpublished {
-    turn: WalWriteNumber,
+    write_number: WalWriteNumber,
     snapshot: Arc<Snapshot>,
     changes: Arc<[Change]>,
     /// The last entry that the snapshot includes.
@@ -99,14 +99,14 @@ pub struct ControllerHost {
     /// The last entry in the most recently published snapshot.
     published: RaftIndex,
     /// The WAL write that holds the latest commit index of Raft group 0.
-    commit_turn: WalWriteNumber,
+    commit_write: WalWriteNumber,
     /// Each client's remaining quota for creations and deletions. A new active controller starts with full
     /// buckets.
     mutations: Buckets,
     plans: BTreeMap<u64, PendingPlan>,
     /// Plans whose commands are not proposed yet, in order.
     unproposed: VecDeque<u64>,
-    refusals: Refusals,
+    response_cache: ResponseCache,
     producer_ids: ProducerIds,
     id_waiters: VecDeque<(Call, u64)>,
     random: SmallRng,
@@ -122,17 +122,17 @@ pub struct ControllerHost {
     pub(super) registration: Registration,
     pub(super) leaders: KnownLeaders,
     /// The latest freshness check with the members of the metadata quorum.
-    survey: Option<Survey>,
+    freshness_check: Option<Survey>,
     /// The result of the freshness checks, shared with all shards.
-    pub(super) recency: Arc<Freshness>,
+    pub(super) freshness: Arc<Freshness>,
     /// Present until this node has a replica of the metadata Raft group.
     pub(super) bootstrap: Option<Bootstrap>,
     /// The node that reported that this node was removed from the cluster. Never reset, because the report is
     /// based on committed metadata.
     pub(super) expelled_by: Option<NodeId>,
     /// A human-readable reason that this node is not yet, or no longer, a member of a cluster.
-    pub(super) obstacle: Option<String>,
-    /// When `obstacle` was last logged.
+    pub(super) blocked_reason: Option<String>,
+    /// When `blocked_reason` was last logged.
     pub(super) complained_at_ms: Option<u64>,
     /// The time at which [`super::Timer::Controller`] fires.
     pub(super) tasks_at_ms: Option<u64>,
@@ -155,11 +155,11 @@ impl ControllerHost {
             changes: Vec::new(),
             unpublished: VecDeque::new(),
             published: applied,
-            commit_turn: WalWriteNumber::default(),
+            commit_write: WalWriteNumber::default(),
             mutations: Buckets::default(),
             plans: BTreeMap::new(),
             unproposed: VecDeque::new(),
-            refusals: Refusals::default(),
+            response_cache: ResponseCache::default(),
             producer_ids: ProducerIds::default(),
             id_waiters: VecDeque::new(),
             random,
@@ -171,11 +171,11 @@ impl ControllerHost {
             forwards: Forwards::new(own.incarnation),
             registration: Registration::default(),
             leaders: KnownLeaders::default(),
-            survey: None,
-            recency: Arc::default(),
+            freshness_check: None,
+            freshness: Arc::default(),
             bootstrap: None,
             expelled_by: None,
-            obstacle: None,
+            blocked_reason: None,
             complained_at_ms: None,
             tasks_at_ms: None,
             own,
@@ -206,7 +206,7 @@ impl ControllerHost {
     /// Returns the WAL write that must be durable before all applied changes are published. Returns `None` if
     /// the latest changes are not in a snapshot yet.
     fn published_with(&self) -> Option<WalWriteNumber> {
-        let newest = self.unpublished.back().map_or(WalWriteNumber::default(), |newest| newest.turn);
+        let newest = self.unpublished.back().map_or(WalWriteNumber::default(), |newest| newest.write_number);
         self.changes.is_empty().then_some(newest)
     }
 

@@ -9,7 +9,7 @@ use chronik_wal::types::{PeerId, RaftGroupId};
 
 use super::ControllerHost;
 use super::ControllerReply;
-use super::proposals::PlanAsker;
+use super::proposals::PlanRequester;
 use super::state::propose_metadata_image;
 use crate::Timer;
 use crate::context::ShardContext;
@@ -31,9 +31,9 @@ impl ControllerHost {
         context.set_timer(at_ms, Timer::Controller);
     }
 
-    /// Runs the background tasks. `is_image_under_way` means that a metadata image is about to replace the
+    /// Runs the background tasks. `is_image_in_progress` means that a metadata image is about to replace the
     /// metadata log.
-    pub(crate) fn run_periodic_tasks(&mut self, context: &mut ShardContext, is_image_under_way: bool) {
+    pub(crate) fn run_periodic_tasks(&mut self, context: &mut ShardContext, is_image_in_progress: bool) {
         if let Some(at_ms) = self.tasks_at_ms.take() {
             context.timers.remove(&(at_ms, Timer::Controller));
         }
@@ -43,8 +43,8 @@ impl ControllerHost {
         self.bootstrap(context);
         self.register(context);
         self.proceed_all(context);
-        self.tell_again(context);
-        self.change_metadata_members(context, is_image_under_way);
+        self.announce_again(context);
+        self.change_metadata_members(context, is_image_in_progress);
         self.grow_internal_topics(context);
         self.allow_features(context);
         let waits = may_lag
@@ -64,7 +64,7 @@ impl ControllerHost {
         }
         let plan = controller.plan_growth(self.builder.current()).map(|()| ControllerReply::Done);
         if !plan.commands.is_empty() {
-            self.submit_plan(context, PlanAsker::Controller, plan, u32::MAX);
+            self.submit_plan(context, PlanRequester::Controller, plan, u32::MAX);
         }
     }
 
@@ -86,7 +86,12 @@ impl ControllerHost {
             plan = controller.plan_features(oldest, is_compacting(&policy));
         }
         if !plan.commands.is_empty() {
-            self.submit_plan(context, PlanAsker::Controller, plan.map(|()| ControllerReply::Done), u32::MAX);
+            self.submit_plan(
+                context,
+                PlanRequester::Controller,
+                plan.map(|()| ControllerReply::Done),
+                u32::MAX,
+            );
         }
         if are_all_up && oldest >= TIERING_FROM && context.limits.tiering.is_some() {
             self.enable_tiering(context);
@@ -94,12 +99,12 @@ impl ControllerHost {
     }
 
     /// Moves the membership of the metadata quorum towards its target, one change at a time.
-    fn change_metadata_members(&mut self, context: &mut ShardContext, is_image_under_way: bool) {
+    fn change_metadata_members(&mut self, context: &mut ShardContext, is_image_in_progress: bool) {
         let group = RaftGroupId::METADATA;
         let Some(Leadership::Leader { .. }) = context.driver.leadership(group) else { return };
-        let placed = self.state.metadata_replicas();
-        let is_complete = placed.is_complete();
-        let target: Vec<PeerId> = placed.target().iter().map(|member| member.peer).collect();
+        let assigned = self.state.metadata_replicas();
+        let is_complete = assigned.is_complete();
+        let target: Vec<PeerId> = assigned.target().iter().map(|member| member.peer).collect();
         let (Some(configuration), Some(state)) =
             (context.driver.configuration(group), context.driver.state(group))
         else {
@@ -110,7 +115,7 @@ impl ControllerHost {
         }
         let members = Members {
             own: state.peer,
-            replaced: &placed.replaced(),
+            replaced: &assigned.replaced(),
             is_caught_up: |peer| context.driver.is_caught_up(group, peer),
             may_be_filled: |_| true,
         };
@@ -122,17 +127,17 @@ impl ControllerHost {
             Step::Reached if context.driver.is_changing_members(group) => {}
             Step::Reached => {
                 let Some(controller) = &mut self.controller else { return };
-                let placed = self.state.metadata_replicas();
+                let assigned = self.state.metadata_replicas();
                 let plan =
-                    controller.plan_completed_metadata_placement(placed).map(|()| ControllerReply::Done);
-                self.submit_plan(context, PlanAsker::Controller, plan, u32::MAX);
+                    controller.plan_completed_metadata_placement(assigned).map(|()| ControllerReply::Done);
+                self.submit_plan(context, PlanRequester::Controller, plan, u32::MAX);
             }
             Step::Change(change) => {
                 // A joining node starts with only the member list, which differs from the founding nodes'
                 // initial state. It must therefore receive the metadata as an image, never by replaying the
                 // log from its first entry.
                 if context.driver.log_start(group).unwrap_or_default().index.0 == 0 {
-                    if !is_image_under_way {
+                    if !is_image_in_progress {
                         propose_metadata_image(context);
                     }
                     return;

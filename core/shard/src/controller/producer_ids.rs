@@ -7,7 +7,7 @@ use chronik_net_codec::ErrorCode;
 use super::ControllerHost;
 use super::ControllerRequest;
 use crate::context::ShardContext;
-use crate::controller::forward::Asker;
+use crate::controller::forward::Requester;
 use crate::message::{Call, Reply};
 
 /// Maximum number of producer id requests that may wait for the next block.
@@ -41,7 +41,7 @@ impl ControllerHost {
                 Take::Wait => return,
                 Take::RequestBlock => {
                     let request = ControllerRequest::ProducerIds(context.node);
-                    self.submit(context, Asker::ProducerIds, request, ID_WAIT_MS as u32);
+                    self.submit(context, Requester::ProducerIds, request, ID_WAIT_MS as u32);
                     return;
                 }
             }
@@ -50,7 +50,7 @@ impl ControllerHost {
 
     /// Called when the request for a block has finished. If it was granted, the block has already arrived
     /// through the metadata log.
-    pub(crate) fn producer_ids_asked(&mut self, context: &mut ShardContext) {
+    pub(crate) fn on_producer_ids_response(&mut self, context: &mut ShardContext) {
         self.producer_ids.block_failed();
         self.serve_producer_ids(context);
     }

@@ -38,7 +38,7 @@ const RETRY_MS: u64 = 20;
 
 /// The recipient of a plan's reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum PlanAsker {
+pub(crate) enum PlanRequester {
     /// No recipient: the controller created the plan itself.
     Controller,
     /// A request that came in on this node, by its sequence number.
@@ -49,7 +49,7 @@ pub(crate) enum PlanAsker {
 
 /// A plan that has not been answered or applied yet.
 pub(super) struct PendingPlan {
-    pub(super) asker: PlanAsker,
+    pub(super) requester: PlanRequester,
     /// The commands, until they are proposed.
     commands: Vec<Command>,
     /// The size of the commands in the metadata log.
@@ -64,7 +64,7 @@ pub(super) struct PendingPlan {
     pub(super) applied: bool,
     /// For a plan without commands: the latest earlier plan that was still unapplied. The reply depends on
     /// that plan, which may still be lost.
-    rests_on: Option<u64>,
+    depends_on: Option<u64>,
     /// Whether the reply was computed without recent quorum contact, so that a newer leader may have
     /// different state.
     is_unsure: bool,
@@ -77,12 +77,12 @@ pub(super) struct PendingPlan {
 impl PendingPlan {
     /// Returns whether the reply depends on state that may be lost or outdated.
     fn may_be_wrong(&self) -> bool {
-        self.is_unsure || self.rests_on.is_some()
+        self.is_unsure || self.depends_on.is_some()
     }
 
     /// Returns whether another node waits for the reply.
     pub(super) fn is_for_node(&self) -> bool {
-        matches!(self.asker, PlanAsker::Node { .. })
+        matches!(self.requester, PlanRequester::Node { .. })
     }
 }
 
@@ -91,7 +91,7 @@ impl ControllerHost {
     pub(super) fn submit_plan(
         &mut self,
         context: &mut ShardContext,
-        asker: PlanAsker,
+        requester: PlanRequester,
         plan: Plan<ControllerReply>,
         timeout_ms: u32,
     ) {
@@ -110,7 +110,7 @@ impl ControllerHost {
         let published = self.published_with();
         let rests_on = self.plans.iter().rev().find(|(_, before)| !before.applied).map(|(before, _)| *before);
         let pending = PendingPlan {
-            asker,
+            requester,
             bytes: super::limits::encoded_bytes(&plan.commands),
             commands: plan.commands,
             changes_nothing: applied,
@@ -118,7 +118,7 @@ impl ControllerHost {
             awaited: plan.awaited,
             awaits_leaders: false,
             applied,
-            rests_on: rests_on.filter(|_| applied),
+            depends_on: rests_on.filter(|_| applied),
             is_unsure,
             published_with: published.filter(|_| applied),
             deadline_ms,
@@ -172,7 +172,7 @@ impl ControllerHost {
                 return false;
             }
         };
-        if !context.has_room_for_plan(data.len() as u64) {
+        if !context.has_capacity_for_plan(data.len() as u64) {
             return false;
         }
         let offset = context.driver.log_end_offset(group).unwrap_or_default();
@@ -211,9 +211,9 @@ impl ControllerHost {
     /// Called when this node loses leadership. Drops the plans that were not proposed, and those whose reply
     /// may be wrong.
     pub(super) fn drop_unproposed(&mut self, context: &mut ShardContext) {
-        let resting = self.plans.iter().filter(|(_, plan)| plan.may_be_wrong()).map(|(number, _)| *number);
-        let resting: Vec<u64> = resting.collect();
-        resting.into_iter().for_each(|number| self.plan_lost(context, number));
+        let quiescent = self.plans.iter().filter(|(_, plan)| plan.may_be_wrong()).map(|(number, _)| *number);
+        let quiescent: Vec<u64> = quiescent.collect();
+        quiescent.into_iter().for_each(|number| self.plan_lost(context, number));
         for number in std::mem::take(&mut self.unproposed) {
             self.plan_lost(context, number);
         }
@@ -223,11 +223,11 @@ impl ControllerHost {
     fn plan_lost(&mut self, context: &mut ShardContext, number: u64) {
         let Some(plan) = self.plans.remove(&number) else { return };
         context.timers.remove(&(plan.deadline_ms, Timer::Plan(number)));
-        match plan.asker {
-            PlanAsker::Controller => {}
-            PlanAsker::Own(sequence) => self.forward_again(context, sequence),
-            PlanAsker::Node { node, ask } => {
-                self.answer_node(context, node, ask, &Answer::NotController { leader: None });
+        match plan.requester {
+            PlanRequester::Controller => {}
+            PlanRequester::Own(sequence) => self.forward_again(context, sequence),
+            PlanRequester::Node { node, ask: request_id } => {
+                self.respond_to_node(context, node, request_id, &Answer::NotController { leader: None });
             }
         }
     }
@@ -247,7 +247,7 @@ impl ControllerHost {
     pub(super) fn finish_plan(&mut self, context: &mut ShardContext, number: u64) {
         let durable = context.wal.durable_turn();
         let Some(plan) = self.plans.get(&number) else { return };
-        if let Some(last) = plan.rests_on
+        if let Some(last) = plan.depends_on
             && self.plans.range(..=last).any(|(_, before)| !before.applied)
         {
             return;
@@ -257,11 +257,11 @@ impl ControllerHost {
         }
         let published = self.published_with();
         let Some(plan) = self.plans.get_mut(&number) else { return };
-        if plan.rests_on.take().is_some() {
+        if plan.depends_on.take().is_some() {
             // The plans that this one depends on are applied now.
             plan.published_with = published;
         }
-        if !plan.applied || plan.published_with.is_none_or(|turn| turn > durable) {
+        if !plan.applied || plan.published_with.is_none_or(|write_number| write_number > durable) {
             return;
         }
         // A known leader is never forgotten, so each topic is checked only until it is ready.
@@ -284,14 +284,14 @@ impl ControllerHost {
     fn end_plan(&mut self, context: &mut ShardContext, number: u64) {
         let Some(plan) = self.plans.remove(&number) else { return };
         context.timers.remove(&(plan.deadline_ms, Timer::Plan(number)));
-        match plan.asker {
-            PlanAsker::Node { node, ask } if plan.changes_nothing => {
+        match plan.requester {
+            PlanRequester::Node { node, ask: request_id } if plan.changes_nothing => {
                 let body = encode_answer(&Answer::Done { index: self.applied, reply: plan.reply });
-                let evicted = self.refusals.note(node, ask, body.clone(), context.now.mono_ms);
+                let evicted = self.response_cache.note(node, request_id, body.clone(), context.now.mono_ms);
                 context.limit_hit(Limit::AdminRequestIds, evicted);
-                self.send_answer(context, node, ask, body);
+                self.send_response(context, node, request_id, body);
             }
-            asker => self.answer_plan(context, asker, plan.reply),
+            requester => self.respond_to_plan(context, requester, plan.reply),
         }
     }
 
@@ -300,7 +300,7 @@ impl ControllerHost {
         if plan.awaits_leaders {
             return self.end_plan(context, number);
         }
-        let asker = std::mem::replace(&mut plan.asker, PlanAsker::Controller);
+        let requester = std::mem::replace(&mut plan.requester, PlanRequester::Controller);
         // An empty reply has no place for an error, and would confirm that the asker's metadata is current.
         let is_catch_up = matches!(&plan.reply, ControllerReply::AutoCreate(topics) if topics.is_empty());
         let mut reply = match plan.may_be_wrong() || is_catch_up {
@@ -315,16 +315,21 @@ impl ControllerHost {
             self.plans.remove(&number);
         }
         reply.fail(ResponseError::RequestTimedOut);
-        self.answer_plan(context, asker, reply);
+        self.respond_to_plan(context, requester, reply);
     }
 
-    fn answer_plan(&mut self, context: &mut ShardContext, asker: PlanAsker, reply: ControllerReply) {
+    fn respond_to_plan(
+        &mut self,
+        context: &mut ShardContext,
+        requester: PlanRequester,
+        reply: ControllerReply,
+    ) {
         let index = self.applied;
-        match asker {
-            PlanAsker::Controller => {}
-            PlanAsker::Own(sequence) => self.forward_done(context, sequence, reply),
-            PlanAsker::Node { node, ask } => {
-                self.answer_node(context, node, ask, &Answer::Done { index, reply })
+        match requester {
+            PlanRequester::Controller => {}
+            PlanRequester::Own(sequence) => self.forward_done(context, sequence, reply),
+            PlanRequester::Node { node, ask: request_id } => {
+                self.respond_to_node(context, node, request_id, &Answer::Done { index, reply })
             }
         }
     }

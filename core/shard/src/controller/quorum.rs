@@ -63,15 +63,15 @@ pub fn describe(
     let rows = request.topics.iter().flat_map(|topic| {
         topic.partitions.iter().map(move |row| (topic.topic_name.as_str(), row.partition_index))
     });
-    let asked: Vec<(&str, i32)> = rows.collect();
-    if asked != [(CLUSTER_METADATA, 0)] {
-        let refuse = |(name, index): &(&str, i32)| {
-            quorum_topic(name, refused_quorum(*index, ResponseError::UnknownTopicOrPartition))
+    let requested: Vec<(&str, i32)> = rows.collect();
+    if requested != [(CLUSTER_METADATA, 0)] {
+        let reject = |(name, index): &(&str, i32)| {
+            quorum_topic(name, quorum_error(*index, ResponseError::UnknownTopicOrPartition))
         };
-        return response.with_topics(asked.iter().map(refuse).collect());
+        return response.with_topics(requested.iter().map(reject).collect());
     }
     let Some(view) = view else {
-        let row = refused_quorum(0, ResponseError::NotLeaderOrFollower);
+        let row = quorum_error(0, ResponseError::NotLeaderOrFollower);
         return response.with_topics(vec![quorum_topic(CLUSTER_METADATA, row)]);
     };
     let some = |is_voter: bool| {
@@ -139,7 +139,7 @@ fn quorum_topic(name: &str, row: PartitionData) -> TopicData {
     TopicData::default().with_topic_name(name).with_partitions(vec![row])
 }
 
-fn refused_quorum(index: i32, error: ResponseError) -> PartitionData {
+fn quorum_error(index: i32, error: ResponseError) -> PartitionData {
     PartitionData::default()
         .with_partition_index(index)
         .with_error_code(error.code())
@@ -263,11 +263,11 @@ mod tests {
     #[test]
     fn follower_and_other_topics_return_errors() {
         let snapshot = SnapshotBuilder::new(NodeId(1), 3, ConfigMap::new());
-        let refused = describe(None, snapshot.current(), &quorum_request(CLUSTER_METADATA, 0));
-        assert_eq!((refused.error_code, refused.topics[0].partitions[0].error_code), (0, 6));
+        let rejected = describe(None, snapshot.current(), &quorum_request(CLUSTER_METADATA, 0));
+        assert_eq!((rejected.error_code, rejected.topics[0].partitions[0].error_code), (0, 6));
         for (name, index) in [("t", 0), (CLUSTER_METADATA, 1)] {
-            let refused = describe(Some(&view()), snapshot.current(), &quorum_request(name, index));
-            let row = &refused.topics[0].partitions[0];
+            let rejected = describe(Some(&view()), snapshot.current(), &quorum_request(name, index));
+            let row = &rejected.topics[0].partitions[0];
             assert_eq!((row.error_code, row.partition_index), (3, index));
         }
         let nothing = describe(Some(&view()), snapshot.current(), &DescribeQuorumRequest::default());

@@ -19,15 +19,15 @@ use crate::message::{PeerMessage, PeerOut};
 impl ControllerHost {
     /// Sets the shared freshness state, which records how long clients may be authorized with this node's
     /// metadata.
-    pub fn keep(&mut self, recency: Arc<Freshness>) {
-        self.recency = recency;
+    pub fn keep(&mut self, freshness: Arc<Freshness>) {
+        self.freshness = freshness;
     }
 
     /// Queries the quorum when due, and confirms freshness if possible. Returns true if it must be called
     /// again soon, even on a single node.
     pub(super) fn check_freshness(&mut self, context: &mut ShardContext) -> bool {
-        let recency = Arc::clone(&self.recency);
-        if !recency.is_needed() {
+        let freshness = Arc::clone(&self.freshness);
+        if !freshness.is_needed() {
             return false;
         }
         let group = RaftGroupId::METADATA;
@@ -39,26 +39,26 @@ impl ControllerHost {
         if is_alone {
             let knows_all = self.leads() && self.readable() == self.applied && context.out.publish.is_none();
             if knows_all {
-                recency.mark_always_fresh();
+                freshness.mark_always_fresh();
             }
             return !knows_all;
         }
-        if recency.is_always_fresh() {
-            recency.confirm(context.now.mono_ms);
+        if freshness.is_always_fresh() {
+            freshness.confirm(context.now.mono_ms);
         }
         self.confirm_freshness(context);
-        self.ask_for_log_ends(context, own);
+        self.request_log_ends(context, own);
         true
     }
 
-    fn ask_for_log_ends(&mut self, context: &mut ShardContext, own: PeerId) {
+    fn request_log_ends(&mut self, context: &mut ShardContext, own: PeerId) {
         let now_ms = context.now.mono_ms;
-        if self.survey.as_ref().is_none_or(|survey| survey.is_over(now_ms)) {
+        if self.freshness_check.as_ref().is_none_or(|survey| survey.is_over(now_ms)) {
             let Some(end) = context.driver.last_index(RaftGroupId::METADATA) else { return };
-            self.survey = Some(Survey::new(self.forwards.new_question(), now_ms, own, end));
+            self.freshness_check = Some(Survey::new(self.forwards.new_query_id(), now_ms, own, end));
         }
-        let Some(survey) = &mut self.survey else { return };
-        if !self.recency.holds(now_ms) {
+        let Some(survey) = &mut self.freshness_check else { return };
+        if !self.freshness.holds(now_ms) {
             survey.repeat(now_ms);
         }
         let members = self.state.metadata_replicas().replicas.iter().map(|member| member.node);
@@ -75,7 +75,7 @@ impl ControllerHost {
     /// published on this node.
     fn confirm_freshness(&mut self, context: &ShardContext) {
         let group = RaftGroupId::METADATA;
-        let (readable, Some(survey)) = (self.readable(), &self.survey) else { return };
+        let (readable, Some(survey)) = (self.readable(), &self.freshness_check) else { return };
         let configured = context.driver.state(group).map(|state| state.configuration_index);
         // A snapshot published in this step reaches the shards only at the end of the step, so it does not
         // count yet. The entry that set the current Raft configuration must be published too. Otherwise a
@@ -83,31 +83,31 @@ impl ControllerHost {
         // published.
         let is_settled = context.out.publish.is_none() && configured.is_some_and(|index| index <= readable);
         if is_settled && context.driver.is_quorum(group, |peer| survey.ended_by(peer, readable)) {
-            self.recency.confirm(survey.asked_ms());
+            self.freshness.confirm(survey.asked_ms());
         }
     }
 
     /// Responds to another node's request for the end of this node's metadata log.
-    pub(super) fn tell_log_end(&mut self, context: &mut ShardContext, from: NodeId, ask: u64) {
+    pub(super) fn report_log_end(&mut self, context: &mut ShardContext, from: NodeId, request_id: u64) {
         let group = RaftGroupId::METADATA;
         let peer = context.driver.state(group).map(|state| state.peer);
         // A node without a replica of the metadata log is not part of any quorum, so it does not respond.
         if let Some((peer, end)) = peer.zip(context.driver.last_index(group)) {
-            self.answer_node(context, from, ask, &Answer::LogEnd { peer, end });
+            self.respond_to_node(context, from, request_id, &Answer::LogEnd { peer, end });
         }
     }
 
     /// Handles another node's report of the end of its metadata log.
-    pub(super) fn log_end_told(&mut self, context: &ShardContext, number: u64, peer: PeerId, end: RaftIndex) {
-        if let Some(survey) = &mut self.survey {
+    pub(super) fn on_log_end(&mut self, context: &ShardContext, number: u64, peer: PeerId, end: RaftIndex) {
+        if let Some(survey) = &mut self.freshness_check {
             survey.told(number, peer, end);
             self.confirm_freshness(context);
         }
     }
 
     /// Records that the peer connection to a node failed, so a request sent there may be lost.
-    pub(super) fn survey_lost(&mut self, node: NodeId) {
-        if let Some(survey) = &mut self.survey {
+    pub(super) fn on_check_connection_lost(&mut self, node: NodeId) {
+        if let Some(survey) = &mut self.freshness_check {
             survey.lost(node);
         }
     }

@@ -26,36 +26,37 @@ const REMEMBERED_BYTES_MAX: usize = 4 << 20;
 const REMEMBERED_MS: u64 = 30_000;
 
 #[derive(Debug)]
-struct Refusal {
+struct CachedResponse {
     node: NodeId,
-    ask: u64,
+    request_id: u64,
     at_ms: u64,
     body: Bytes,
 }
 
 /// The encoded responses to requests that changed nothing, oldest first.
 #[derive(Debug, Default)]
-pub(super) struct Refusals {
-    recent: VecDeque<Refusal>,
+pub(super) struct ResponseCache {
+    recent: VecDeque<CachedResponse>,
     bytes: usize,
 }
 
-impl Refusals {
-    /// Remembers the response to request `ask` of `node`. Returns how many responses this evicts early.
-    pub(super) fn note(&mut self, node: NodeId, ask: u64, body: Bytes, now_ms: u64) -> usize {
+impl ResponseCache {
+    /// Remembers the response to request `request_id` of `node`. Returns how many responses this evicts early.
+    pub(super) fn note(&mut self, node: NodeId, request_id: u64, body: Bytes, now_ms: u64) -> usize {
         self.forget(now_ms);
         self.bytes += body.len();
-        self.recent.push_back(Refusal { node, ask, at_ms: now_ms, body });
+        self.recent.push_back(CachedResponse { node, request_id, at_ms: now_ms, body });
         let before = self.recent.len();
         self.forget(now_ms);
         before - self.recent.len()
     }
 
-    /// Returns the remembered response to request `ask` of `node`.
-    pub(super) fn find(&mut self, node: NodeId, ask: u64, now_ms: u64) -> Option<Bytes> {
+    /// Returns the remembered response to request `request_id` of `node`.
+    pub(super) fn find(&mut self, node: NodeId, request_id: u64, now_ms: u64) -> Option<Bytes> {
         self.forget(now_ms);
-        let told = self.recent.iter().find(|told| told.node == node && told.ask == ask)?;
-        Some(told.body.clone())
+        let cached =
+            self.recent.iter().find(|cached| cached.node == node && cached.request_id == request_id)?;
+        Some(cached.body.clone())
     }
 
     /// Drops expired responses, and the oldest ones while a limit is exceeded.
@@ -79,30 +80,33 @@ mod tests {
 
     #[test]
     fn response_is_found_by_node_and_id_until_it_expires() {
-        let mut refusals = Refusals::default();
-        refusals.note(NODE, 7, Bytes::from_static(b"one"), 1_000);
-        refusals.note(OTHER, 7, Bytes::from_static(b"other"), 20_000);
-        assert_eq!(refusals.find(NODE, 7, 31_000).as_deref(), Some(&b"one"[..]));
-        assert_eq!(refusals.find(OTHER, 7, 31_000).as_deref(), Some(&b"other"[..]));
-        assert_eq!(refusals.find(OTHER, 8, 31_000), None);
-        assert_eq!(refusals.find(NODE, 7, 31_001), None);
-        assert_eq!(refusals.find(OTHER, 7, 31_001).as_deref(), Some(&b"other"[..]));
+        let mut rejections = ResponseCache::default();
+        rejections.note(NODE, 7, Bytes::from_static(b"one"), 1_000);
+        rejections.note(OTHER, 7, Bytes::from_static(b"other"), 20_000);
+        assert_eq!(rejections.find(NODE, 7, 31_000).as_deref(), Some(&b"one"[..]));
+        assert_eq!(rejections.find(OTHER, 7, 31_000).as_deref(), Some(&b"other"[..]));
+        assert_eq!(rejections.find(OTHER, 8, 31_000), None);
+        assert_eq!(rejections.find(NODE, 7, 31_001), None);
+        assert_eq!(rejections.find(OTHER, 7, 31_001).as_deref(), Some(&b"other"[..]));
     }
 
     #[test]
     fn oldest_response_is_evicted_at_the_limits() {
-        let mut refusals = Refusals::default();
+        let mut rejections = ResponseCache::default();
         let last = REMEMBERED_MAX as u64;
-        (0..=last).for_each(|ask| {
-            assert_eq!(refusals.note(NODE, ask, Bytes::from_static(b"no"), 0), usize::from(ask == last))
+        (0..=last).for_each(|request_id| {
+            assert_eq!(
+                rejections.note(NODE, request_id, Bytes::from_static(b"no"), 0),
+                usize::from(request_id == last)
+            )
         });
-        assert_eq!(refusals.find(NODE, 0, 0), None);
-        assert!(refusals.find(NODE, 1, 0).is_some() && refusals.find(NODE, last, 0).is_some());
-        refusals.note(NODE, last + 1, Bytes::from(vec![0; REMEMBERED_BYTES_MAX]), 0);
-        assert_eq!((refusals.find(NODE, last, 0), refusals.recent.len()), (None, 1));
-        refusals.note(NODE, last + 2, Bytes::from(vec![0; REMEMBERED_BYTES_MAX + 1]), 0);
+        assert_eq!(rejections.find(NODE, 0, 0), None);
+        assert!(rejections.find(NODE, 1, 0).is_some() && rejections.find(NODE, last, 0).is_some());
+        rejections.note(NODE, last + 1, Bytes::from(vec![0; REMEMBERED_BYTES_MAX]), 0);
+        assert_eq!((rejections.find(NODE, last, 0), rejections.recent.len()), (None, 1));
+        rejections.note(NODE, last + 2, Bytes::from(vec![0; REMEMBERED_BYTES_MAX + 1]), 0);
         assert_eq!(
-            (refusals.recent.len(), refusals.bytes),
+            (rejections.recent.len(), rejections.bytes),
             (0, 0),
             "a response above the size limit is not remembered"
         );

@@ -6,7 +6,7 @@
 use chronik_wal::types::{NodeId, RaftGroupId};
 
 use super::ControllerHost;
-use super::forward::Asker;
+use super::forward::Requester;
 use crate::context::ShardContext;
 use crate::controller::{ControllerReply, ControllerRequest};
 
@@ -40,14 +40,14 @@ impl ControllerHost {
             None => self.state.is_departed(&self.own.directory).then(String::new),
         };
         if let Some(says) = says {
-            let why = format!(
+            let reason = format!(
                 "node {node} was removed from the cluster{says}: stop it, or start it on an empty data directory to let \
                  it join again"
             );
-            return self.report_join_error(context, &why, true);
+            return self.report_join_error(context, &reason, true);
         }
         if self.is_registered(node) {
-            self.obstacle = None;
+            self.blocked_reason = None;
             return;
         }
         if self.registration.in_flight || self.registration.next_at_ms > now_ms {
@@ -58,8 +58,8 @@ impl ControllerHost {
         if has_group && !is_member && !members.replicas.is_empty() {
             // This node was unregistered or replaced, so it must not register again automatically.
             if self.state.brokers().len() > 1 && knows_leader {
-                let why = format!("node {node} was removed from the cluster: stop it");
-                self.report_join_error(context, &why, true);
+                let reason = format!("node {node} was removed from the cluster: stop it");
+                self.report_join_error(context, &reason, true);
             }
             return;
         }
@@ -68,7 +68,7 @@ impl ControllerHost {
         }
         self.registration.in_flight = true;
         let request = ControllerRequest::Register(node, Box::new(self.own.clone()));
-        self.submit(context, Asker::Registration, request, TRY_MS);
+        self.submit(context, Requester::Registration, request, TRY_MS);
     }
 
     /// Logs a rate-limited warning that clients are not accepted while there is no active controller.
@@ -98,7 +98,7 @@ impl ControllerHost {
 
     /// Handles the end of a registration attempt. Whether it succeeded is read from the metadata, not from
     /// the reply.
-    pub(crate) fn registration_answered(&mut self, context: &mut ShardContext, reply: &ControllerReply) {
+    pub(crate) fn on_registration_response(&mut self, context: &mut ShardContext, reply: &ControllerReply) {
         let now_ms = context.now.mono_ms;
         let registration = &mut self.registration;
         let (first, longest) = BACKOFF_MS;
@@ -108,9 +108,9 @@ impl ControllerHost {
             _ => (registration.backoff_ms * 2).clamp(first, longest),
         };
         registration.next_at_ms = now_ms + registration.backoff_ms;
-        if let ControllerReply::Refused(_, why) = reply {
-            let why = format!("this node is not registered: {why}");
-            self.report_join_error(context, &why, true);
+        if let ControllerReply::Refused(_, reason) = reply {
+            let reason = format!("this node is not registered: {reason}");
+            self.report_join_error(context, &reason, true);
         }
     }
 }

@@ -10,7 +10,7 @@ use chronik_net_codec::tags;
 use chronik_wal::types::NodeId;
 use kafka_protocol::ResponseError;
 
-use super::proposals::PlanAsker;
+use super::proposals::PlanRequester;
 use super::{ControllerHost, ControllerReply, ControllerRequest, random_uuid};
 use crate::context::ShardContext;
 use crate::metrics::limits::Limit;
@@ -24,25 +24,25 @@ impl ControllerHost {
     pub(crate) fn plan_request(
         &mut self,
         context: &mut ShardContext,
-        asker: PlanAsker,
+        requester: PlanRequester,
         id: RequestId,
         request: &ControllerRequest,
         timeout_ms: u32,
     ) {
-        if self.plans.values().any(|plan| plan.is_for_node() && plan.asker == asker) {
+        if self.plans.values().any(|plan| plan.is_for_node() && plan.requester == requester) {
             // This is a duplicate of a pending request.
             return;
         }
-        if let PlanAsker::Node { node, ask } = asker
-            && let Some(body) = self.refusals.find(node, ask, context.now.mono_ms)
+        if let PlanRequester::Node { node, ask: request_id } = requester
+            && let Some(body) = self.response_cache.find(node, request_id, context.now.mono_ms)
         {
-            return self.send_answer(context, node, ask, body);
+            return self.send_response(context, node, request_id, body);
         }
         if let ControllerRequest::DescribeQuorum(request) = request {
             let response = ControllerReply::DescribeQuorum(self.describe_quorum(context, request));
             return self.submit_plan(
                 context,
-                asker,
+                requester,
                 Plan { commands: Vec::new(), response, awaited: Vec::new() },
                 timeout_ms,
             );
@@ -61,7 +61,7 @@ impl ControllerHost {
             (plan.commands, plan.awaited) = (Vec::new(), Vec::new());
             plan.response.fail(ResponseError::PolicyViolation);
         }
-        self.submit_plan(context, asker, plan, timeout_ms);
+        self.submit_plan(context, requester, plan, timeout_ms);
     }
 
     fn plan(
@@ -72,9 +72,9 @@ impl ControllerHost {
         supports_mirrors: bool,
     ) -> Option<Plan<ControllerReply>> {
         if let ControllerRequest::Register(node, broker) = request
-            && let Some(refusal) = self.refuses_registration(*node, broker, now_ms)
+            && let Some(rejection) = self.registration_error(*node, broker, now_ms)
         {
-            return Some(Plan { commands: Vec::new(), response: refusal, awaited: Vec::new() });
+            return Some(Plan { commands: Vec::new(), response: rejection, awaited: Vec::new() });
         }
         let controller = self.controller.as_mut()?;
         let snapshot = self.builder.current();
@@ -140,7 +140,7 @@ impl ControllerHost {
             ControllerRequest::AlterToken(change) => {
                 controller.plan_token(change, &context).map(|outcome| match outcome {
                     Ok(()) => ControllerReply::Done,
-                    Err(refusal) => ControllerReply::Refused(refusal.code, refusal.message),
+                    Err(rejection) => ControllerReply::Refused(rejection.code, rejection.message),
                 })
             }
             ControllerRequest::UseKafka44 => {
@@ -170,22 +170,22 @@ impl ControllerHost {
 
     /// Returns the rejection if a node may not register. That is the case if the node was removed, or if a
     /// live node has the same id and another data directory (core/docs/safety.md, rule 8).
-    fn refuses_registration(&self, node: NodeId, broker: &Broker, now_ms: u64) -> Option<ControllerReply> {
+    fn registration_error(&self, node: NodeId, broker: &Broker, now_ms: u64) -> Option<ControllerReply> {
         if self.state.is_departed(&broker.directory) {
-            let why =
+            let reason =
                 format!("node {node} was removed from the cluster: start it on an empty data directory");
-            return Some(ControllerReply::Refused(ResponseError::BrokerIdNotRegistered, why));
+            return Some(ControllerReply::Refused(ResponseError::BrokerIdNotRegistered, reason));
         }
         let known = self.state.brokers().get(&node)?;
         let other = known.directory != broker.directory;
         let is_alive = node == self.builder.current().node
-            || self.leaders.heard_at_ms(node).is_some_and(|at_ms| at_ms + ALIVE_MS > now_ms);
+            || self.leaders.received_at_ms(node).is_some_and(|at_ms| at_ms + ALIVE_MS > now_ms);
         (other && is_alive).then(|| {
-            let why = format!(
+            let reason = format!(
                 "node {node} is already running with another data directory: give one of the two nodes a \
                  different node_id, or stop the one that is being replaced"
             );
-            ControllerReply::Refused(ResponseError::DuplicateBrokerRegistration, why)
+            ControllerReply::Refused(ResponseError::DuplicateBrokerRegistration, reason)
         })
     }
 }

@@ -15,8 +15,8 @@ use chronik_wal::records::Records;
 use chronik_wal::types::{RaftGroupId, RaftIndex};
 
 use super::ControllerHost;
-use super::proposals::PlanAsker;
-use super::refusals::Refusals;
+use super::proposals::PlanRequester;
+use super::refusals::ResponseCache;
 use super::{ControllerReply, Unpublished, random_uuid};
 use crate::context::ShardContext;
 
@@ -36,7 +36,7 @@ impl ControllerHost {
         let mut members_changed = false;
         let changes = match try_apply_batch(&mut self.state, &entry.data) {
             Ok(changes) => changes,
-            Err(why) => return context.fail(format!("the metadata log: {why}")),
+            Err(reason) => return context.fail(format!("the metadata log: {reason}")),
         };
         for change in changes {
             self.builder.apply(&change, &self.state);
@@ -112,7 +112,7 @@ impl ControllerHost {
         self.changes.extend(changes);
         self.state = state;
         self.applied = index;
-        self.commit_turn = context.wal.filling_turn();
+        self.commit_write = context.wal.filling_turn();
         self.name_metadata_members(context);
         self.run_tasks_within(context, 0);
     }
@@ -120,21 +120,21 @@ impl ControllerHost {
     /// Called when this node stops being the active controller.
     pub(crate) fn resign(&mut self, context: &mut ShardContext) {
         self.controller = None;
-        self.refusals = Refusals::default();
+        self.response_cache = ResponseCache::default();
         self.drop_unproposed(context);
         self.run_tasks_within(context, 0);
     }
 
     /// Called when this node becomes the active controller.
-    pub(crate) fn lead(&mut self, context: &mut ShardContext, is_image_under_way: bool) {
+    pub(crate) fn lead(&mut self, context: &mut ShardContext, is_image_in_progress: bool) {
         self.builder.controller_changed(context.node);
         let mut controller = Controller::new(&self.state);
         let Plan { commands, awaited, .. } =
             controller.plan_cluster_id(&self.first_users, &mut || random_uuid(&mut self.random));
         self.controller = Some(controller);
         let plan = Plan { commands, response: ControllerReply::Done, awaited };
-        self.submit_plan(context, PlanAsker::Controller, plan, u32::MAX);
-        self.run_periodic_tasks(context, is_image_under_way);
+        self.submit_plan(context, PlanRequester::Controller, plan, u32::MAX);
+        self.run_periodic_tasks(context, is_image_in_progress);
     }
 
     /// Writes the commit index of Raft group 0 to the WAL.
@@ -150,31 +150,35 @@ impl ControllerHost {
         let Some(last) = entries.last() else { return };
         if voters > 1 {
             context.wal.put_commit(group, last.index, last);
-            self.commit_turn = context.wal.filling_turn();
+            self.commit_write = context.wal.filling_turn();
         }
     }
 
     /// Publishes metadata, sends the replies that are ready, and keeps the metadata log short. Called once
     /// per step.
-    pub(crate) fn run(&mut self, context: &mut ShardContext, is_image_under_way: bool) {
+    pub(crate) fn run(&mut self, context: &mut ShardContext, is_image_in_progress: bool) {
         self.builder.applied_to(self.applied);
         if let Some(snapshot) = self.builder.publish() {
             let changes = std::mem::take(&mut self.changes).into();
-            let turn = self.commit_turn;
+            let write_number = self.commit_write;
             // Leader changes must not pile up while the disk hangs.
-            if self.unpublished.back().is_some_and(|last| last.turn == turn && last.changes.is_empty()) {
+            if self
+                .unpublished
+                .back()
+                .is_some_and(|last| last.write_number == write_number && last.changes.is_empty())
+            {
                 self.unpublished.pop_back();
             }
             let applied = self.applied;
-            self.unpublished.push_back(Unpublished { turn, snapshot, changes, applied });
+            self.unpublished.push_back(Unpublished { write_number, snapshot, changes, applied });
             let applied = self.plans.values_mut().filter(|plan| plan.applied);
-            applied.for_each(|plan| plan.published_with = plan.published_with.or(Some(turn)));
+            applied.for_each(|plan| plan.published_with = plan.published_with.or(Some(write_number)));
         }
         if self.publish_durable(context) {
             let waiting: Vec<u64> = self.plans.keys().copied().collect();
             waiting.into_iter().for_each(|number| self.finish_plan(context, number));
-            self.look_at_elections(context);
-            if !self.recency.holds(context.now.mono_ms) {
+            self.check_elections(context);
+            if !self.freshness.holds(context.now.mono_ms) {
                 // The published changes may complete the freshness check.
                 self.run_tasks_within(context, 0);
             }
@@ -184,7 +188,7 @@ impl ControllerHost {
         self.propose_plans(context);
         self.serve_producer_ids(context);
         let is_image_due = self.wants_image || self.bytes_since_image >= context.limits.metadata_log_bytes;
-        if self.leads() && !is_image_under_way && is_image_due {
+        if self.leads() && !is_image_in_progress && is_image_due {
             propose_metadata_image(context);
         }
     }
@@ -205,7 +209,7 @@ impl ControllerHost {
     fn publish_durable(&mut self, context: &mut ShardContext) -> bool {
         let durable = context.wal.durable_turn();
         let mut published = false;
-        while self.unpublished.front().is_some_and(|next| next.turn <= durable)
+        while self.unpublished.front().is_some_and(|next| next.write_number <= durable)
             && let Some(next) = self.unpublished.pop_front()
         {
             self.published = next.applied;
@@ -274,5 +278,5 @@ pub fn try_apply_batch(state: &mut MetadataState, data: &[u8]) -> Result<Vec<Cha
 /// # Panics
 /// If a record cannot be decoded.
 pub fn apply_batch(state: &mut MetadataState, data: &[u8]) -> Vec<Change> {
-    try_apply_batch(state, data).unwrap_or_else(|why| panic!("the metadata log: {why}"))
+    try_apply_batch(state, data).unwrap_or_else(|reason| panic!("the metadata log: {reason}"))
 }

@@ -7,7 +7,7 @@ use chronik_core_metadata::controller::{Controller, Plan};
 use chronik_core_metadata::snapshot::Snapshot;
 use chronik_core_metadata::store::StoreChange;
 
-use super::proposals::PlanAsker;
+use super::proposals::PlanRequester;
 use super::{ControllerHost, ControllerReply};
 use crate::context::ShardContext;
 use crate::partition::tiered::restored_state;
@@ -38,7 +38,12 @@ impl ControllerHost {
 
     fn submit_own(&mut self, context: &mut ShardContext, plan: impl FnOnce(&mut Controller) -> Plan<()>) {
         if let Some(plan) = self.controller.as_mut().map(plan).filter(|plan| !plan.commands.is_empty()) {
-            self.submit_plan(context, PlanAsker::Controller, plan.map(|()| ControllerReply::Done), u32::MAX);
+            self.submit_plan(
+                context,
+                PlanRequester::Controller,
+                plan.map(|()| ControllerReply::Done),
+                u32::MAX,
+            );
         }
     }
 }
@@ -55,10 +60,10 @@ pub(super) fn plan_restore(
         }
         _ => true,
     };
-    let refuse = |why: String| Plan { commands: Vec::new(), response: Err(why), awaited: Vec::new() };
+    let reject = |reason: String| Plan { commands: Vec::new(), response: Err(reason), awaited: Vec::new() };
     match RestoreItem::decode_all(json) {
         Ok(items) if items.iter().all(is_valid) => controller.plan_restore(&items, snapshot),
-        Ok(_) => refuse("the object list of a partition is invalid".to_owned()),
-        Err(error) => refuse(format!("the restore request cannot be decoded: {error}")),
+        Ok(_) => reject("the object list of a partition is invalid".to_owned()),
+        Err(error) => reject(format!("the restore request cannot be decoded: {error}")),
     }
 }

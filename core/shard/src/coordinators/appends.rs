@@ -30,14 +30,14 @@ const APPEND_BATCH_BYTES_MAX: usize = 16 << 20;
 const NOT_AWAITED: Waiting = Waiting::Coordinator { token: 0 };
 
 /// An append that has not been proposed yet.
-pub(super) struct Wanted {
+pub(super) struct PendingAppend {
     pub(super) token: AppendToken,
     pub(super) records: Vec<Record>,
     /// The producer, if the records are part of a transaction.
     pub(super) producer: Option<ProducerEpoch>,
 }
 
-impl Wanted {
+impl PendingAppend {
     /// Returns whether any record is too large for a batch.
     fn is_too_large(&self) -> bool {
         self.records.iter().any(|record| record_bytes(record) > APPEND_BATCH_BYTES_MAX)
@@ -78,9 +78,9 @@ impl<C: Coordinator> Coordinators<C> {
             let Some(next) = host.waiting.front() else { return };
             let bytes: usize = next.records.iter().map(record_bytes).sum();
             let mut must_wait =
-                || !has_room(context, bytes as u64) || context.takes_no_proposals(group, bytes);
+                || !has_capacity(context, bytes as u64) || context.takes_no_proposals(group, bytes);
             if !next.is_too_large() && must_wait() {
-                self.without_room.insert(group);
+                self.waiting_for_space.insert(group);
                 return;
             }
             let Some(next) = host.waiting.pop_front() else { return };
@@ -90,11 +90,11 @@ impl<C: Coordinator> Coordinators<C> {
 
     /// Retries the appends that wait for capacity. Called once per step.
     pub(crate) fn retry_appends(&mut self) {
-        self.busy.append(&mut self.without_room);
+        self.busy.append(&mut self.waiting_for_space);
     }
 
-    fn append(&mut self, context: &mut ShardContext, group: RaftGroupId, wanted: &Wanted) {
-        let Wanted { token, records, producer } = wanted;
+    fn append(&mut self, context: &mut ShardContext, group: RaftGroupId, wanted: &PendingAppend) {
+        let PendingAppend { token, records, producer } = wanted;
         let number = context.number();
         let who = Waiting::Coordinator { token: number };
         // A marker may have ended the transaction while this append waited for capacity.
@@ -230,8 +230,8 @@ impl<C: Coordinator> Coordinators<C> {
         let open = host.coordinator.open_records();
         let all = live.iter().chain(open.iter().flat_map(|(_, records)| records));
         let live_bytes = all.map(|record| record_bytes(record) as u64).sum();
-        if !has_room(context, live_bytes) {
-            self.without_room.insert(group);
+        if !has_capacity(context, live_bytes) {
+            self.waiting_for_space.insert(group);
             return;
         }
         host.live_bytes = live_bytes;
@@ -249,8 +249,8 @@ impl<C: Coordinator> Coordinators<C> {
 
 /// Returns whether `bytes` may be proposed. Requests a larger WAL segment if they do not fit in a standard
 /// segment.
-fn has_room(context: &mut ShardContext, bytes: u64) -> bool {
-    context.has_room(bytes) || (context.wal.is_ready_for(bytes as usize) && context.has_room(bytes))
+fn has_capacity(context: &mut ShardContext, bytes: u64) -> bool {
+    context.has_capacity(bytes) || (context.wal.is_ready_for(bytes as usize) && context.has_capacity(bytes))
 }
 
 fn record_bytes(record: &Record) -> usize {

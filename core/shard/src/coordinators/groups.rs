@@ -147,14 +147,14 @@ impl Coordinators<GroupCoordinator> {
     }
 
     /// Delivers the response to a request that this partition's coordinator made about a share group's state.
-    pub(crate) fn share_answered(
+    pub(crate) fn on_share_response(
         &mut self,
         context: &ShardContext,
         group: RaftGroupId,
-        answer: &ShareMessage,
+        response: &ShareMessage,
     ) {
         let Some(host) = self.hosts.get_mut(&group) else { return };
-        host.coordinator.share_answered(answer, context.now.mono_ms, context.now.wall_ms);
+        host.coordinator.share_answered(response, context.now.mono_ms, context.now.wall_ms);
         self.busy.insert(group);
     }
 

@@ -41,7 +41,7 @@ use chronik_core_coordinator::transaction::{ProducerEpoch, WriteMarkerRequest};
 use chronik_core_coordinator::{Action, AppendError, AppendToken, CallId};
 use chronik_core_metadata::snapshot::Snapshot;
 
-use self::appends::{Append, Wanted};
+use self::appends::{Append, PendingAppend};
 use super::Now;
 use super::context::ShardContext;
 use super::events::Timer;
@@ -138,13 +138,13 @@ struct Host<C: Coordinator> {
     in_flight: usize,
     /// Appends that wait for capacity or for the live state to be rewritten, in token order. The coordinator
     /// bounds their number.
-    waiting: VecDeque<Wanted>,
+    waiting: VecDeque<PendingAppend>,
     /// Bytes appended or replayed since the live state was written last.
     appended_bytes: u64,
     /// Bytes of the live state when it was written last.
     live_bytes: u64,
     /// Requests that refer to topics which are not in the local metadata but may exist.
-    doubtful: BTreeMap<u64, (Asker, C::Request)>,
+    doubtful: BTreeMap<u64, (Requester, C::Request)>,
     /// Whether some batch of the log could not be read. If so, the live state is incomplete and must not
     /// replace the log.
     incomplete: bool,
@@ -154,12 +154,12 @@ struct Host<C: Coordinator> {
 struct RequestToAll<R> {
     call: Call,
     missing: usize,
-    answers: Vec<R>,
+    responses: Vec<R>,
 }
 
 /// The recipient of a coordinator's response.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Asker {
+pub(super) enum Requester {
     /// A connection of this node.
     One(Call),
     /// A partition leader that is verifying a producer's transaction.
@@ -173,24 +173,24 @@ pub(super) enum Asker {
 /// The coordinators of one kind on one shard.
 pub(super) struct Coordinators<C: Coordinator> {
     hosts: BTreeMap<RaftGroupId, Host<C>>,
-    askers: BTreeMap<u64, Asker>,
+    requesters: BTreeMap<u64, Requester>,
     to_all: BTreeMap<u64, RequestToAll<C::Response>>,
     appends: BTreeMap<u64, Append>,
     /// Coordinators with pending work.
     busy: BTreeSet<RaftGroupId>,
     /// Coordinators with appends that wait for capacity.
-    without_room: BTreeSet<RaftGroupId>,
+    waiting_for_space: BTreeSet<RaftGroupId>,
 }
 
 impl<C: Coordinator> Default for Coordinators<C> {
     fn default() -> Self {
         Self {
             hosts: BTreeMap::new(),
-            askers: BTreeMap::new(),
+            requesters: BTreeMap::new(),
             to_all: BTreeMap::new(),
             appends: BTreeMap::new(),
             busy: BTreeSet::new(),
-            without_room: BTreeSet::new(),
+            waiting_for_space: BTreeSet::new(),
         }
     }
 }
@@ -199,7 +199,7 @@ impl<C: Coordinator> Coordinators<C> {
     /// Returns the number of pending requests and appends.
     #[cfg(test)]
     pub(super) fn waiting_count(&self) -> usize {
-        self.askers.len() + self.to_all.len() + self.appends.len()
+        self.requesters.len() + self.to_all.len() + self.appends.len()
     }
 
     /// Returns whether any coordinator has pending work.
@@ -245,32 +245,32 @@ impl<C: Coordinator> Coordinators<C> {
     pub(super) fn request(
         &mut self,
         context: &mut ShardContext,
-        asker: Asker,
+        requester: Requester,
         partition: RaftGroupId,
         request: C::Request,
     ) -> Option<MetadataWait> {
         let host = self.hosts.get_mut(&partition).filter(|_| context.serves());
         let Some(host) = host.filter(|host| !matches!(host.phase, Phase::Idle)) else {
-            self.tell(context, asker, C::refuse(&request, ResponseError::NotCoordinator));
+            self.deliver(context, requester, C::refuse(&request, ResponseError::NotCoordinator));
             return None;
         };
         if host.coordinator.names_unknown_topics(&request) {
-            return self.wait_with_request(context, asker, partition, request);
+            return self.wait_with_request(context, requester, partition, request);
         }
-        self.hand_over(context, asker, partition, request);
+        self.hand_over(context, requester, partition, request);
         None
     }
 
     fn hand_over(
         &mut self,
         context: &mut ShardContext,
-        asker: Asker,
+        requester: Requester,
         partition: RaftGroupId,
         request: C::Request,
     ) {
         let number = context.number();
         let Some(host) = self.hosts.get_mut(&partition) else { return };
-        self.askers.insert(number, asker);
+        self.requesters.insert(number, requester);
         host.coordinator.handle(CallId(number), request, context.now);
         self.busy.insert(partition);
     }
@@ -284,10 +284,10 @@ impl<C: Coordinator> Coordinators<C> {
             return context.reply(call, C::reply_of_all(Vec::new()));
         }
         let missing = answering.len();
-        self.to_all.insert(number_of_all, RequestToAll { call, missing, answers: Vec::new() });
+        self.to_all.insert(number_of_all, RequestToAll { call, missing, responses: Vec::new() });
         for group in answering {
             let number = context.number();
-            self.askers.insert(number, Asker::All(number_of_all));
+            self.requesters.insert(number, Requester::All(number_of_all));
             if let Some(host) = self.hosts.get_mut(&group) {
                 host.coordinator.handle(CallId(number), request.clone(), context.now);
             }
@@ -318,8 +318,8 @@ impl<C: Coordinator> Coordinators<C> {
         host.phase = Phase::Idle;
         host.waiting.clear();
         host.coordinator.deactivate();
-        for (asker, request) in std::mem::take(&mut host.doubtful).into_values() {
-            self.tell(context, asker, C::refuse(&request, ResponseError::NotCoordinator));
+        for (requester, request) in std::mem::take(&mut host.doubtful).into_values() {
+            self.deliver(context, requester, C::refuse(&request, ResponseError::NotCoordinator));
         }
         self.busy.insert(group);
     }
@@ -366,12 +366,12 @@ impl<C: Coordinator> Coordinators<C> {
     fn run(&mut self, context: &mut ShardContext, group: RaftGroupId) {
         if self.hosts.get(&group).is_some_and(|host| host.needs_reload() && host.in_flight == 0) {
             self.end(context, group);
-            if context.led(group).is_ok() {
+            if context.leader_partition(group).is_ok() {
                 self.begin(context, group);
             }
         }
         self.shorten_log(context, group);
-        self.carry_out(context, group);
+        self.execute(context, group);
         self.reset_timer(context, group);
     }
 
@@ -398,46 +398,46 @@ impl<C: Coordinator> Coordinators<C> {
         }
     }
 
-    fn carry_out(&mut self, context: &mut ShardContext, group: RaftGroupId) {
+    fn execute(&mut self, context: &mut ShardContext, group: RaftGroupId) {
         let Some(host) = self.hosts.get_mut(&group) else { return };
         for action in host.coordinator.take_actions() {
             match action {
-                Action::Reply { call, response } => self.answer(context, call, response),
+                Action::Reply { call, response } => self.respond(context, call, response),
                 Action::Append { token, records, producer } => {
                     if let Some(host) = self.hosts.get_mut(&group) {
-                        host.waiting.push_back(Wanted { token, records, producer });
+                        host.waiting.push_back(PendingAppend { token, records, producer });
                     }
                 }
                 Action::Mark(order) => order_marker(context, group, &order),
-                Action::Share(message) => context.ask_share(group, message),
+                Action::Share(message) => context.send_share_request(group, message),
             }
         }
         self.append_waiting(context, group);
     }
 
-    fn answer(&mut self, context: &mut ShardContext, call: CallId, response: C::Response) {
-        if let Some(asker) = self.askers.remove(&call.0) {
-            self.tell(context, asker, response);
+    fn respond(&mut self, context: &mut ShardContext, call: CallId, response: C::Response) {
+        if let Some(requester) = self.requesters.remove(&call.0) {
+            self.deliver(context, requester, response);
         }
     }
 
-    fn tell(&mut self, context: &mut ShardContext, asker: Asker, response: C::Response) {
-        match asker {
-            Asker::One(call) => context.reply(call, C::reply(response)),
-            Asker::Leader { node, group, producer_id, number } => {
+    fn deliver(&mut self, context: &mut ShardContext, requester: Requester, response: C::Response) {
+        match requester {
+            Requester::One(call) => context.reply(call, C::reply(response)),
+            Requester::Leader { node, group, producer_id, number } => {
                 let message = TransactionMessage::Begin { producer_id, number, error: C::word(&response) };
-                context.tell(node, PeerMessage::Transaction { group, message });
+                context.send_to_node(node, PeerMessage::Transaction { group, message });
             }
-            Asker::Node(node) => C::tell_node(context, node, response),
-            Asker::All(number) => {
+            Requester::Node(node) => C::tell_node(context, node, response),
+            Requester::All(number) => {
                 let Some(to_all) = self.to_all.get_mut(&number) else { return };
-                to_all.answers.push(response);
+                to_all.responses.push(response);
                 to_all.missing -= 1;
                 if to_all.missing > 0 {
                     return;
                 }
                 if let Some(to_all) = self.to_all.remove(&number) {
-                    context.reply(to_all.call, C::reply_of_all(to_all.answers));
+                    context.reply(to_all.call, C::reply_of_all(to_all.responses));
                 }
             }
         }
@@ -457,9 +457,9 @@ fn order_marker(context: &mut ShardContext, coordinator: RaftGroupId, order: &Wr
     let leader = view.and_then(|view| Some((view.group, view.leader?.node)));
     let Some((group, node)) = leader else {
         let message = TransactionMessage::Ended { token: *token, error: ErrorCode::LeaderNotAvailable };
-        return context.tell(context.node, PeerMessage::Transaction { group: coordinator, message });
+        return context.send_to_node(context.node, PeerMessage::Transaction { group: coordinator, message });
     };
     let order = MarkerItem { group, producer: *producer, marker: *marker, version: *version };
     let message = TransactionMessage::End { coordinator, order, token: *token };
-    context.tell(node, PeerMessage::Transaction { group, message });
+    context.send_to_node(node, PeerMessage::Transaction { group, message });
 }

@@ -98,6 +98,6 @@ impl Coordinator for ShareCoordinator {
     }
 
     fn tell_node(context: &mut ShardContext, node: NodeId, response: ShareMessage) {
-        context.answer_share(node, response);
+        context.send_share_response(node, response);
     }
 }

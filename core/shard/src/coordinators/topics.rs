@@ -16,11 +16,11 @@ use chronik_wal::types::{RaftGroupId, ShardId};
 use kafka_protocol::ResponseError;
 use uuid::Uuid;
 
-use super::{Asker, Coordinator, Coordinators, Phase};
+use super::{Coordinator, Coordinators, Phase, Requester};
 use crate::context::ShardContext;
 
 /// Time without a response after which the request to the active controller is repeated.
-const ASK_AGAIN_MS: u64 = 5_000;
+const RETRY_MS: u64 = 5_000;
 
 /// Identifies a coordinator, or a request to a coordinator, that is waiting for newer metadata. The wait ends
 /// when the local metadata includes everything that was committed when the wait began.
@@ -78,12 +78,12 @@ impl<C: Coordinator> Coordinators<C> {
     pub(super) fn wait_with_request(
         &mut self,
         context: &mut ShardContext,
-        asker: Asker,
+        requester: Requester,
         group: RaftGroupId,
         request: C::Request,
     ) -> Option<MetadataWait> {
         let number = context.number();
-        self.hosts.get_mut(&group)?.doubtful.insert(number, (asker, request));
+        self.hosts.get_mut(&group)?.doubtful.insert(number, (requester, request));
         Some(MetadataWait { shard: context.id, group, number })
     }
 
@@ -91,12 +91,12 @@ impl<C: Coordinator> Coordinators<C> {
     /// not be reached.
     pub(crate) fn metadata_known(&mut self, context: &mut ShardContext, wait: MetadataWait, is_known: bool) {
         let Some(host) = self.hosts.get_mut(&wait.group) else { return };
-        if let Some((asker, request)) = host.doubtful.remove(&wait.number) {
+        if let Some((requester, request)) = host.doubtful.remove(&wait.number) {
             if is_known {
-                return self.hand_over(context, asker, wait.group, request);
+                return self.hand_over(context, requester, wait.group, request);
             }
-            let refused = C::refuse(&request, ResponseError::CoordinatorNotAvailable);
-            return self.tell(context, asker, refused);
+            let rejected = C::refuse(&request, ResponseError::CoordinatorNotAvailable);
+            return self.deliver(context, requester, rejected);
         }
         // If the request failed, the coordinator repeats it later.
         if is_known && matches!(host.phase, Phase::CatchingUp { number, .. } if number == wait.number) {
@@ -109,7 +109,7 @@ impl<C: Coordinator> Coordinators<C> {
     pub(crate) fn wait_again(&mut self, context: &mut ShardContext) -> Vec<MetadataWait> {
         let now_ms = context.now.mono_ms;
         let is_due = |phase: &Phase| match phase {
-            Phase::CatchingUp { asked_at_ms, .. } => asked_at_ms + ASK_AGAIN_MS <= now_ms,
+            Phase::CatchingUp { asked_at_ms: requested_at_ms, .. } => requested_at_ms + RETRY_MS <= now_ms,
             _ => false,
         };
         let due = self.hosts.iter().filter(|(_, host)| is_due(&host.phase));

@@ -16,7 +16,7 @@ use chronik_wal::types::{NodeId, RaftGroupId, Term};
 use kafka_protocol::ResponseError;
 use uuid::Uuid;
 
-use super::{Asker, Coordinator, Coordinators, MetadataWait};
+use super::{Coordinator, Coordinators, MetadataWait, Requester};
 use crate::Now;
 use crate::context::ShardContext;
 use crate::message::{Candidate, Reply};
@@ -134,21 +134,25 @@ impl Coordinators<TransactionCoordinator> {
         candidate: Candidate,
     ) -> Option<MetadataWait> {
         let Candidate { group, number, id, producer, topic, partition, adds } = candidate;
-        let asker = Asker::Leader { node, group, producer_id: producer.id, number };
+        let requester = Requester::Leader { node, group, producer_id: producer.id, number };
         // The coordinator looks up the topic name in this node's metadata, where the name may refer to a
         // deleted or recreated topic. Raft group ids are never reused, so comparing them shows whether both
         // nodes mean the same topic. If they do not, one node's metadata is outdated, and the client retries.
         let known = context.snapshot.topic(&topic).and_then(|topic| topic.partition(partition));
         if known.is_none_or(|known| known.group != group) && !is_planted(Bug::VerifiedByName) {
-            self.tell(context, asker, TransactionResponse::Refused(ErrorCode::CoordinatorNotAvailable));
+            self.deliver(
+                context,
+                requester,
+                TransactionResponse::Refused(ErrorCode::CoordinatorNotAvailable),
+            );
             return None;
         }
         let partitions = vec![(topic, partition)];
-        let question = match adds {
+        let request = match adds {
             true => TransactionOperation::Add { producer, partitions, version: 2 },
             false => TransactionOperation::Verify { producer, partitions },
         };
-        self.request(context, asker, coordinator, TransactionRequest { id, question })
+        self.request(context, requester, coordinator, TransactionRequest { id, question: request })
     }
 
     /// Handles a partition leader's response to a request to write a marker.
@@ -171,9 +175,9 @@ impl Coordinators<TransactionCoordinator> {
     }
 
     /// Returns the statistics of all transactions that this shard coordinates.
-    pub(crate) fn figures(&self, wall_ms: i64) -> TransactionStats {
-        let figures = self.hosts.values().map(|host| host.coordinator.figures(wall_ms));
-        figures.fold(TransactionStats::default(), TransactionStats::and)
+    pub(crate) fn stats(&self, wall_ms: i64) -> TransactionStats {
+        let stats = self.hosts.values().map(|host| host.coordinator.figures(wall_ms));
+        stats.fold(TransactionStats::default(), TransactionStats::and)
     }
 }
 

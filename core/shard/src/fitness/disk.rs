@@ -56,7 +56,7 @@ pub(crate) struct DiskWatch {
     write_ms: u64,
     backlog_ms: u64,
     /// Whether the disk has rejected the WAL write in flight.
-    pub(crate) is_write_refused: bool,
+    pub(crate) is_write_rejected: bool,
     pub(crate) last: DiskSample,
 }
 
@@ -86,7 +86,7 @@ impl DiskWatch {
     pub(crate) fn write_done(&mut self, took_ms: u64) {
         self.writes += 1;
         self.write_ms += took_ms;
-        self.is_write_refused = false;
+        self.is_write_rejected = false;
     }
 
     pub(super) fn check(&mut self, context: &ShardContext) -> DiskSample {
@@ -101,7 +101,7 @@ impl DiskWatch {
             )
         });
         let files_ms = self.files.check(job.map(|(id, _)| id.0));
-        let is_full = context.space.is_low() || context.memory.files_are_full || self.is_write_refused;
+        let is_full = context.space.is_low() || context.memory.files_are_full || self.is_write_rejected;
         let mean_ms = std::mem::take(&mut self.write_ms).checked_div(std::mem::take(&mut self.writes));
         let stall_ms = |ms| timing.scaled(ms) + self.extension_ms;
         self.last = DiskSample {

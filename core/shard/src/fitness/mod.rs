@@ -144,7 +144,7 @@ impl Fitness {
         self.assess(context);
         for node in context.nodes_up.clone() {
             if !context.is_older_than(node, SELF_REPAIR_FROM) {
-                context.tell(node, PeerMessage::Status(self.own.encode()));
+                context.send_to_node(node, PeerMessage::Status(self.own.encode()));
             }
         }
         self.publish(context);
@@ -173,7 +173,7 @@ impl Fitness {
     }
 
     /// Records any message from a node, because its status may be queued behind records.
-    pub(crate) fn heard(&mut self, node: NodeId) {
+    pub(crate) fn on_message(&mut self, node: NodeId) {
         if let Some(peer) = self.peers.get_mut(&node) {
             peer.silent_ms = 0;
         }

@@ -279,8 +279,8 @@ mod tests {
     #[test]
     fn each_quota_has_a_counter_of_its_own() {
         let metrics = ShardMetrics::default();
-        for (place, quota) in QuotaKey::ALL.into_iter().enumerate() {
-            metrics.throttled(quota, place as u64 + 1);
+        for (index, quota) in QuotaKey::ALL.into_iter().enumerate() {
+            metrics.throttled(quota, index as u64 + 1);
         }
         assert_eq!(QuotaKey::ALL.map(|quota| metrics.throttled_ms(quota)), [1, 2, 3, 4, 5]);
     }

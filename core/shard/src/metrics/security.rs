@@ -83,8 +83,8 @@ impl SecurityMetrics {
     /// Counts a finished authentication on a listener. `mechanism` is `None` if the client sent another
     /// request instead.
     pub fn login(&self, mechanism: Option<Mechanism>, succeeded: bool) {
-        let place = Mechanism::ALL.iter().position(|known| Some(*known) == mechanism);
-        place.map_or(&self.without, |place| &self.by_mechanism[place]).count(succeeded);
+        let index = Mechanism::ALL.iter().position(|known| Some(*known) == mechanism);
+        index.map_or(&self.without, |index| &self.by_mechanism[index]).count(succeeded);
     }
 
     /// Returns the authentication counts by mechanism.
@@ -136,20 +136,20 @@ mod tests {
     fn connection_counts_as_plain_or_tls_until_closed() {
         let metrics = SecurityMetrics::default();
         metrics.name_listeners(["CLIENTS".to_owned(), "PLAINTEXT".to_owned()].iter());
-        let figures = || {
+        let stats = || {
             let (_, listener) = metrics.listeners().next().unwrap();
             let Outcomes { succeeded, failed } = &listener.handshakes;
             [&listener.plain, &listener.secured, succeeded, failed].map(Counter::get)
         };
         let (mut one, other) = (metrics.visit("CLIENTS"), metrics.visit("CLIENTS"));
         let _elsewhere = (metrics.visit("PLAINTEXT"), metrics.visit("unknown"));
-        assert_eq!(figures(), [2, 0, 0, 0]);
+        assert_eq!(stats(), [2, 0, 0, 0]);
         one.secured();
         one.failed();
-        assert_eq!(figures(), [1, 1, 1, 0], "a failure after the handshake is not a failed handshake");
+        assert_eq!(stats(), [1, 1, 1, 0], "a failure after the handshake is not a failed handshake");
         other.failed();
         drop((one, other));
-        assert_eq!(figures(), [0, 0, 1, 1]);
+        assert_eq!(stats(), [0, 0, 1, 1]);
     }
 
     #[test]
@@ -158,9 +158,9 @@ mod tests {
         metrics.login(Some(Mechanism::OauthBearer), true);
         metrics.login(None, false);
         metrics.http_logins.count(false);
-        let told: Vec<_> =
+        let reported: Vec<_> =
             metrics.logins().map(|(name, o)| (name, o.succeeded.get(), o.failed.get())).collect();
-        assert_eq!(told[0], ("PLAIN", 0, 0));
-        assert_eq!(told[3..], [("OAUTHBEARER", 1, 0), ("HTTP", 0, 1), ("none", 0, 1)]);
+        assert_eq!(reported[0], ("PLAIN", 0, 0));
+        assert_eq!(reported[3..], [("OAUTHBEARER", 1, 0), ("HTTP", 0, 1), ("none", 0, 1)]);
     }
 }

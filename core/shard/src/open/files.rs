@@ -21,7 +21,7 @@ const FLUSH_BYTES: usize = 4 << 20;
 const KEPT_BYTES_MIN: u64 = 8 << 10;
 
 /// Maximum bytes of WAL entries kept in memory for a corrupt replica.
-const DAMAGED_BYTES_MAX: u64 = 1 << 20;
+const CORRUPT_BYTES_MAX: u64 = 1 << 20;
 
 /// A Raft group whose files are open and whose WAL entries are read.
 pub(super) struct OpenedGroup {
@@ -29,7 +29,7 @@ pub(super) struct OpenedGroup {
     pub(super) snapshot: Option<chronik_wal::partition::ProducerSnapshot>,
     pub(super) state: GroupState,
     pub(super) entries: Vec<LogEntry>,
-    pub(super) placed: Vec<Placed>,
+    pub(super) direct_writes: Vec<Placed>,
 }
 
 impl OpenedGroup {
@@ -49,7 +49,7 @@ impl OpenedGroup {
             append_all(disk, &mut self.files, &self.entries[..committed], &self.state, policy)?;
             let written = self.files.written().index;
             self.entries.retain(|entry| entry.index > written);
-            self.placed.retain(|placed| placed.index > written);
+            self.direct_writes.retain(|direct| direct.index > written);
         }
         *budget = budget.saturating_sub(bytes(&self.entries));
         Ok(self)
@@ -77,11 +77,11 @@ impl Fault {
                 "this is not corruption, and no record was deleted: remove the cause, and start the node again"
             }
         };
-        let why = format!("{}; {remedy}", self.reason);
+        let reason = format!("{}; {remedy}", self.reason);
         if group == RaftGroupId::METADATA {
-            OpenError::Metadata(why)
+            OpenError::Metadata(reason)
         } else {
-            OpenError::Group { group, why }
+            OpenError::Group { group, why: reason }
         }
     }
 }
@@ -111,7 +111,7 @@ pub(super) fn few_entries(
     found: &RecoveredGroup,
 ) -> Vec<EntryFrame> {
     let bytes: u64 = found.entries.iter().map(|location| u64::from(location.len)).sum();
-    if bytes > DAMAGED_BYTES_MAX {
+    if bytes > CORRUPT_BYTES_MAX {
         return Vec::new();
     }
     let mut reader = EntryReader::new(disk, &seed.wal);
@@ -134,12 +134,12 @@ pub(super) fn open_group(
     policy: &RollPolicy,
     budget: &mut usize,
 ) -> Result<OpenedGroup, Fault> {
-    let placed = recovered.placed();
+    let direct = recovered.placed();
     let state = recovered
         .state
         .ok_or_else(|| Fault::new("the WAL has entries for this Raft group but no state".to_owned(), true))?;
     let start = state.log_start;
-    let behind = PlacedBehind::new(placed.clone(), 0);
+    let behind = PlacedBehind::new(direct.clone(), 0);
     let opened = PartitionLog::open(disk, store, identity, recovered.flushed, behind, start, limits);
     let Opened { log: mut files, snapshot, replay_from: _ } = opened?;
     let sole = is_sole_voter(&state);
@@ -162,8 +162,8 @@ pub(super) fn open_group(
     let mut state = state;
     state.hard.commit = state.hard.commit.max(recovered.commit);
     let written = files.written().index;
-    let placed = placed.into_iter().filter(|placed| placed.index > written).collect();
-    Ok(OpenedGroup { files, snapshot, state, entries, placed })
+    let direct = direct.into_iter().filter(|direct| direct.index > written).collect();
+    Ok(OpenedGroup { files, snapshot, state, entries, direct_writes: direct })
 }
 
 /// Returns whether this replica is the only voter, in which case every entry on disk is committed.

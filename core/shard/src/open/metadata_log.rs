@@ -69,8 +69,8 @@ impl MetadataLog {
             undecodable = undecodable.take().or_else(|| try_apply_batch(&mut state, batch).err());
         })
         .map_err(|error| OpenError::Metadata(error.to_string()))?;
-        if let Some(why) = undecodable {
-            return Err(OpenError::Metadata(why));
+        if let Some(cause) = undecodable {
+            return Err(OpenError::Metadata(cause));
         }
         let mut applied = opened.files.written().index.max(opened.state.log_start.index);
         let sole = is_sole_voter(&opened.state);

@@ -123,7 +123,7 @@ pub struct MetadataPart {
 
 /// A corrupt replica, which is not served. Its recovered data stays in the WAL for `log repair`.
 #[derive(Debug)]
-pub(crate) struct Damaged {
+pub(crate) struct CorruptReplica {
     /// The identity of the replica's files, needed to move them aside when the replica is removed. It is
     /// stored here because the metadata may no longer contain the partition by then.
     pub(crate) identity: PartitionIdentity,
@@ -213,7 +213,7 @@ impl Shard {
             driver,
             wal,
             partitions: BTreeMap::new(),
-            damaged: BTreeMap::new(),
+            corrupt: BTreeMap::new(),
             lost_files: BTreeMap::new(),
             snapshot,
             nodes_up: std::collections::BTreeSet::new(),
@@ -303,7 +303,7 @@ impl Shard {
             .map_err(|error| OpenError::Group { group, why: error.to_string() })?;
         self.context.partitions.insert(group, partition);
         self.configure_replica(group);
-        self.context.tell_unreachable(group, &[]);
+        self.context.report_unreachable(group, &[]);
         self.storage.delete_leftovers(&mut self.context, group);
         Ok(())
     }

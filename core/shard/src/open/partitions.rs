@@ -12,7 +12,7 @@ use chronik_wal::recovery::{Recovered, RecoveredGroup};
 use chronik_wal::tiered::FormatError;
 
 use super::files::{Fault, few_entries, is_sole_voter, open_group};
-use super::{Damaged, OpenError, ShardParams};
+use super::{CorruptReplica, OpenError, ShardParams};
 use crate::partition::{Partition, producer_limits};
 use crate::{Shard, topics};
 
@@ -90,7 +90,7 @@ impl Shard {
         let found = found.unwrap_or_default();
         let entries =
             if in_wal.is_some() { Vec::new() } else { few_entries(loader.disk, loader.seed, group, &found) };
-        let damaged = Damaged {
+        let corrupt = CorruptReplica {
             identity,
             reason: fault.reason,
             peer: own,
@@ -102,7 +102,7 @@ impl Shard {
             is_foreign: fault.is_foreign,
             leader: Default::default(),
         };
-        self.mark_damaged(damaged, view.target().len() > 1);
+        self.mark_corrupt(corrupt, view.target().len() > 1);
         Ok(())
     }
 
@@ -156,13 +156,13 @@ impl Shard {
             // restore them, so remove such snapshots.
             partition.files.remove_snapshots_above(disk, log_end)?;
         }
-        context.wal.restore_placed(group, opened.placed);
+        context.wal.restore_placed(group, opened.direct_writes);
         Ok((partition, state, opened.entries))
     }
 
     /// Takes a replica offline because its log has lost acknowledged data (core/docs/safety.md, rules 3 and 8).
-    fn mark_damaged(&mut self, damaged: Damaged, has_replicas: bool) {
-        let (group, name) = (damaged.identity.group, damaged.identity.directory_name());
+    fn mark_corrupt(&mut self, corrupt: CorruptReplica, has_replicas: bool) {
+        let (group, name) = (corrupt.identity.group, corrupt.identity.directory_name());
         let rebuild = if has_replicas {
             "it is rebuilt as soon as the other replicas have a leader; if they have none, "
         } else {
@@ -170,17 +170,17 @@ impl Shard {
         };
         tracing::error!(
             group = group.0,
-            reason = damaged.reason,
+            reason = corrupt.reason,
             "{name} is corrupt and stays offline (KAFKA_STORAGE_ERROR), and its files are kept: {rebuild}stop this \
              node, and put the right files back or run `chronik-server log repair`"
         );
-        if damaged.in_wal {
+        if corrupt.in_wal {
             tracing::error!(
                 shard = self.context.id.0,
                 "the WAL of this shard is not recycled until the corrupt partition {name} is repaired or \
                  replaced; produce requests to all partitions of the shard wait once the WAL is full"
             );
         }
-        self.context.damaged.insert(group, damaged);
+        self.context.corrupt.insert(group, corrupt);
     }
 }

@@ -74,11 +74,11 @@ impl Partition {
         now: Now,
     ) -> Checked {
         let limits = self.limits(now.wall_ms);
-        let judged = match header {
+        let validated = match header {
             HeaderTrust::Checked | HeaderTrust::Mirrored(_) => batch::peek(&records),
             HeaderTrust::Known | HeaderTrust::Claimed => batch::validate_trusting_header(&records, &limits),
         };
-        let info = match judged {
+        let info = match validated {
             Ok(info) => info,
             Err(error) => return Checked::Refused(refusal(&error)),
         };
@@ -96,7 +96,7 @@ impl Partition {
             }
             Ok(None) if !self.producers.may_append(&info) => return Checked::NotAdmitted(records),
             Ok(None) => self.gaps.close(info.producer_id),
-            Ok(Some(answer)) => return answer,
+            Ok(Some(response)) => return response,
             Err(error) => return Checked::OutOfSequence { records, error },
         }
         match self.convert_to_topic_format(&mut records, &info, &limits) {

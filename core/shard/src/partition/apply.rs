@@ -69,7 +69,7 @@ impl Partition {
             EntryKind::CompactedTo => {
                 let offset = entry.payload_offset().unwrap_or_default();
                 self.compacted_everywhere = self.compacted_everywhere.max(offset);
-                self.settle_compacted();
+                self.apply_compacted();
                 Applied::Nothing
             }
             EntryKind::Tiered => {

@@ -22,7 +22,7 @@ impl Follower {
         Self { caught_up_ms: at_ms, ..Self::default() }
     }
 
-    pub(crate) fn look(&mut self, matched: RaftIndex, end: RaftIndex, now_ms: u64) {
+    pub(crate) fn update(&mut self, matched: RaftIndex, end: RaftIndex, now_ms: u64) {
         if matched >= end {
             self.caught_up_ms = Some(now_ms);
         } else if self.seen_end > RaftIndex(0) && matched >= self.seen_end {

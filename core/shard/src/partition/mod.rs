@@ -361,6 +361,6 @@ fn insert_sorted(waiters: &mut VecDeque<Waiter>, waiter: Waiter) {
     if waiters.back().is_none_or(|last| last.index <= waiter.index) {
         return waiters.push_back(waiter);
     }
-    let place = waiters.partition_point(|other| other.index <= waiter.index);
-    waiters.insert(place, waiter);
+    let index = waiters.partition_point(|other| other.index <= waiter.index);
+    waiters.insert(index, waiter);
 }

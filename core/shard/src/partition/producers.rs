@@ -69,14 +69,14 @@ impl Partition {
             (self.start_state(data, start, limits, wall_ms), start)
         });
         self.producers = base;
-        // ORDER: call `settle_compacted` before the replay, not only after it. Otherwise a transaction whose
+        // ORDER: call `apply_compacted` before the replay, not only after it. Otherwise a transaction whose
         // marker was removed by compaction would merge with its producer's next transaction.
         //
         // Skip the call if the replay begins above the compacted range. In that case the replay still reads
         // the marker. Ending the transaction here would be wrong, because it may have records between the
         // compacted range and the start of the replay.
         if from < self.compacted_everywhere {
-            self.settle_compacted();
+            self.apply_compacted();
         }
         let producers = &mut self.producers;
         // Replayed producers count as active at the current time. A batch's timestamp cannot be used, because
@@ -84,7 +84,7 @@ impl Partition {
         replay_files(disk, &self.files, from, &mut |info, batch| {
             producers.apply_any(info, batch, RaftIndex(0), wall_ms);
         })?;
-        self.settle_compacted();
+        self.apply_compacted();
         if is_planted(Bug::CatchUpStateLost) && !data.is_empty() {
             self.producers.forget_aborted(self.high_watermark);
         }
@@ -127,7 +127,7 @@ impl Partition {
 
     /// Updates the transaction state for the range that every replica has compacted. That range has no
     /// records of aborted transactions, and may have no markers.
-    pub(super) fn settle_compacted(&mut self) {
+    pub(super) fn apply_compacted(&mut self) {
         self.producers.forget_aborted(self.compacted_everywhere);
         self.producers.end_compacted(self.compacted_everywhere);
     }
@@ -139,8 +139,8 @@ impl Partition {
     /// snapshot omits the aborted transactions below it. If a restart combined it with an older log start,
     /// `read_committed` consumers would receive the records of those transactions.
     pub(crate) fn may_snapshot_producers(&self, durable: WalWriteNumber) -> bool {
-        let (offset, turn) = self.logged_start;
-        offset >= self.local_start() && turn <= durable
+        let (offset, write_number) = self.logged_start;
+        offset >= self.local_start() && write_number <= durable
     }
 
     /// The whole producer state as of the high watermark, encoded like a log start state.

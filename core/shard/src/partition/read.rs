@@ -78,11 +78,11 @@ impl Partition {
             return Source::Done(outcome);
         }
         if item.offset < self.log_start || item.offset > log_end_offset {
-            let mut refused = self.bounds();
-            refused.error = ErrorCode::OffsetOutOfRange;
-            refused.high_watermark = KafkaOffset(-1);
-            refused.last_stable_offset = KafkaOffset(-1);
-            return Source::Done(refused);
+            let mut rejected = self.bounds();
+            rejected.error = ErrorCode::OffsetOutOfRange;
+            rejected.high_watermark = KafkaOffset(-1);
+            rejected.last_stable_offset = KafkaOffset(-1);
+            return Source::Done(rejected);
         }
         let below = match isolation {
             Isolation::ReadUncommitted => self.high_watermark,

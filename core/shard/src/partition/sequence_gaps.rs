@@ -19,7 +19,7 @@ use std::collections::BTreeMap;
 /// may be in transit for this long.
 const EXPECTED_MS: u64 = 60_000;
 /// Time allowed for a gap to close. Clients retry within their back-off, 100 ms to 1 s.
-const PATIENCE_MS: u64 = 2_000;
+const TIMEOUT_MS: u64 = 2_000;
 /// Maximum number of tracked gaps.
 const OPEN_MAX: usize = 1_000;
 
@@ -50,7 +50,7 @@ impl Gaps {
             return false;
         }
         if self.open.len() >= OPEN_MAX {
-            self.open.retain(|_, since_ms| now_ms < *since_ms + PATIENCE_MS);
+            self.open.retain(|_, since_ms| now_ms < *since_ms + TIMEOUT_MS);
         }
         if self.open.len() >= OPEN_MAX && !self.open.contains_key(&producer_id) {
             // The table is full, so this gap is not timed. The producer retries until a slot is free or gaps
@@ -58,7 +58,7 @@ impl Gaps {
             return true;
         }
         let since_ms = *self.open.entry(producer_id).or_insert(now_ms);
-        now_ms < since_ms + PATIENCE_MS
+        now_ms < since_ms + TIMEOUT_MS
     }
 
     /// Closes the producer's gap, because a batch arrived in order.

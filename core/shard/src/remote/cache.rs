@@ -116,7 +116,7 @@ impl Cache {
     }
 
     /// Evicts data until `bytes` more fit within `bytes_max`. Returns false if that is not possible yet.
-    pub(super) fn make_room(&mut self, bytes: u64, bytes_max: u64, now_ms: u64) -> bool {
+    pub(super) fn evict_for(&mut self, bytes: u64, bytes_max: u64, now_ms: u64) -> bool {
         while self.bytes > 0 && self.bytes + bytes > bytes_max && !is_planted(Bug::RemoteCacheUnbounded) {
             match self.evictable.first().copied() {
                 Some((at_ms, key)) if at_ms <= now_ms => self.remove(key),
@@ -127,7 +127,7 @@ impl Cache {
     }
 
     /// Wakes the partition's readers when memory may have become available.
-    pub(super) fn wait_for_room(&mut self, group: RaftGroupId) {
+    pub(super) fn wait_for_memory(&mut self, group: RaftGroupId) {
         self.starved.insert(group);
     }
 
@@ -221,14 +221,14 @@ mod tests {
     #[test]
     fn readers_take_turns_when_the_cache_is_full() {
         let mut cache = Cache::default();
-        assert!(cache.make_room(500, 100, 0), "one large block is allowed in an empty cache");
+        assert!(cache.evict_for(500, 100, 0), "one large block is allowed in an empty cache");
         cache.begin_load(key(1), KafkaOffset(0), 80);
-        assert!(!cache.make_room(80, 100, 0), "a load in flight counts");
+        assert!(!cache.evict_for(80, 100, 0), "a load in flight counts");
         cache.end_load(key(1), block(), 0);
-        assert!(!cache.make_room(80, 100, UNREAD_KEPT_MS - 1), "the block has not been read");
-        cache.wait_for_room(RaftGroupId(2));
+        assert!(!cache.evict_for(80, 100, UNREAD_KEPT_MS - 1), "the block has not been read");
+        cache.wait_for_memory(RaftGroupId(2));
         cache.mark_read(key(1), 7);
-        assert!(cache.woken.contains(&RaftGroupId(2)) && cache.make_room(80, 100, 7));
+        assert!(cache.woken.contains(&RaftGroupId(2)) && cache.evict_for(80, 100, 7));
         assert_eq!((cache.usage(), cache.unread_bytes()), ((0, 0), 0));
     }
 

@@ -94,7 +94,7 @@ impl ShardContext {
             Reason::TopicDeleted => StoreRequest::Sweep(path, Selection::AllButLast(0)),
             Reason::NewerBackups(kept) => StoreRequest::Sweep(path, Selection::AllButLast(kept)),
         };
-        self.ask_store(StoreOwner::Task(group, task), request);
+        self.send_to_store(StoreOwner::Task(group, task), request);
         None
     }
 }

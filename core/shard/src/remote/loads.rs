@@ -14,10 +14,10 @@ use crate::context::ShardContext;
 
 /// A GET in flight.
 #[derive(Debug)]
-pub(crate) struct Load(Wanted);
+pub(crate) struct Load(LoadRequest);
 
 #[derive(Debug)]
-enum Wanted {
+enum LoadRequest {
     Footer(Key, ObjectKey),
     /// Consecutive blocks. The key is that of the first.
     Blocks {
@@ -35,7 +35,7 @@ impl ShardContext {
         let range = u64::from(row.body_bytes)..row.object_bytes();
         if self.reserve(key.group, range.end - range.start, false) {
             self.remote.cache.begin_load(key, row.key.from, range.end - range.start);
-            self.get(key.group, &row.key, range, Wanted::Footer(key, row.key));
+            self.get(key.group, &row.key, range, LoadRequest::Footer(key, row.key));
         }
         Unavailable::Loading
     }
@@ -59,39 +59,40 @@ impl ShardContext {
             self.remote.cache.begin_load(key_of(block), footer.offsets_of(block).start, bytes);
         }
         let (first, object) = (key_of(blocks.start), footer.row.key);
-        self.get(near.group, &object, range, Wanted::Blocks { first, footer, blocks, is_read_ahead });
+        self.get(near.group, &object, range, LoadRequest::Blocks { first, footer, blocks, is_read_ahead });
         true
     }
 
     fn reserve(&mut self, group: RaftGroupId, bytes: u64, is_read_ahead: bool) -> bool {
         let bytes_max = self.limits.tiering.map_or(0, |limits| limits.cache_bytes_max);
-        let has_room = self.is_within_rate(|budgets| &budgets.loaded)
-            && self.remote.cache.make_room(bytes, bytes_max, self.now.mono_ms);
-        if let Some(rate) = self.config.remote_log_manager_fetch_max_bytes_per_second.filter(|_| has_room) {
+        let has_capacity = self.is_within_rate(|budgets| &budgets.loaded)
+            && self.remote.cache.evict_for(bytes, bytes_max, self.now.mono_ms);
+        if let Some(rate) = self.config.remote_log_manager_fetch_max_bytes_per_second.filter(|_| has_capacity)
+        {
             self.remote.budgets.loaded.charge(bytes, rate, self.now.mono_ms);
         }
-        if !has_room && !is_read_ahead {
-            self.remote.cache.wait_for_room(group);
+        if !has_capacity && !is_read_ahead {
+            self.remote.cache.wait_for_memory(group);
         }
-        has_room
+        has_capacity
     }
 
-    fn get(&mut self, group: RaftGroupId, object: &ObjectKey, range: Range<u64>, wanted: Wanted) {
+    fn get(&mut self, group: RaftGroupId, object: &ObjectKey, range: Range<u64>, wanted: LoadRequest) {
         let path = self.object_path(group, object);
         // A block that covers only a gap in the offsets is empty, but stores reject an empty range.
         let range = range.start..range.end.max(range.start + 1);
-        self.ask_store(StoreOwner::Load(Load(wanted)), StoreRequest::Get(path, range));
+        self.send_to_store(StoreOwner::Load(Load(wanted)), StoreRequest::Get(path, range));
     }
 
     /// Handles the result of a load.
     pub(crate) fn loaded(&mut self, load: Load, result: Result<StoreResponse, StoreError>) {
         let now_ms = self.now.mono_ms;
         let group = match &load.0 {
-            Wanted::Footer(key, _) | Wanted::Blocks { first: key, .. } => key.group,
+            LoadRequest::Footer(key, _) | LoadRequest::Blocks { first: key, .. } => key.group,
         };
         let data = self.data_of(group, result);
         match load.0 {
-            Wanted::Footer(key, object) => {
+            LoadRequest::Footer(key, object) => {
                 let content =
                     data.map_or_else(Content::Failed, |data| match Footer::decode(&data, &object) {
                         Ok(footer) => Content::Footer(Arc::new(footer)),
@@ -99,7 +100,7 @@ impl ShardContext {
                     });
                 self.remote.cache.end_load(key, content, now_ms);
             }
-            Wanted::Blocks { first, footer, blocks, is_read_ahead } => {
+            LoadRequest::Blocks { first, footer, blocks, is_read_ahead } => {
                 let (mut rest, is_single) = (data, blocks.len() == 1);
                 for number in blocks {
                     let block = &footer.blocks[number];

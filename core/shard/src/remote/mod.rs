@@ -177,7 +177,7 @@ impl Remote {
 
 impl ShardContext {
     /// Sends a request to the store. The result comes back as an event.
-    pub(crate) fn ask_store(&mut self, owner: StoreOwner, request: StoreRequest) {
+    pub(crate) fn send_to_store(&mut self, owner: StoreOwner, request: StoreRequest) {
         let id = JobId(self.number());
         let put_bytes = match &request {
             StoreRequest::Put(_, body) => body.iter().map(|part| part.len() as u64).sum(),

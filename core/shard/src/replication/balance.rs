@@ -6,7 +6,7 @@
 //! concurrently.
 //!
 //! Invariants: leadership moves only to a preferred replica that has caught up, and whose node has been up
-//! for [`SETTLE_MS`]. If leadership returns to this replica soon after a transfer, the wait before the next
+//! for [`LEADER_MIN_MS`]. If leadership returns to this replica soon after a transfer, the wait before the next
 //! transfer doubles, so that leadership does not flap.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -29,7 +29,7 @@ const BUSY_STEP_MS: u64 = 10;
 
 /// Minimum time that a leader keeps a partition before transferring it. The target node must also have been
 /// up for this long.
-const SETTLE_MS: u64 = 5_000;
+const LEADER_MIN_MS: u64 = 5_000;
 
 /// A follower counts as caught up if it had the whole log at most this long ago. ISR membership is not
 /// enough, because it allows a lag of 30 seconds. A transfer to a follower with such a lag would block
@@ -61,7 +61,7 @@ pub(super) struct Balance {
     attempts: BTreeMap<RaftGroupId, Attempt>,
     /// Partitions that the current check has yet to examine.
     to_check: Vec<RaftGroupId>,
-    under_way: BTreeSet<RaftGroupId>,
+    in_progress: BTreeSet<RaftGroupId>,
     next_check_ms: u64,
     /// Number of transfers because of an impairment.
     given_up: usize,
@@ -97,7 +97,7 @@ impl Replication {
     /// Returns the node of the preferred replica, if this shard leads the partition and the preferred replica
     /// is on another node.
     fn preferred_elsewhere(&self, context: &ShardContext, group: RaftGroupId) -> Option<NodeId> {
-        context.led(group).ok()?;
+        context.leader_partition(group).ok()?;
         self.preferred(context, group).filter(|node| *node != context.node)
     }
 
@@ -122,8 +122,8 @@ impl Replication {
         let is_transferring = |group: &RaftGroupId| {
             matches!(context.driver.may_propose(*group, 0), Err(ProposeError::Transferring))
         };
-        balance.under_way.retain(is_transferring);
-        while self.balance.under_way.len() < TRANSFERS_MAX
+        balance.in_progress.retain(is_transferring);
+        while self.balance.in_progress.len() < TRANSFERS_MAX
             && (impairment.is_some() || !context.driver.is_overloaded())
             && let Some(group) = self.balance.to_check.pop()
         {
@@ -164,7 +164,7 @@ impl Replication {
             (fitness_of(member.peer).map(|fitness| fitness.impairment), std::cmp::Reverse(member.matched))
         });
         if best.is_some_and(|member| context.driver.transfer_leader(group, member.peer)) {
-            self.balance.under_way.insert(group);
+            self.balance.in_progress.insert(group);
         }
     }
 
@@ -182,7 +182,7 @@ impl Replication {
         let last = self.balance.attempts.get(&group).filter(|last| since_ms < last.at_ms + FLAP_MS);
         let failures = last.map_or(0, |last| (last.failures + 1).min(DOUBLINGS_MAX));
         let from_ms = since_ms.max(up_ms).max(last.map_or(0, |last| last.at_ms));
-        if now_ms < from_ms + (SETTLE_MS << failures)
+        if now_ms < from_ms + (LEADER_MIN_MS << failures)
             || context.fitness.of(node) != NodeFitness::default()
             || now_ms < context.partitions[&group].keeps_leadership_until_ms
         {
@@ -202,7 +202,7 @@ impl Replication {
         if has_caught_up && context.driver.transfer_leader(group, peer) {
             tracing::debug!(group = group.0, to = node.0, "returning leadership to the preferred replica");
             self.balance.attempts.insert(group, Attempt { at_ms: now_ms, failures });
-            self.balance.under_way.insert(group);
+            self.balance.in_progress.insert(group);
         }
     }
 }

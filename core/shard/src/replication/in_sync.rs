@@ -24,7 +24,7 @@ use crate::message::LeaderEvent;
 use crate::partition::in_sync::{Follower, InSync};
 
 /// Interval at which Raft groups with a lagging follower are rechecked.
-const LOOK_EVERY_MS: u64 = 100;
+const CHECK_EVERY_MS: u64 = 100;
 
 /// The lag that is allowed while a follower's node is unreachable, like the session timeout of a Kafka broker.
 const UNREACHABLE_MS: u64 = 6_000;
@@ -71,7 +71,7 @@ impl Replication {
 
     fn time_in_sync(&mut self, context: &mut ShardContext) {
         if !std::mem::replace(&mut self.in_sync.is_timed, true) {
-            context.set_timer(context.now.mono_ms + LOOK_EVERY_MS, Timer::InSync);
+            context.set_timer(context.now.mono_ms + CHECK_EVERY_MS, Timer::InSync);
         }
     }
 
@@ -103,8 +103,8 @@ impl Replication {
         let (now_ms, own) = (context.now.mono_ms, context.node);
         let Some(partition) = context.partitions.get_mut(&group) else { return };
         let nodes_up = &context.nodes_up;
-        let placed = &partition.members;
-        let node_of = |peer| placed.iter().find(|member| member.peer == peer).map(|member| member.node);
+        let assigned = &partition.members;
+        let node_of = |peer| assigned.iter().find(|member| member.peer == peer).map(|member| member.node);
         let in_sync = &mut partition.in_sync;
         in_sync.followers.retain(|peer, _| members.iter().any(|member| member.peer == *peer));
         let mut lags = false;
@@ -114,7 +114,7 @@ impl Replication {
             let follower = in_sync.followers.entry(member.peer).or_default();
             let is_reached = node.is_some_and(|node| node == own || nodes_up.contains(&node));
             if is_reached {
-                follower.look(member.matched, end, now_ms);
+                follower.update(member.matched, end, now_ms);
             }
             if member.matched < end
                 && node.is_some_and(|node| node != own && context.fitness.hangs_alone(node))
@@ -130,13 +130,13 @@ impl Replication {
                 peers.insert(member.peer);
             }
         }
-        let nodes = placed.iter().filter(|member| peers.contains(&member.peer)).map(|member| member.node);
+        let nodes = assigned.iter().filter(|member| peers.contains(&member.peer)).map(|member| member.node);
         let nodes: Arc<[NodeId]> = nodes.collect();
         let has_changed = nodes != in_sync.nodes;
         in_sync.nodes = nodes;
         in_sync.voter_count = members.iter().filter(|member| member.is_voter).count();
         if has_changed {
-            self.tell_in_sync(context, group);
+            self.report_in_sync(context, group);
             context.changed.progressed.insert(group);
         }
         if lags {
@@ -145,7 +145,7 @@ impl Replication {
         self.throttle_members(context, group);
     }
 
-    fn tell_in_sync(&mut self, context: &mut ShardContext, group: RaftGroupId) {
+    fn report_in_sync(&mut self, context: &mut ShardContext, group: RaftGroupId) {
         let (Some(partition), Some(Leadership::Leader { term })) =
             (context.partitions.get(&group), context.driver.leadership(group))
         else {

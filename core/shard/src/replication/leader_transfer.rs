@@ -26,14 +26,14 @@ pub(super) const TRANSFERS_MAX: usize = 128;
 const STOP_MS: u64 = 2_000;
 
 /// Interval at which a shutdown checks its transfers.
-const STOP_LOOK_MS: u64 = 5;
+const STOP_CHECK_MS: u64 = 5;
 
 /// Timeout of a requested transfer: two election timeouts.
-const ASKED_MS: u64 = 1_200;
+const TRANSFER_TIMEOUT_MS: u64 = 1_200;
 
 /// A requested transfer in progress.
 #[derive(Clone, Copy, Debug)]
-struct Asked {
+struct RequestedTransfer {
     call: Call,
     group: RaftGroupId,
     to: PeerId,
@@ -43,7 +43,7 @@ struct Asked {
 /// The leadership transfers in progress.
 #[derive(Debug, Default)]
 pub struct LeaderTransfers {
-    asked: Vec<Asked>,
+    requested: Vec<RequestedTransfer>,
     /// The time at which a shutdown stops waiting for transfers.
     stop_deadline_ms: u64,
 }
@@ -58,13 +58,13 @@ impl Replication {
     ) {
         self.balance_leadership_changed(context, group, leadership);
         if let Leadership::Follower { leader, .. } = leadership {
-            let (done, rest) = std::mem::take(&mut self.transfers.asked)
+            let (done, rest) = std::mem::take(&mut self.transfers.requested)
                 .into_iter()
-                .partition::<Vec<_>, _>(|asked| asked.group == group);
-            self.transfers.asked = rest;
-            for asked in done {
-                let result = if asked.to == leader { Ok(()) } else { Err(ErrorCode::NotLeaderOrFollower) };
-                context.reply(asked.call, Reply::Transferred(result));
+                .partition::<Vec<_>, _>(|pending| pending.group == group);
+            self.transfers.requested = rest;
+            for pending in done {
+                let result = if pending.to == leader { Ok(()) } else { Err(ErrorCode::NotLeaderOrFollower) };
+                context.reply(pending.call, Reply::Transferred(result));
             }
         }
     }
@@ -73,7 +73,7 @@ impl Replication {
 
     /// Transfers a Raft group's leadership to a node, or to its preferred replica. Replies when the target
     /// has become leader.
-    pub(crate) fn transfer_asked(
+    pub(crate) fn request_transfer(
         &mut self,
         context: &mut ShardContext,
         call: Call,
@@ -81,17 +81,17 @@ impl Replication {
         to: Option<NodeId>,
         is_full: bool,
     ) {
-        match self.begin_asked(context, group, to, is_full) {
+        match self.begin_requested_transfer(context, group, to, is_full) {
             Ok(to) => {
-                let deadline_ms = context.now.mono_ms + context.limits.timing.scaled(ASKED_MS);
-                self.transfers.asked.push(Asked { call, group, to, deadline_ms });
+                let deadline_ms = context.now.mono_ms + context.limits.timing.scaled(TRANSFER_TIMEOUT_MS);
+                self.transfers.requested.push(RequestedTransfer { call, group, to, deadline_ms });
                 context.set_timer(deadline_ms, Timer::Transfers);
             }
             Err(code) => context.reply(call, Reply::Transferred(Err(code))),
         }
     }
 
-    fn begin_asked(
+    fn begin_requested_transfer(
         &self,
         context: &mut ShardContext,
         group: RaftGroupId,
@@ -109,8 +109,8 @@ impl Replication {
         }
         let successor = self.successors(context, group).into_iter().find(|(successor, _)| *successor == node);
         let (_, peer) = successor.ok_or(ErrorCode::PreferredLeaderNotAvailable)?;
-        let is_under_way = context.driver.transfer_leader(group, peer);
-        is_under_way.then_some(peer).ok_or(ErrorCode::PreferredLeaderNotAvailable)
+        let is_in_progress = context.driver.transfer_leader(group, peer);
+        is_in_progress.then_some(peer).ok_or(ErrorCode::PreferredLeaderNotAvailable)
     }
 
     /// Returns the preferred replica: the first one in the target assignment.
@@ -134,9 +134,9 @@ impl Replication {
         let voters = context.driver.progress(group).into_iter().filter(|member| member.is_voter);
         let mut successors: Vec<_> = voters
             .filter_map(|member| {
-                let place = partition.members.iter().position(|placed| placed.peer == member.peer)?;
-                let node = partition.members[place].node;
-                may(node).then_some((std::cmp::Reverse(member.matched), place, node, member.peer))
+                let index = partition.members.iter().position(|assigned| assigned.peer == member.peer)?;
+                let node = partition.members[index].node;
+                may(node).then_some((std::cmp::Reverse(member.matched), index, node, member.peer))
             })
             .collect();
         successors.sort_unstable();
@@ -161,12 +161,12 @@ impl Replication {
     /// Fails the transfer requests that have timed out.
     pub(crate) fn transfers_due(&mut self, context: &mut ShardContext) {
         let now_ms = context.now.mono_ms;
-        let (late, rest) = std::mem::take(&mut self.transfers.asked)
+        let (late, rest) = std::mem::take(&mut self.transfers.requested)
             .into_iter()
-            .partition::<Vec<_>, _>(|asked| asked.deadline_ms <= now_ms);
-        self.transfers.asked = rest;
-        for asked in late {
-            context.reply(asked.call, Reply::Transferred(Err(ErrorCode::PreferredLeaderNotAvailable)));
+            .partition::<Vec<_>, _>(|pending| pending.deadline_ms <= now_ms);
+        self.transfers.requested = rest;
+        for pending in late {
+            context.reply(pending.call, Reply::Transferred(Err(ErrorCode::PreferredLeaderNotAvailable)));
         }
     }
 
@@ -209,15 +209,15 @@ impl Replication {
         if led.len() > 1 {
             led.retain(|group| *group != RaftGroupId::METADATA);
         }
-        let (under_way, rest): (Vec<_>, Vec<_>) = led.into_iter().partition(|group| {
+        let (in_progress, rest): (Vec<_>, Vec<_>) = led.into_iter().partition(|group| {
             matches!(context.driver.may_propose(*group, 0), Err(ProposeError::Transferring))
         });
-        for group in rest.into_iter().take(TRANSFERS_MAX.saturating_sub(under_way.len())) {
+        for group in rest.into_iter().take(TRANSFERS_MAX.saturating_sub(in_progress.len())) {
             if let Some((_, successor)) = self.successors(context, group).first().copied() {
                 context.driver.transfer_leader(group, successor);
             }
         }
-        context.set_timer(context.now.mono_ms + STOP_LOOK_MS, Timer::Transfers);
+        context.set_timer(context.now.mono_ms + STOP_CHECK_MS, Timer::Transfers);
         false
     }
 }

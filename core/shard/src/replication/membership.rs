@@ -38,10 +38,10 @@ const DRIVE_EVERY_MS: u64 = 50;
 
 /// Interval between rounds while no reassignment makes progress, for example because a learner is catching up
 /// or a node is unreachable.
-const LOOK_EVERY_MS: u64 = 200;
+const CHECK_EVERY_MS: u64 = 200;
 
 /// Maximum number of learners that catch up concurrently across the Raft groups of one shard.
-const FILLING_MAX: usize = 4;
+const CATCHING_UP_MAX: usize = 4;
 
 /// Timeout of a request for a new peer id.
 const RENEWAL_MS: u32 = 5_000;
@@ -51,16 +51,16 @@ const RENEWAL_EVERY_MS: u64 = 5_000;
 const RENEWALS_MAX: usize = 64;
 
 /// Interval at which a completed reassignment is reported to the controller again.
-const TELL_EVERY_MS: u64 = 2_000;
+const REPORT_EVERY_MS: u64 = 2_000;
 
 /// A request for the controller, and its timeout in milliseconds.
-pub(crate) type ControllerAsk = (ControllerRequest, u32);
+pub(crate) type TimedRequest = (ControllerRequest, u32);
 
 /// One round over the Raft groups that are being reassigned.
 pub(crate) struct Round {
     groups: BTreeSet<RaftGroupId>,
     /// Number of learners that are catching up.
-    filling: usize,
+    catching_up: usize,
     /// Whether any Raft group's members changed in this round.
     made_progress: bool,
 }
@@ -104,10 +104,10 @@ pub struct Membership {
     /// Raft groups led by this shard that are being reassigned.
     groups: BTreeSet<RaftGroupId>,
     /// When the last request about each Raft group was sent to the controller.
-    told_ms: BTreeMap<RaftGroupId, u64>,
+    reported_ms: BTreeMap<RaftGroupId, u64>,
     is_timed: bool,
     /// The request to send to the controller next.
-    ask: Option<ControllerAsk>,
+    request: Option<TimedRequest>,
     /// When new peer ids for corrupt replicas may be requested again.
     renewal_at_ms: u64,
 }
@@ -118,7 +118,7 @@ impl Replication {
         let leads = matches!(context.driver.leadership(group), Some(Leadership::Leader { .. }));
         if !leads || self.reassignment(context, group).is_none() {
             self.membership.groups.remove(&group);
-            self.membership.told_ms.remove(&group);
+            self.membership.reported_ms.remove(&group);
             return;
         }
         self.membership.groups.insert(group);
@@ -152,8 +152,8 @@ impl Replication {
     pub(crate) fn begin_round(&mut self, context: &ShardContext) -> Round {
         self.membership.is_timed = false;
         let groups = self.membership.groups.clone();
-        let filling = groups.iter().map(|group| self.filling(context, *group)).sum();
-        Round { groups, filling, made_progress: false }
+        let filling = groups.iter().map(|group| self.catching_up(context, *group)).sum();
+        Round { groups, catching_up: filling, made_progress: false }
     }
 
     /// Takes the next reassignment step for the remaining Raft groups of the round. Returns early with a
@@ -163,18 +163,18 @@ impl Replication {
         &mut self,
         context: &mut ShardContext,
         round: &mut Round,
-    ) -> Option<ControllerAsk> {
+    ) -> Option<TimedRequest> {
         while let Some(group) = round.groups.pop_first() {
             match self.reassignment(context, group) {
                 Some(target) => self.drive_group(context, group, &target, round),
                 None => self.drive_membership(context, group),
             }
-            if let Some(ask) = self.membership.ask.take() {
-                return Some(ask);
+            if let Some(request) = self.membership.request.take() {
+                return Some(request);
             }
         }
         if !self.membership.groups.is_empty() {
-            self.time_membership(context, if round.made_progress { DRIVE_EVERY_MS } else { LOOK_EVERY_MS });
+            self.time_membership(context, if round.made_progress { DRIVE_EVERY_MS } else { CHECK_EVERY_MS });
         }
         None
     }
@@ -183,17 +183,17 @@ impl Replication {
     /// only to partitions that have a healthy leader, because a new id cannot be undone (rule 37).
     /// A replica that lost part of its log must neither vote nor
     /// acknowledge under its old id (core/docs/safety.md, rule 8).
-    pub(crate) fn renew_damaged(&mut self, context: &ShardContext) -> Vec<ControllerAsk> {
+    pub(crate) fn renew_corrupt(&mut self, context: &ShardContext) -> Vec<TimedRequest> {
         let now_ms = context.now.mono_ms;
         let has_leader = |group: &RaftGroupId| {
             let leader = context
-                .damaged
+                .corrupt
                 .get(group)
-                .map(|damaged| damaged.leader)
+                .map(|corrupt| corrupt.leader)
                 .or_else(|| context.lost_files.get(group)?.leader);
             leader.is_some_and(|leader| leader.has_quorum(context) || is_planted(Bug::UnopenedReplicaDeleted))
         };
-        if !context.damaged.keys().chain(context.lost_files.keys()).any(has_leader)
+        if !context.corrupt.keys().chain(context.lost_files.keys()).any(has_leader)
             || now_ms < self.membership.renewal_at_ms
         {
             return Vec::new();
@@ -221,7 +221,7 @@ impl Replication {
 
     /// Returns the number of a Raft group's learners that are catching up. A learner on an unreachable node
     /// is not counted, because it costs nothing and must not delay others.
-    fn filling(&self, context: &ShardContext, group: RaftGroupId) -> usize {
+    fn catching_up(&self, context: &ShardContext, group: RaftGroupId) -> usize {
         let Some(configuration) = context.driver.configuration(group) else { return 0 };
         let learners = configuration.get_learners().iter().copied().map(PeerId);
         learners.filter(|learner| context.reachable(group, *learner).is_some()).count()
@@ -247,7 +247,9 @@ impl Replication {
             own: state.peer,
             replaced: &partition.gone,
             is_caught_up: |peer| context.driver.is_caught_up(group, peer),
-            may_be_filled: |peer| round.filling < FILLING_MAX && context.reachable(group, peer).is_some(),
+            may_be_filled: |peer| {
+                round.catching_up < CATCHING_UP_MAX && context.reachable(group, peer).is_some()
+            },
         };
         let is_to_change = context.placement(group).is_some_and(PartitionView::is_reassigning);
         match next_step(configuration, &peers, &members) {
@@ -262,7 +264,7 @@ impl Replication {
             // decides which. In the first case the replica restarts under a new peer id, through an ordinary
             // reassignment.
             Step::Change(MemberChange::AddLearner(peer)) if !is_to_change => {
-                self.ask_for_return(context, group, peer)
+                self.request_return(context, group, peer)
             }
             // A membership change for an earlier assignment is still pending. Wait for it, because it may add
             // a member that must then be removed.
@@ -270,7 +272,7 @@ impl Replication {
             Step::Change(change) => match context.driver.change_member(group, change) {
                 Ok(_) => {
                     tracing::info!(group = group.0, ?change, "changing the replicas of a partition");
-                    round.filling += usize::from(matches!(change, MemberChange::AddLearner(_)));
+                    round.catching_up += usize::from(matches!(change, MemberChange::AddLearner(_)));
                     round.made_progress = true;
                 }
                 Err(ProposeError::NotLeader) => self.drive_membership(context, group),
@@ -278,35 +280,35 @@ impl Replication {
                     tracing::debug!(group = group.0, ?change, %error, "the replicas of a partition cannot be changed now")
                 }
             },
-            Step::Reached => self.tell_reached(context, group, target),
+            Step::Reached => self.report_reached(context, group, target),
         }
     }
 
     /// Rate-limits controller requests about a Raft group. Returns whether one may be sent now.
-    fn may_tell(&mut self, context: &mut ShardContext, group: RaftGroupId) -> bool {
+    fn may_report(&mut self, context: &mut ShardContext, group: RaftGroupId) -> bool {
         let now_ms = context.now.mono_ms;
-        let told_ms = self.membership.told_ms.get(&group);
-        let may = told_ms.is_none_or(|at_ms| now_ms >= at_ms + TELL_EVERY_MS);
+        let reported_ms = self.membership.reported_ms.get(&group);
+        let may = reported_ms.is_none_or(|at_ms| now_ms >= at_ms + REPORT_EVERY_MS);
         if may {
-            self.membership.told_ms.insert(group, now_ms);
+            self.membership.reported_ms.insert(group, now_ms);
         }
         may
     }
 
-    fn ask_for_return(&mut self, context: &mut ShardContext, group: RaftGroupId, peer: PeerId) {
+    fn request_return(&mut self, context: &mut ShardContext, group: RaftGroupId, peer: PeerId) {
         let Some(node) = context.node_of(group, peer) else { return };
         let Some(name) = context.partitions.get(&group).map(|partition| partition.name.clone()) else {
             return;
         };
-        if self.may_tell(context, group) {
+        if self.may_report(context, group) {
             let (topic, partition, replica) = (name.topic_id, name.index, Replica { node, peer });
             let request = ControllerRequest::RenewReplica { topic, partition, replica };
-            self.membership.ask = Some((request, RENEWAL_MS));
+            self.membership.request = Some((request, RENEWAL_MS));
         }
     }
 
-    fn tell_reached(&mut self, context: &mut ShardContext, group: RaftGroupId, target: &[Replica]) {
-        if !self.may_tell(context, group) {
+    fn report_reached(&mut self, context: &mut ShardContext, group: RaftGroupId, target: &[Replica]) {
+        if !self.may_report(context, group) {
             return;
         }
         // A replica that joins later starts with these members as its configuration, and skips the
@@ -317,7 +319,7 @@ impl Replication {
         let (topic, partition) = (name.topic_id, name.index);
         let reached = Reached { replicas: target.to_vec(), index, going };
         let request = ControllerRequest::CompletePlacement { topic, partition, reached };
-        let timeout_ms = u32::try_from(TELL_EVERY_MS).unwrap_or(u32::MAX);
-        self.membership.ask = Some((request, timeout_ms));
+        let timeout_ms = u32::try_from(REPORT_EVERY_MS).unwrap_or(u32::MAX);
+        self.membership.request = Some((request, timeout_ms));
     }
 }

@@ -62,10 +62,10 @@ impl Replication {
                 "dropped a Raft message from a node that does not host the sending replica"
             );
         }
-        context.follower_heard(group);
+        context.on_follower_response(group);
         let commit = (message.get_msg_type() == MessageType::MsgHeartbeat).then_some(message.commit);
-        let damaged = context.damaged.get_mut(&group).map(|damaged| &mut damaged.leader);
-        if let Some(leader) = damaged.or_else(|| context.lost_files.get_mut(&group)?.leader.as_mut()) {
+        let corrupt = context.corrupt.get_mut(&group).map(|corrupt| &mut corrupt.leader);
+        if let Some(leader) = corrupt.or_else(|| context.lost_files.get_mut(&group)?.leader.as_mut()) {
             let interval_ms = context.limits.timing.election_timeout_ms / 2;
             if commit.is_some() && leader.heartbeat(message.term, context.now.mono_ms, interval_ms) {
                 context.report_corrupt(from, group);
@@ -76,12 +76,12 @@ impl Replication {
             RaftGroupId::METADATA => context.driver.step(peer, group, message),
             _ => {
                 let throttled = self.takes_throttled(context, group, &message);
-                let room = match throttled {
+                let capacity = match throttled {
                     Some(false) => Room { bytes: 0, takes_one: false },
-                    _ => room_for(context, &message),
+                    _ => capacity_for(context, &message),
                 };
                 let before = context.driver.taken_bytes();
-                let taken = context.driver.step_within(peer, group, message, room);
+                let taken = context.driver.step_within(peer, group, message, capacity);
                 context.space.take((context.driver.taken_bytes() - before) as u64);
                 if throttled.is_some() {
                     context.driver.hold_leader(group, true);
@@ -89,7 +89,7 @@ impl Replication {
                 taken
             }
         };
-        self.throttled_heard(context, group, peer);
+        self.on_throttled_response(context, group, peer);
         if let (Err(StepError::PastEnd), Some(commit)) = (taken, commit) {
             report_outdated(context, from, group, commit);
         }
@@ -151,7 +151,7 @@ impl Replication {
 
     /// Handles a node becoming unreachable. The Raft groups that it led hold elections, with the replicas
     /// campaigning in staggered order.
-    pub(crate) fn node_down(&mut self, context: &mut ShardContext, node: NodeId, refused: bool) {
+    pub(crate) fn node_down(&mut self, context: &mut ShardContext, node: NodeId, rejected: bool) {
         for (group, _) in context.replicas_on(node) {
             // Refresh the ISR before marking the node as down. Quiescent Raft groups are not checked
             // regularly, so this records that their replicas on that node were caught up until now.
@@ -164,8 +164,8 @@ impl Replication {
             let Some(partition) = context.partitions.get(&group) else { continue };
             let others = partition.members.iter().filter(|member| member.node != node);
             let rank = others.take_while(|member| member.node != context.node).count();
-            context.driver.peer_lost(group, peer, rank, refused);
-            match refused {
+            context.driver.peer_lost(group, peer, rank, rejected);
+            match rejected {
                 true => self.out_of_sync(context, group, peer),
                 false => self.watch_in_sync(context, group),
             }
@@ -223,13 +223,13 @@ impl Replication {
 
 /// Returns how much of an append may be accepted. Entries that are not batches, such as those that move the
 /// log start, are accepted even if disk space is low.
-fn room_for(context: &ShardContext, message: &Message) -> Room {
-    let room = context.follower_capacity(message_bytes(message));
+fn capacity_for(context: &ShardContext, message: &Message) -> Room {
+    let capacity = context.follower_capacity(message_bytes(message));
     if !context.space.is_low() {
-        return room;
+        return capacity;
     }
     let small = message.entries.iter().take_while(|entry| entry.data.len() < BATCH_HEADER);
-    Room { bytes: room.bytes.max(small.map(|entry| entry_bytes(entry) as u64).sum()), ..room }
+    Room { bytes: capacity.bytes.max(small.map(|entry| entry_bytes(entry) as u64).sum()), ..capacity }
 }
 
 /// Reports that the data directory is an outdated copy (core/docs/safety.md, rule 8). The commit index in a
@@ -272,9 +272,9 @@ fn is_replica_on(context: &mut ShardContext, group: RaftGroupId, peer: PeerId, n
 /// Returns the assigned replicas that have a newer replica on the same node. Peer ids only increase and a
 /// node has one data directory, so the older replica was lost with the node's previous directory or log
 /// (core/docs/safety.md, rule 8).
-pub(crate) fn replaced_replicas(placed: &[Replica]) -> Vec<PeerId> {
+pub(crate) fn replaced_replicas(assigned: &[Replica]) -> Vec<PeerId> {
     let is_newer = |other: &Replica, one: &Replica| other.node == one.node && other.peer > one.peer;
-    let gone = placed.iter().filter(|one| placed.iter().any(|other| is_newer(other, one)));
+    let gone = assigned.iter().filter(|one| assigned.iter().any(|other| is_newer(other, one)));
     gone.map(|replica| replica.peer).collect()
 }
 
@@ -290,9 +290,9 @@ mod tests {
     #[test]
     fn a_replica_is_gone_when_its_node_has_a_newer_one() {
         let on = |peer, node| Replica { node: NodeId(node), peer: PeerId(peer) };
-        let placed = [on(1, 1), on(2, 2), on(4, 3), on(3, 3), on(9, 7)];
+        let assigned = [on(1, 1), on(2, 2), on(4, 3), on(3, 3), on(9, 7)];
         assert_eq!(
-            replaced_replicas(&placed),
+            replaced_replicas(&assigned),
             [PeerId(3)],
             "only peer 3 has a newer replica on its own node; peer 9 is on another node"
         );

@@ -154,7 +154,7 @@ impl Replication {
         for peer in throttled.iter().filter(|peer| !known.contains(peer)) {
             self.throttle.members.insert((group, *peer), ThrottledMember::default());
             context.driver.set_paced(group, *peer, true);
-            self.throttled_heard(context, group, *peer);
+            self.on_throttled_response(context, group, *peer);
         }
     }
 
@@ -200,7 +200,12 @@ impl Replication {
     }
 
     /// Handles a response from a member of a Raft group that this shard leads.
-    pub(crate) fn throttled_heard(&mut self, context: &mut ShardContext, group: RaftGroupId, peer: PeerId) {
+    pub(crate) fn on_throttled_response(
+        &mut self,
+        context: &mut ShardContext,
+        group: RaftGroupId,
+        peer: PeerId,
+    ) {
         let Some(feeding) = self.throttle.members.get_mut(&(group, peer)) else { return };
         if !feeding.is_queued && context.driver.is_hungry(group, peer) {
             feeding.is_queued = true;

@@ -36,7 +36,7 @@ const RUNS_MAX: usize = 2_000;
 /// Pause before a failed write is repeated.
 const AGAIN_MS: u64 = 500;
 /// Pause of a window that waits for other windows or for a read.
-const TURN_MS: u64 = 20;
+const PAUSE_MS: u64 = 20;
 /// Timeout of a write at the dead-letter topic's leader.
 pub(crate) const WRITE_MS: u32 = 5_000;
 /// Number of failed file reads after which records are written without their keys and values.
@@ -99,7 +99,7 @@ impl SharedPartition {
         &mut self,
         context: &mut ShardContext,
         writers: &mut Writers,
-        figures: &mut ShareFigures,
+        stats: &mut ShareFigures,
     ) {
         let now_ms = context.now.mono_ms;
         if matches!(self.outbox.stage, Stage::Sent { .. }) && self.outbox.again_ms <= now_ms {
@@ -126,10 +126,10 @@ impl SharedPartition {
         let snapshot = context.snapshot.clone();
         let Some(settings) = &snapshot.groups.settings(&self.key.group).dead_letters else { return };
         let topic = snapshot.topic(&settings.topic);
-        if let Some(why) = obstacle(settings, topic.map(|topic| &**topic)) {
-            return self.give_up(context, i64::MAX, &why, figures);
+        if let Some(reason) = blocked_reason(settings, topic.map(|topic| &**topic)) {
+            return self.give_up(context, i64::MAX, &reason, stats);
         }
-        self.outbox.again_ms = now_ms + TURN_MS;
+        self.outbox.again_ms = now_ms + PAUSE_MS;
         let Some(topic) = topic else {
             self.retry_later(context, "it cannot be created; create it with `chronik-server topic create`");
             return writers.create_topic(context, &settings.topic);
@@ -199,7 +199,7 @@ impl SharedPartition {
         let snapshot = context.snapshot.clone();
         // The group's configs may have changed while the batch was built.
         let Some(settings) = &snapshot.groups.settings(&self.key.group).dead_letters else { return };
-        let is_allowed = |topic: &&Arc<TopicView>| obstacle(settings, Some(topic)).is_none();
+        let is_allowed = |topic: &&Arc<TopicView>| blocked_reason(settings, Some(topic)).is_none();
         let Some(topic) = snapshot.topic(&settings.topic).filter(is_allowed) else { return };
         let view = &topic.partitions[self.key.partition.unsigned_abs() as usize % topic.partitions.len()];
         let Some(node) = context.reachable_leader(view) else {
@@ -215,55 +215,56 @@ impl SharedPartition {
         };
         self.outbox.stage = Stage::Sent { number: message.number, end: letters.end };
         self.outbox.again_ms = context.now.mono_ms + u64::from(WRITE_MS) + AGAIN_MS;
-        context.tell(node, PeerMessage::Share { group: view.group, message });
+        context.send_to_node(node, PeerMessage::Share { group: view.group, message });
     }
 
     /// Handles the response of the dead-letter partition's leader.
-    pub(crate) fn letters_answered(
+    pub(crate) fn on_dead_letters_response(
         &mut self,
         context: &ShardContext,
-        answer: &ShareMessage,
-        figures: &mut ShareFigures,
+        response: &ShareMessage,
+        stats: &mut ShareFigures,
     ) {
         let Stage::Sent { number, end } = self.outbox.stage else { return };
-        if number != answer.number {
+        if number != response.number {
             return;
         }
         (self.outbox.stage, self.outbox.again_ms) = (Stage::Idle, 0);
-        match answer.code() {
-            ErrorCode::None => figures.dead_letters += self.archive_chosen(end),
+        match response.code() {
+            ErrorCode::None => stats.dead_letters += self.archive_chosen(end),
             error if error.retriable() && !is_planted(Bug::DeadLetterNotRepeated) => {
                 self.retry_later(context, error.name());
             }
-            error => {
-                self.give_up(context, end, &format!("the topic responds with {}", error.name()), figures)
-            }
+            error => self.give_up(context, end, &format!("the topic responds with {}", error.name()), stats),
         }
     }
 
     /// Archives the chosen records below `end` without dead letters, as Kafka does.
-    fn give_up(&mut self, context: &ShardContext, end: i64, why: &str, figures: &mut ShareFigures) {
+    fn give_up(&mut self, context: &ShardContext, end: i64, reason: &str, stats: &mut ShareFigures) {
         let records = self.archive_chosen(end);
-        figures.dead_letters_dropped += records;
+        stats.dead_letters_dropped += records;
         self.outbox.again_ms = context.now.mono_ms + 1;
         if self.may_warn(context) {
             let group = &*self.key.group;
             tracing::warn!(
                 group,
                 records,
-                "records were archived without reaching the dead-letter topic: {why}"
+                "records were archived without reaching the dead-letter topic: {reason}"
             );
         }
     }
 
     /// Pauses after a temporary failure, and warns if the failures persist.
-    fn retry_later(&mut self, context: &ShardContext, why: &str) {
+    fn retry_later(&mut self, context: &ShardContext, reason: &str) {
         let now_ms = context.now.mono_ms;
         (self.outbox.stage, self.outbox.again_ms) = (Stage::Idle, now_ms + AGAIN_MS);
         if *self.outbox.failing_since_ms.get_or_insert(now_ms) + WARN_AFTER_MS <= now_ms
             && self.may_warn(context)
         {
-            tracing::warn!(group = &*self.key.group, "records are waiting for the dead-letter topic: {why}");
+            tracing::warn!(
+                group = &*self.key.group,
+                "records are waiting for the dead-letter topic: {reason}"
+            );
         }
     }
 
@@ -295,7 +296,7 @@ impl SharedPartition {
 
 /// Returns the reason why the group may not write to its dead-letter topic. Users of a group need no ACL on
 /// that topic, so the topic itself must allow it.
-fn obstacle(settings: &DeadLetterSettings, topic: Option<&TopicView>) -> Option<String> {
+fn blocked_reason(settings: &DeadLetterSettings, topic: Option<&TopicView>) -> Option<String> {
     let DeadLetterSettings { topic: name, prefix, .. } = settings;
     match topic {
         _ if !name.starts_with(prefix) => {
@@ -317,7 +318,7 @@ impl Writers {
         if context.now.mono_ms < self.creates_from_ms {
             return;
         }
-        self.creates_from_ms = context.now.mono_ms + TURN_MS;
+        self.creates_from_ms = context.now.mono_ms + PAUSE_MS;
         let configs =
             [("errors.deadletterqueue.group.enable", "true"), ("message.timestamp.type", "CreateTime")];
         let configs = configs.map(|(name, value)| {

@@ -55,7 +55,7 @@ pub(super) struct ShareLeaders {
     /// Windows that cache a chunk read from files, most recent last.
     with_piece: VecDeque<u64>,
     writers: Writers,
-    figures: ShareFigures,
+    stats: ShareFigures,
 }
 
 impl ShareLeaders {
@@ -121,31 +121,33 @@ impl ShareLeaders {
             }
             shared.catch_up(context);
             // ORDER: before the fetches, which would discard a chunk that was read for the dead letters.
-            shared.post_letters(context, &mut self.writers, &mut self.figures);
+            shared.post_letters(context, &mut self.writers, &mut self.stats);
             for request in shared.waiting.clone() {
                 let has_records = self.partitions[&number].next_offset(context).is_some();
                 self.proceed(context, request, has_records);
             }
             let Some(shared) = self.partitions.get_mut(&number) else { continue };
-            self.figures.exhausted +=
+            self.stats.exhausted +=
                 shared.window.as_mut().map_or(0, |window| std::mem::take(&mut window.exhausted_count));
             shared.store(context);
         }
     }
 
     /// Handles a share coordinator's response to a read or a write.
-    pub(super) fn answered(
+    pub(super) fn on_response(
         &mut self,
         context: &mut ShardContext,
         partition: RaftGroupId,
-        answer: ShareMessage,
+        response: ShareMessage,
     ) {
-        let Some(number) = self.numbers.get(&(partition, answer.key.group.clone())).copied() else { return };
+        let Some(number) = self.numbers.get(&(partition, response.key.group.clone())).copied() else {
+            return;
+        };
         let Some(shared) = self.partitions.get_mut(&number) else { return };
         self.busy.insert(number);
-        if answer.operation == Operation::DeadLetters {
-            shared.letters_answered(context, &answer, &mut self.figures);
-        } else if let Err(error) = shared.answered(context, answer) {
+        if response.operation == Operation::DeadLetters {
+            shared.on_dead_letters_response(context, &response, &mut self.stats);
+        } else if let Err(error) = shared.on_response(context, response) {
             self.close(context, number, error);
         }
     }
@@ -178,38 +180,38 @@ impl ShareLeaders {
     }
 
     /// Responds to a group coordinator's request for a partition's high watermark.
-    pub(super) fn tell_end(
+    pub(super) fn report_high_watermark(
         context: &mut ShardContext,
         to: NodeId,
         partition: RaftGroupId,
-        asked: &ShareMessage,
+        requested: &ShareMessage,
     ) {
-        let answer = match context.led(partition) {
+        let response = match context.leader_partition(partition) {
             Ok((partition, _)) => {
-                ShareMessage { end_offset: partition.high_watermark.0, ..asked.answer(ErrorCode::None) }
+                ShareMessage { end_offset: partition.high_watermark.0, ..requested.answer(ErrorCode::None) }
             }
-            Err(error) => asked.answer(error),
+            Err(error) => requested.answer(error),
         };
-        context.answer_share(to, answer);
+        context.send_share_response(to, response);
     }
 
     /// Returns the statistics for the admin endpoint.
-    pub(super) fn figures(&self) -> ShareFigures {
+    pub(super) fn stats(&self) -> ShareFigures {
         let locks =
             self.partitions.values().flat_map(|shared| &shared.window).flat_map(|window| window.locks());
         ShareFigures {
             windows: self.partitions.len() as u64,
             locked: locks.map(|(count, _)| count.unsigned_abs()).sum(),
-            ..self.figures
+            ..self.stats
         }
     }
 }
 
 impl ShardContext {
     /// Sends a request about a share group's state to the node that can serve it. The response is addressed
-    /// to the partition `asker`. If no such node is reachable, `asker` gets an error response.
-    pub(super) fn ask_share(&mut self, asker: RaftGroupId, mut message: ShareMessage) {
-        message.asker = asker.0.cast_signed();
+    /// to the partition `requester`. If no such node is reachable, `requester` gets an error response.
+    pub(super) fn send_share_request(&mut self, requester: RaftGroupId, mut message: ShareMessage) {
+        message.asker = requester.0.cast_signed();
         let key = &message.key;
         let view = match message.operation {
             Operation::End => self.snapshot.partition(&key.topic_id, key.partition),
@@ -218,8 +220,8 @@ impl ShardContext {
             }
         };
         match view.and_then(|view| Some((view.group, self.reachable_leader(view)?))) {
-            Some((group, node)) => self.tell(node, PeerMessage::Share { group, message }),
-            None => self.answer_share(self.node, message.answer(ErrorCode::CoordinatorNotAvailable)),
+            Some((group, node)) => self.send_to_node(node, PeerMessage::Share { group, message }),
+            None => self.send_share_response(self.node, message.answer(ErrorCode::CoordinatorNotAvailable)),
         }
     }
 
@@ -228,7 +230,10 @@ impl ShardContext {
         Some(view.leader?.node).filter(|node| *node == self.node || self.nodes_up.contains(node))
     }
 
-    pub(super) fn answer_share(&mut self, to: NodeId, message: ShareMessage) {
-        self.tell(to, PeerMessage::Share { group: RaftGroupId(message.asker.cast_unsigned()), message });
+    pub(super) fn send_share_response(&mut self, to: NodeId, message: ShareMessage) {
+        self.send_to_node(
+            to,
+            PeerMessage::Share { group: RaftGroupId(message.asker.cast_unsigned()), message },
+        );
     }
 }

@@ -63,8 +63,8 @@ impl SharedPartition {
                     self.window = Some(Window::new(settings, offset.0, &[]));
                     return;
                 }
-                Err(why) => {
-                    self.is_unreadable = why == Unavailable::Failed;
+                Err(reason) => {
+                    self.is_unreadable = reason == Unavailable::Failed;
                     return;
                 }
             }

@@ -32,7 +32,7 @@ pub(super) struct Pending {
     holder: Holder,
     rows: Vec<Row>,
     /// The fetch parameters; `None` once the request acquires no more records.
-    wish: Option<Wish>,
+    fetch_params: Option<Wish>,
     wait_ends_ms: u64,
     gives_up_ms: u64,
     again_ms: u64,
@@ -44,14 +44,14 @@ struct Row {
     /// The number of the row's window; 0 if it has none.
     window: u64,
     /// The window version that must be committed before the reply.
-    rests_on: u64,
+    depends_on: u64,
     outcome: Delivery,
 }
 
 impl Row {
     /// Fails the row, discarding its results.
     fn fail(&mut self, context: &ShardContext, error: ErrorCode) {
-        (self.window, self.rests_on) = (0, 0);
+        (self.window, self.depends_on) = (0, 0);
         self.outcome = Delivery::refused(error, self.item.is_fetched, !self.item.acknowledged.is_empty());
         if let Some(hint) = context.leader_hint(self.item.partition) {
             self.outcome.leader = PartitionLeader { node_id: hint.node.0, epoch: hint.epoch.0 };
@@ -71,7 +71,7 @@ impl ShareLeaders {
                 if let Some((&number, pending)) =
                     self.pending.iter_mut().rev().find(|(_, pending)| pending.call == call)
                 {
-                    pending.wish = None;
+                    pending.fetch_params = None;
                     self.proceed(context, number, false);
                 }
             }
@@ -80,10 +80,10 @@ impl ShareLeaders {
     }
 
     fn serve(&mut self, context: &mut ShardContext, call: Call, slice: ShareSlice) {
-        let ShareSlice { group, holder, items, wish } = slice;
+        let ShareSlice { group, holder, items, wish: fetch_params } = slice;
         let (number, mut rows) = (context.number(), Vec::with_capacity(items.len()));
         for item in items {
-            let mut row = Row { item, window: 0, rests_on: 0, outcome: Delivery::empty() };
+            let mut row = Row { item, window: 0, depends_on: 0, outcome: Delivery::empty() };
             match self.open(context, row.item.partition, &group) {
                 Ok(window) => {
                     row.window = window;
@@ -93,14 +93,15 @@ impl ShareLeaders {
             }
             rows.push(row);
         }
-        let wait_ends_ms = context.now.mono_ms + wish.as_ref().map_or(0, |wish| wish.max_wait_ms);
+        let wait_ends_ms =
+            context.now.mono_ms + fetch_params.as_ref().map_or(0, |fetch_params| fetch_params.max_wait_ms);
         let gives_up_ms = wait_ends_ms + write_timeout_ms(context);
         // A request that has windows is processed when those windows run, so that older requests come first.
         // A request without any window is processed immediately.
         let is_alone = rows.iter().all(|row| row.window == 0);
         self.pending.insert(
             number,
-            Pending { call, holder, rows, wish, wait_ends_ms, gives_up_ms, again_ms: 0, timer_ms: 0 },
+            Pending { call, holder, rows, fetch_params, wait_ends_ms, gives_up_ms, again_ms: 0, timer_ms: 0 },
         );
         if is_alone {
             self.proceed(context, number, false);
@@ -113,7 +114,7 @@ impl ShareLeaders {
         shared.waiting.insert(request);
         shared.used_ms = context.now.mono_ms;
         // The reply waits at least for version 1 of the window, which stores the start offset.
-        row.rests_on = 1;
+        row.depends_on = 1;
         if row.item.is_new {
             // Force a write. The coordinator's response shows whether an administrator moved the start offset
             // while the share group was empty.
@@ -124,7 +125,7 @@ impl ShareLeaders {
                 if let Some(older) =
                     self.pending.get_mut(other).filter(|older| older.holder.member == holder.member)
                 {
-                    older.wish = None;
+                    older.fetch_params = None;
                 }
             }
         }
@@ -137,13 +138,13 @@ impl ShareLeaders {
         match window.and_then(|window| {
             window.acknowledge(&holder.member, batches, context.now.mono_ms).map(|()| window.version())
         }) {
-            Ok(version) => row.rests_on = version,
+            Ok(version) => row.depends_on = version,
             Err(fault) => return row.outcome.acknowledge_fault = fault,
         }
         for batch in batches {
             let each =
                 if batch.types.len() == 1 { batch.last_offset.abs_diff(batch.first_offset) + 1 } else { 1 };
-            batch.types.iter().for_each(|kind| self.figures.acknowledged[*kind as usize] += each);
+            batch.types.iter().for_each(|kind| self.stats.acknowledged[*kind as usize] += each);
         }
     }
 
@@ -155,7 +156,7 @@ impl ShareLeaders {
                 else {
                     continue;
                 };
-                pending.wish = None;
+                pending.fetch_params = None;
                 let rows = pending.rows.iter_mut().filter(|row| row.window == shared.number);
                 rows.for_each(|row| take_back(&mut shared.window, &pending.holder, row));
             }
@@ -168,15 +169,16 @@ impl ShareLeaders {
     pub(super) fn proceed(&mut self, context: &mut ShardContext, number: u64, has_records: bool) {
         let Some(mut pending) = self.pending.remove(&number) else { return };
         let now_ms = context.now.mono_ms;
-        if let Some(wish) = pending.wish.take() {
-            let is_over = now_ms >= pending.wait_ends_ms || wish.min_bytes == 0;
-            let is_due = is_over || (has_records && self.has_min_bytes(context, &pending, &wish));
-            let is_coming = is_due && !wish.only_waits && self.acquire(context, &mut pending, &wish);
-            let is_over = is_over || (is_due && wish.only_waits);
-            let has_news = pending.rows.iter().any(|row| row.outcome.has_news());
-            pending.wish = Some(wish).filter(|_| !has_news && (!is_over || is_coming));
+        if let Some(fetch_params) = pending.fetch_params.take() {
+            let is_over = now_ms >= pending.wait_ends_ms || fetch_params.min_bytes == 0;
+            let is_due = is_over || (has_records && self.has_min_bytes(context, &pending, &fetch_params));
+            let is_coming =
+                is_due && !fetch_params.only_waits && self.acquire(context, &mut pending, &fetch_params);
+            let is_over = is_over || (is_due && fetch_params.only_waits);
+            let has_changes = pending.rows.iter().any(|row| row.outcome.has_news());
+            pending.fetch_params = Some(fetch_params).filter(|_| !has_changes && (!is_over || is_coming));
         }
-        if pending.wish.is_none() {
+        if pending.fetch_params.is_none() {
             pending.gives_up_ms = pending.gives_up_ms.min(now_ms + write_timeout_ms(context));
         }
         // A partition whose coordinator is unavailable must not delay the others.
@@ -187,7 +189,7 @@ impl ShareLeaders {
             waits_for_all || !(row.item.acknowledged.is_empty() && row.outcome.acquired.is_empty())
         });
         if now_ms >= pending.gives_up_ms
-            || (pending.wish.is_none() && awaited.all(|row| self.is_durable(row)))
+            || (pending.fetch_params.is_none() && awaited.all(|row| self.is_durable(row)))
         {
             return self.finish(context, number, pending);
         }
@@ -200,17 +202,18 @@ impl ShareLeaders {
         self.pending.insert(number, pending);
     }
 
-    fn has_min_bytes(&self, context: &ShardContext, pending: &Pending, wish: &Wish) -> bool {
+    fn has_min_bytes(&self, context: &ShardContext, pending: &Pending, fetch_params: &Wish) -> bool {
         let fetched = pending.rows.iter().filter(|row| row.item.is_fetched);
-        let ready = fetched
-            .filter_map(|row| Some(self.partitions.get(&row.window)?.bytes_ready(context, wish.min_bytes)));
-        wish.min_bytes <= 1 || ready.sum::<usize>() >= wish.min_bytes
+        let ready = fetched.filter_map(|row| {
+            Some(self.partitions.get(&row.window)?.bytes_ready(context, fetch_params.min_bytes))
+        });
+        fetch_params.min_bytes <= 1 || ready.sum::<usize>() >= fetch_params.min_bytes
     }
 
     /// Acquires records for a request. Returns true if the request should try again later, because a file
     /// read is running, a window is still loading, or another shard holds the budget.
-    fn acquire(&mut self, context: &mut ShardContext, pending: &mut Pending, wish: &Wish) -> bool {
-        let Some((mut left, mut bytes_left)) = wish.budget.take() else {
+    fn acquire(&mut self, context: &mut ShardContext, pending: &mut Pending, fetch_params: &Wish) -> bool {
+        let Some((mut left, mut bytes_left)) = fetch_params.budget.take() else {
             pending.again_ms = context.now.mono_ms + BUDGET_MS;
             return true;
         };
@@ -231,8 +234,8 @@ impl ShareLeaders {
                 holder,
                 until_ms,
                 left,
-                is_exact: wish.is_exact,
-                range_records: wish.range_records,
+                is_exact: fetch_params.is_exact,
+                range_records: fetch_params.range_records,
                 acquired: Vec::new(),
             };
             let mut load =
@@ -248,15 +251,15 @@ impl ShareLeaders {
                 row.outcome.fault = ErrorCode::KafkaStorageError.into();
             }
             if !taking.acquired.is_empty() {
-                (row.outcome.acquired, row.rests_on) = (taking.acquired, version(shared).unwrap_or(0));
+                (row.outcome.acquired, row.depends_on) = (taking.acquired, version(shared).unwrap_or(0));
             }
         }
-        wish.budget.put_back(left, bytes_left);
+        fetch_params.budget.put_back(left, bytes_left);
         is_reading || (is_opening && context.now.mono_ms < pending.wait_ends_ms + OPENING_MS)
     }
 
     fn is_durable(&self, row: &Row) -> bool {
-        self.partitions.get(&row.window).is_none_or(|shared| shared.durable >= row.rests_on)
+        self.partitions.get(&row.window).is_none_or(|shared| shared.durable >= row.depends_on)
             || is_planted(Bug::ShareAnsweredEarly)
     }
 
@@ -270,14 +273,14 @@ impl ShareLeaders {
                 take_back(&mut shared.window, &pending.holder, row);
                 self.busy.insert(row.window);
                 if !row.item.acknowledged.is_empty() && row.outcome.acknowledge_fault.is_none() {
-                    let why = "The share coordinator did not respond in time. The acknowledgement may or may not \
+                    let reason = "The share coordinator did not respond in time. The acknowledgement may or may not \
                          take effect.";
-                    row.outcome.acknowledge_fault = Fault::new(ErrorCode::RequestTimedOut, why);
+                    row.outcome.acknowledge_fault = Fault::new(ErrorCode::RequestTimedOut, reason);
                 }
             }
             let counts =
                 row.outcome.acquired.iter().map(|range| range.last_offset.abs_diff(range.first_offset) + 1);
-            self.figures.delivered += counts.sum::<u64>();
+            self.stats.delivered += counts.sum::<u64>();
         }
         context.reply(pending.call, Reply::Share(pending.rows.into_iter().map(|row| row.outcome).collect()));
     }
@@ -291,7 +294,7 @@ impl ShareLeaders {
         error: ErrorCode,
     ) {
         for row in self.rows_of(request, gone.number) {
-            if row.rests_on <= gone.durable && row.outcome.acknowledge_fault.is_none() {
+            if row.depends_on <= gone.durable && row.outcome.acknowledge_fault.is_none() {
                 row.item.acknowledged.clear();
             }
             row.fail(context, error);

@@ -38,7 +38,7 @@ pub(super) struct SharedPartition {
     pub window: Option<Window>,
     /// The newest version of the window that is committed.
     pub durable: u64,
-    asked: Option<Question>,
+    pending: Option<PendingQuery>,
     /// The pending requests for this window, oldest first.
     pub waiting: BTreeSet<u64>,
     pub used_ms: u64,
@@ -53,12 +53,12 @@ pub(super) struct SharedPartition {
     pub outbox: Outbox,
 }
 
-struct Question {
+struct PendingQuery {
     message: ShareMessage,
     /// The window version that the request writes.
     version: u64,
     again_ms: u64,
-    refusals: u64,
+    rejections: u64,
 }
 
 impl SharedPartition {
@@ -68,7 +68,7 @@ impl SharedPartition {
         partition: RaftGroupId,
         group: &Name,
     ) -> Result<Self, ErrorCode> {
-        let (led, term) = context.led(partition).map_err(|_| ErrorCode::NotLeaderOrFollower)?;
+        let (led, term) = context.leader_partition(partition).map_err(|_| ErrorCode::NotLeaderOrFollower)?;
         let key = ShareKey { group: group.clone(), topic_id: led.name.topic_id, partition: led.name.index };
         Ok(Self {
             number,
@@ -78,7 +78,7 @@ impl SharedPartition {
             stored: None,
             window: None,
             durable: 0,
-            asked: None,
+            pending: None,
             waiting: BTreeSet::new(),
             used_ms: context.now.mono_ms,
             timer_ms: 0,
@@ -91,7 +91,7 @@ impl SharedPartition {
     }
 
     pub(crate) fn is_led(&self, context: &ShardContext) -> bool {
-        context.serves() && context.led(self.partition).is_ok_and(|(_, term)| term == self.term)
+        context.serves() && context.leader_partition(self.partition).is_ok_and(|(_, term)| term == self.term)
     }
 
     pub(crate) fn is_idle(&self, context: &ShardContext) -> bool {
@@ -137,16 +137,16 @@ impl SharedPartition {
     /// Sends the next read or write to the coordinator if one is due, and sets the timer.
     pub(crate) fn store(&mut self, context: &mut ShardContext) {
         let now_ms = context.now.mono_ms;
-        if self.asked.is_none() {
-            self.asked = self.next_question(context);
+        if self.pending.is_none() {
+            self.pending = self.next_query(context);
         }
-        if let Some(asked) = self.asked.as_mut().filter(|asked| asked.again_ms <= now_ms) {
-            asked.again_ms = now_ms + 10 * AGAIN_MS;
-            context.ask_share(self.partition, asked.message.clone());
+        if let Some(pending) = self.pending.as_mut().filter(|pending| pending.again_ms <= now_ms) {
+            pending.again_ms = now_ms + 10 * AGAIN_MS;
+            context.send_share_request(self.partition, pending.message.clone());
         }
         let lock_ends = self.window.iter().flat_map(Window::locks).map(|(_, until_ms)| until_ms);
         let due_ms = lock_ends
-            .chain(self.asked.as_ref().map(|asked| asked.again_ms))
+            .chain(self.pending.as_ref().map(|pending| pending.again_ms))
             .chain(Some(self.outbox.again_ms).filter(|at_ms| *at_ms > now_ms))
             .min()
             .unwrap_or(now_ms + IDLE_MS);
@@ -158,7 +158,7 @@ impl SharedPartition {
         }
     }
 
-    fn next_question(&self, context: &mut ShardContext) -> Option<Question> {
+    fn next_query(&self, context: &mut ShardContext) -> Option<PendingQuery> {
         let (operation, state, version) = match &self.stored {
             None => (
                 Operation::Read,
@@ -173,7 +173,7 @@ impl SharedPartition {
         let number = self.request_number(context);
         let message =
             ShareMessage { number, operation, key: self.key.clone(), state, ..ShareMessage::default() };
-        Some(Question { message, version, again_ms: 0, refusals: 0 })
+        Some(PendingQuery { message, version, again_ms: 0, rejections: 0 })
     }
 
     /// Returns a new request number. It includes the term, because a shard's numbers restart with its node.
@@ -183,24 +183,29 @@ impl SharedPartition {
 
     /// Handles the coordinator's response. On an error, the caller must close the window and return the error
     /// to clients.
-    pub(crate) fn answered(&mut self, context: &ShardContext, answer: ShareMessage) -> Result<(), ErrorCode> {
-        let Some(asked) = self.asked.as_mut().filter(|asked| asked.message.number == answer.number) else {
+    pub(crate) fn on_response(
+        &mut self,
+        context: &ShardContext,
+        response: ShareMessage,
+    ) -> Result<(), ErrorCode> {
+        let Some(pending) = self.pending.as_mut().filter(|pending| pending.message.number == response.number)
+        else {
             return Ok(());
         };
-        match answer.code() {
+        match response.code() {
             ErrorCode::None => {}
             ErrorCode::UnknownTopicOrPartition => return Err(ErrorCode::UnknownTopicOrPartition),
-            _ if answer.is_final() => return Err(ErrorCode::NotLeaderOrFollower),
+            _ if response.is_final() => return Err(ErrorCode::NotLeaderOrFollower),
             _ => {
-                asked.refusals += 1;
-                asked.again_ms = context.now.mono_ms + AGAIN_MS * asked.refusals.min(10);
+                pending.rejections += 1;
+                pending.again_ms = context.now.mono_ms + AGAIN_MS * pending.rejections.min(10);
                 return Ok(());
             }
         }
-        (self.durable, self.asked, self.stored) = (asked.version, None, Some(answer.state.summary()));
-        if answer.operation == Operation::Read && answer.state.start_offset >= 0 {
+        (self.durable, self.pending, self.stored) = (pending.version, None, Some(response.state.summary()));
+        if response.operation == Operation::Read && response.state.start_offset >= 0 {
             self.window =
-                Some(Window::new(self.settings(context), answer.state.start_offset, &answer.state.runs));
+                Some(Window::new(self.settings(context), response.state.start_offset, &response.state.runs));
         }
         Ok(())
     }

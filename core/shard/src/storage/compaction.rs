@@ -41,7 +41,7 @@ const KEYS_BYTES_MIN: u64 = 1 << 20;
 pub(super) struct Compactor {
     round: Option<Round>,
     /// When the logs are checked next (monotonic ms).
-    look_at_ms: u64,
+    check_at_ms: u64,
     /// For each Raft group, the base offset of the segment that the last durable WAL checkpoint records.
     checkpoint: BTreeMap<RaftGroupId, KafkaOffset>,
     /// The WAL write of a checkpoint that is not durable yet, and the segment base offsets in that
@@ -57,7 +57,7 @@ pub(super) struct Compactor {
     /// The last proposed `CompactedTo` offset and its term, by Raft group.
     proposed: BTreeMap<RaftGroupId, (Term, KafkaOffset)>,
     /// The last compacted offset reported to the leader and that leader's term, by Raft group.
-    told: BTreeMap<RaftGroupId, (Term, KafkaOffset)>,
+    reported: BTreeMap<RaftGroupId, (Term, KafkaOffset)>,
 }
 
 #[derive(Debug)]
@@ -72,7 +72,7 @@ struct Round {
 #[derive(Debug)]
 enum State {
     /// The next step may begin when the rate allows it.
-    Rests(Box<Compaction>),
+    Paused(Box<Compaction>),
     /// A step is running.
     Steps,
     /// A new segment waits until no other job modifies the partition's files.
@@ -82,14 +82,18 @@ enum State {
 }
 
 impl Compactor {
-    /// Records a checkpoint that is part of WAL write `turn`.
-    pub(super) fn checkpoint_written(&mut self, turn: WalWriteNumber, points: &[(RaftGroupId, FlushPoint)]) {
+    /// Records a checkpoint that is part of WAL write `write_number`.
+    pub(super) fn checkpoint_written(
+        &mut self,
+        write_number: WalWriteNumber,
+        points: &[(RaftGroupId, FlushPoint)],
+    ) {
         let bases = points.iter().map(|(group, point)| (*group, point.segment_base)).collect();
-        self.next_checkpoint = Some((turn, bases));
+        self.next_checkpoint = Some((write_number, bases));
     }
 
-    pub(super) fn turn_durable(&mut self, turn: WalWriteNumber) {
-        if let Some((_, bases)) = self.next_checkpoint.take_if(|(written, _)| *written <= turn) {
+    pub(super) fn on_wal_durable(&mut self, write_number: WalWriteNumber) {
+        if let Some((_, bases)) = self.next_checkpoint.take_if(|(written, _)| *written <= write_number) {
             self.checkpoint = bases;
         }
     }
@@ -106,7 +110,7 @@ impl Compactor {
 
     pub(super) fn request(&mut self, group: RaftGroupId) {
         self.requested.insert(group);
-        self.look_at_ms = 0;
+        self.check_at_ms = 0;
     }
 
     /// Returns whether a compaction job is reading the Raft group's files.
@@ -117,15 +121,15 @@ impl Compactor {
 
 impl Storage {
     /// Periodically looks for a partition to compact.
-    pub(super) fn look_for_compaction(&mut self, context: &mut ShardContext) {
+    pub(super) fn select_compaction(&mut self, context: &mut ShardContext) {
         let now_ms = context.now.mono_ms;
         let is_wanted = context.config.log_cleaner_enable && context.snapshot.compacts;
-        if now_ms < self.compactor.look_at_ms || !is_wanted || !context.serves() {
+        if now_ms < self.compactor.check_at_ms || !is_wanted || !context.serves() {
             return;
         }
         let groups: Vec<RaftGroupId> =
             context.partitions.iter().filter(|(_, p)| p.is_compacted()).map(|(g, _)| *g).collect();
-        groups.iter().for_each(|group| self.tell_compacted(context, *group));
+        groups.iter().for_each(|group| self.report_compacted(context, *group));
         if self.compactor.round.is_some() {
             return;
         }
@@ -165,7 +169,7 @@ impl Storage {
                 }
             }
             None => {
-                self.compactor.look_at_ms = now_ms + context.config.log_cleaner_backoff_ms.unsigned_abs();
+                self.compactor.check_at_ms = now_ms + context.config.log_cleaner_backoff_ms.unsigned_abs();
             }
         }
     }
@@ -215,7 +219,7 @@ impl Storage {
                 partition = partition.name.index,
                 "compaction begins"
             );
-            let state = State::Rests(Box::new(round));
+            let state = State::Paused(Box::new(round));
             self.compactor.round = Some(Round { group, state, last_step: (0, 0) });
             self.proceed_compaction(context);
         }
@@ -229,7 +233,7 @@ impl Storage {
             return;
         };
         let state = match state {
-            State::Rests(round) if due_ms.is_some_and(|due_ms| due_ms <= context.now.mono_ms) => {
+            State::Paused(round) if due_ms.is_some_and(|due_ms| due_ms <= context.now.mono_ms) => {
                 context.start_job(JobOwner::Compaction(group), Job::File(round.job()));
                 State::Steps
             }
@@ -254,7 +258,7 @@ impl Storage {
 
     /// When the round's next step is due.
     pub(crate) fn compaction_due_ms(&self, context: &ShardContext) -> Option<u64> {
-        let round = self.compactor.round.as_ref().filter(|round| matches!(round.state, State::Rests(_)))?;
+        let round = self.compactor.round.as_ref().filter(|round| matches!(round.state, State::Paused(_)))?;
         let (ended_ms, bytes) = round.last_step;
         let rate = context.config.log_cleaner_io_max_bytes_per_second / f64::from(context.shard_count);
         let share_ms = (bytes as f64 * 1_000.0 / rate.max(1.0)) as u64;
@@ -278,12 +282,12 @@ impl Storage {
             return self.delete_unused_files(context, group);
         }
         let (state, bytes) = match step {
-            Ok(CompactionStep::Read(bytes)) => (State::Rests(round), bytes),
+            Ok(CompactionStep::Read(bytes)) => (State::Paused(round), bytes),
             Ok(CompactionStep::Replace(new, bytes)) => (State::HasSegment(round, new), bytes),
             Ok(CompactionStep::Done) => {
                 self.compactor.round = None;
                 context.metrics.compactions.add(1);
-                return self.tell_compacted(context, group);
+                return self.report_compacted(context, group);
             }
             Err(error) => {
                 self.compactor.round = None;
@@ -303,7 +307,7 @@ impl Storage {
             && let State::Replaces(compaction, last_index) = round.state
         {
             context.driver.evict_to(group, last_index);
-            self.compactor.round = Some(Round { state: State::Rests(compaction), ..round });
+            self.compactor.round = Some(Round { state: State::Paused(compaction), ..round });
         }
     }
 
@@ -313,16 +317,16 @@ impl Storage {
             FilesError::Fatal { .. } if context.files_lost(group, error).is_none() => {
                 context.fail(format!("compacting group {group}: {error}"))
             }
-            FilesError::Fatal { .. } => self.compactor.look_at_ms = retry_at_ms,
+            FilesError::Fatal { .. } => self.compactor.check_at_ms = retry_at_ms,
             FilesError::Gone { .. } => {}
             FilesError::NoSpace { .. } => {
                 tracing::warn!(
                     group = group.0,
                     "not enough disk space to compact a partition; retrying later"
                 );
-                self.compactor.look_at_ms = retry_at_ms;
+                self.compactor.check_at_ms = retry_at_ms;
             }
-            error if error.lacks_descriptor() => self.compactor.look_at_ms = retry_at_ms,
+            error if error.lacks_descriptor() => self.compactor.check_at_ms = retry_at_ms,
             error => {
                 let Some(partition) = context.partitions.get(&group) else { return };
                 tracing::error!(
@@ -355,7 +359,7 @@ impl Storage {
     pub(super) fn forget_compaction(&mut self, context: &mut ShardContext, group: RaftGroupId) {
         self.compactor.others.retain(|(other, _), _| *other != group);
         self.compactor.proposed.remove(&group);
-        self.compactor.told.remove(&group);
+        self.compactor.reported.remove(&group);
         self.compactor.checkpoint.remove(&group);
         if let Some((_, bases)) = &mut self.compactor.next_checkpoint {
             bases.remove(&group);
@@ -366,7 +370,7 @@ impl Storage {
         let is_steps = |round: &Round| matches!(round.state, State::Steps);
         let round = self.compactor.round.take_if(|round| round.group == group && !is_steps(round));
         match round.map(|round| round.state) {
-            Some(State::Rests(round) | State::HasSegment(round, _) | State::Replaces(round, _)) => {
+            Some(State::Paused(round) | State::HasSegment(round, _) | State::Replaces(round, _)) => {
                 abandon(context, *round);
             }
             Some(State::Steps) | None => {}
@@ -377,7 +381,7 @@ impl Storage {
 
     /// Reports this replica's compacted offset to the leader, if it is beyond the offset that all replicas
     /// have reached.
-    fn tell_compacted(&mut self, context: &mut ShardContext, group: RaftGroupId) {
+    fn report_compacted(&mut self, context: &mut ShardContext, group: RaftGroupId) {
         let Some(partition) = context.partitions.get(&group) else { return };
         let up_to = partition.files.compacted_to();
         if up_to <= partition.compacted_everywhere {
@@ -387,10 +391,10 @@ impl Storage {
             Some(Leadership::Leader { term }) => self.propose_compacted(context, group, term),
             Some(Leadership::Follower { leader, term }) => {
                 let peer = context.driver.state(group).map(|state| state.peer);
-                if self.compactor.told.get(&group) != Some(&(term, up_to))
+                if self.compactor.reported.get(&group) != Some(&(term, up_to))
                     && let (Some(node), Some(peer)) = (context.reachable(group, leader), peer)
                 {
-                    self.compactor.told.insert(group, (term, up_to));
+                    self.compactor.reported.insert(group, (term, up_to));
                     let message = PeerMessage::Compacted { group, peer, up_to };
                     context.out.peer.push(PeerOut { node, message });
                 }
@@ -401,8 +405,8 @@ impl Storage {
 
     /// Causes the compacted offsets to be reported again. Called when a node becomes reachable, because
     /// earlier reports may have been lost.
-    pub(crate) fn tell_compacted_again(&mut self) {
-        self.compactor.told.clear();
+    pub(crate) fn report_compacted_again(&mut self) {
+        self.compactor.reported.clear();
     }
 
     /// Handles a follower's report of its compacted offset.
@@ -435,11 +439,11 @@ impl Storage {
         let own = partition.files.compacted_to();
         let lists = [&members.voters, &members.voters_outgoing, &members.learners, &members.learners_next];
         let others = lists.into_iter().flatten().filter(|peer| **peer != state.peer.0);
-        let told = |peer: &u64| match self.compactor.others.get(&(group, PeerId(*peer))) {
-            Some((told, up_to)) if *told == term => *up_to,
+        let reported = |peer: &u64| match self.compactor.others.get(&(group, PeerId(*peer))) {
+            Some((reported, up_to)) if *reported == term => *up_to,
             _ => KafkaOffset(0),
         };
-        let everywhere = others.map(told).fold(own, KafkaOffset::min);
+        let everywhere = others.map(reported).fold(own, KafkaOffset::min);
         let proposed = self.compactor.proposed.get(&group).filter(|(in_term, _)| *in_term == term);
         let known = proposed.map_or(partition.compacted_everywhere, |(_, offset)| *offset);
         if everywhere <= known {

@@ -33,7 +33,7 @@ pub(super) enum Deletion {
 #[derive(Debug, Default)]
 pub(super) struct DeletionPlan {
     /// Deletions that wait for the WAL write that makes their log start durable.
-    by_turn: BTreeMap<WalWriteNumber, Vec<(RaftGroupId, Deletion)>>,
+    by_wal_write: BTreeMap<WalWriteNumber, Vec<(RaftGroupId, Deletion)>>,
     /// Deletions that may start now.
     ready: BTreeMap<RaftGroupId, Deletion>,
     /// Deletions in progress.
@@ -61,9 +61,9 @@ impl DeletionPlan {
         self.is_held(group) || self.ready.contains_key(&group)
     }
 
-    /// Schedules a deletion for when WAL write `turn` is durable.
-    pub(super) fn after(&mut self, turn: WalWriteNumber, group: RaftGroupId, drop: Deletion) {
-        self.by_turn.entry(turn).or_default().push((group, drop));
+    /// Schedules a deletion for when WAL write `write_number` is durable.
+    pub(super) fn after(&mut self, write_number: WalWriteNumber, group: RaftGroupId, drop: Deletion) {
+        self.by_wal_write.entry(write_number).or_default().push((group, drop));
     }
 
     /// Schedules a deletion that may start immediately.
@@ -73,10 +73,10 @@ impl DeletionPlan {
         }
     }
 
-    /// Marks as ready the deletions that waited for WAL writes up to `turn`.
-    pub(super) fn durable(&mut self, turn: WalWriteNumber) {
-        while let Some(entry) = self.by_turn.first_entry()
-            && *entry.key() <= turn
+    /// Marks as ready the deletions that waited for WAL writes up to `write_number`.
+    pub(super) fn durable(&mut self, write_number: WalWriteNumber) {
+        while let Some(entry) = self.by_wal_write.first_entry()
+            && *entry.key() <= write_number
         {
             entry.remove().into_iter().for_each(|(group, drop)| self.now(group, drop));
         }
@@ -124,7 +124,7 @@ impl DeletionPlan {
         self.ready.remove(&group);
         self.running.remove(&group);
         self.held.remove(&group);
-        self.by_turn.values_mut().for_each(|drops| drops.retain(|(other, _)| *other != group));
+        self.by_wal_write.values_mut().for_each(|drops| drops.retain(|(other, _)| *other != group));
     }
 
     /// Returns whether a deletion should still run. While files are held, only the deletion for the newest

@@ -15,7 +15,7 @@ use uuid::Uuid;
 use super::Storage;
 use super::deletion_plan::Deletion;
 use crate::context::ShardContext;
-use crate::open::Damaged;
+use crate::open::CorruptReplica;
 use crate::partition::Partition;
 use crate::{Job, JobOwner};
 
@@ -68,7 +68,7 @@ impl Storage {
 
     /// Replaces the metadata log before the entry at index `at` with an image. `offset` is the offset of that
     /// entry.
-    pub(crate) fn metadata_image_made(
+    pub(crate) fn on_metadata_image(
         &mut self,
         context: &mut ShardContext,
         image: Vec<u8>,
@@ -88,9 +88,9 @@ impl Storage {
     /// ORDER: the files are obsolete immediately, but are deleted only when the WAL write that records the
     /// snapshot is durable.
     pub(crate) fn snapshot_installed(&mut self, installed: &Installed) {
-        let Installed { group, log_start, turn, .. } = installed;
+        let Installed { group, log_start, turn: write_number, .. } = installed;
         self.deletions.hold(*group, log_start.index);
-        self.deletions.after(*turn, *group, Deletion::All(*log_start));
+        self.deletions.after(*write_number, *group, Deletion::All(*log_start));
     }
 
     /// Schedules the deletion for a new log start that was just added to a WAL write.
@@ -103,10 +103,10 @@ impl Storage {
     }
 
     /// Handles a durable WAL write, whose log starts are now durable too.
-    pub(crate) fn turn_durable(&mut self, context: &mut ShardContext, turn: WalWriteNumber) {
-        self.deletions.durable(turn);
-        self.compactor.turn_durable(turn);
-        self.delete_kept_files(context, turn);
+    pub(crate) fn on_wal_durable(&mut self, context: &mut ShardContext, write_number: WalWriteNumber) {
+        self.deletions.durable(write_number);
+        self.compactor.on_wal_durable(write_number);
+        self.delete_kept_files(context, write_number);
     }
 
     /// Returns whether all files of the Raft group are about to be deleted because its log is reset.
@@ -171,7 +171,7 @@ impl Storage {
     /// Handles a finished deletion of segments.
     pub(super) fn segments_deleted(&mut self, context: &mut ShardContext, group: RaftGroupId) {
         if self.deletions.done(group) {
-            self.grounds.forget(group);
+            self.direct_writes.forget(group);
             self.resume_after_reset(context, group);
         }
     }
@@ -206,17 +206,17 @@ impl Storage {
     }
 
     /// Deletes or sets aside the files of a corrupt replica that was not served.
-    pub(crate) fn delete_damaged_replica(
+    pub(crate) fn delete_corrupt_replica(
         &mut self,
         context: &mut ShardContext,
         group: RaftGroupId,
-        damaged: Damaged,
+        corrupt: CorruptReplica,
         removal: Removal,
     ) {
-        let identity = damaged.identity;
+        let identity = corrupt.identity;
         self.removed.insert(group, (Uuid::from_bytes(identity.topic_id), identity.partition, removal));
         let files = PartitionLog::new(&context.store, identity, LogStart::default(), FileLimits::default());
-        context.start_job(JobOwner::RemovedFiles(group), removal.job(files, damaged.is_foreign));
+        context.start_job(JobOwner::RemovedFiles(group), removal.job(files, corrupt.is_foreign));
     }
 
     /// Moves the files of a removed replica aside once no job works on them.
@@ -225,7 +225,7 @@ impl Storage {
             && !files.is_busy()
             && !self.compactor.is_reading(group)
             && !self.repairs.is_writing(group)
-            && !self.grounds.is_in_use(group)
+            && !self.direct_writes.is_in_use(group)
             && let Some(files) = self.in_use.remove(&group)
         {
             let (.., removal) = self.removed[&group];

@@ -32,12 +32,12 @@ const SPARE_PART: u64 = 4;
 /// The direct-write state of the partitions that receive large batches.
 #[derive(Debug, Default)]
 pub(super) struct DirectWrites {
-    wanted: BTreeMap<RaftGroupId, Wanted>,
+    wanted: BTreeMap<RaftGroupId, RegionRequest>,
     /// Removed replicas whose files may still receive direct writes. Each is kept until the given WAL write
     /// is durable.
     in_use: BTreeMap<RaftGroupId, WalWriteNumber>,
     /// Bytes written directly since file syncs were last requested for a checkpoint.
-    placed_bytes: u64,
+    direct_bytes: u64,
     /// The file syncs that the next checkpoint waits for: each Raft group with the index to reach.
     awaited: Vec<(RaftGroupId, RaftIndex)>,
     /// When write-behind last wrote a large batch of any partition (monotonic ms).
@@ -45,7 +45,7 @@ pub(super) struct DirectWrites {
 }
 
 #[derive(Debug, Default)]
-struct Wanted {
+struct RegionRequest {
     /// The first checkpoint that includes the active segment, and its WAL write.
     checkpoint: Option<(WalWriteNumber, FlushPoint)>,
     /// When write-behind last wrote a large batch of this partition (monotonic ms).
@@ -55,8 +55,12 @@ struct Wanted {
 }
 
 impl DirectWrites {
-    /// Records a checkpoint that is part of WAL write `turn`.
-    pub(super) fn checkpoint_written(&mut self, turn: WalWriteNumber, points: &[(RaftGroupId, FlushPoint)]) {
+    /// Records a checkpoint that is part of WAL write `write_number`.
+    pub(super) fn checkpoint_written(
+        &mut self,
+        write_number: WalWriteNumber,
+        points: &[(RaftGroupId, FlushPoint)],
+    ) {
         if self.wanted.is_empty() {
             return;
         }
@@ -65,7 +69,7 @@ impl DirectWrites {
                 && wanted.checkpoint.is_none_or(|(_, known)| known.segment_base != point.segment_base)
             {
                 // At position 0 the segment has no batch, so its file may not exist yet.
-                wanted.checkpoint = (point.position > 0).then_some((turn, *point));
+                wanted.checkpoint = (point.position > 0).then_some((write_number, *point));
             }
         }
     }
@@ -84,8 +88,8 @@ impl DirectWrites {
 
 impl Storage {
     /// Counts the bytes that a WAL write writes directly.
-    pub(crate) fn placed(&mut self, bytes: usize) {
-        self.grounds.placed_bytes += bytes as u64;
+    pub(crate) fn count_direct_bytes(&mut self, bytes: usize) {
+        self.direct_writes.direct_bytes += bytes as u64;
     }
 
     /// Bounds the amount of directly written data that recovery must read. When that amount reaches the WAL
@@ -95,22 +99,22 @@ impl Storage {
         let is_synced = |(group, index): &(RaftGroupId, RaftIndex)| {
             context.partitions.get(group).is_none_or(|partition| partition.files.synced().index >= *index)
         };
-        if !self.grounds.awaited.is_empty() {
-            if self.grounds.awaited.iter().all(is_synced) {
-                self.grounds.awaited.clear();
+        if !self.direct_writes.awaited.is_empty() {
+            if self.direct_writes.awaited.iter().all(is_synced) {
+                self.direct_writes.awaited.clear();
                 self.checkpoint(context);
             }
             return;
         }
-        if self.grounds.placed_bytes < context.wal.kept_bytes() {
+        if self.direct_writes.direct_bytes < context.wal.kept_bytes() {
             return;
         }
-        self.grounds.placed_bytes = 0;
-        let groups: Vec<RaftGroupId> = self.grounds.wanted.keys().copied().collect();
+        self.direct_writes.direct_bytes = 0;
+        let groups: Vec<RaftGroupId> = self.direct_writes.wanted.keys().copied().collect();
         for group in groups {
             if let Some(partition) = context.partitions.get(&group) {
                 let written = partition.files.written().index;
-                self.grounds.awaited.push((group, written));
+                self.direct_writes.awaited.push((group, written));
                 self.flush_soon(context, group, written);
             }
         }
@@ -119,10 +123,10 @@ impl Storage {
     /// Records that one write-behind job wrote `bytes` bytes of large batches.
     pub(super) fn large_written(&mut self, context: &ShardContext, group: RaftGroupId, bytes: u64) {
         if is_large(context, group, bytes) {
-            let wanted = self.grounds.wanted.entry(group).or_default();
+            let wanted = self.direct_writes.wanted.entry(group).or_default();
             wanted.large_at_ms = context.now.mono_ms;
             wanted.large_bytes += bytes;
-            self.grounds.large_at_ms = Some(context.now.mono_ms);
+            self.direct_writes.large_at_ms = Some(context.now.mono_ms);
         }
     }
 
@@ -139,9 +143,9 @@ impl Storage {
         if is_large(context, group, large_bytes(context, entries)) {
             // Add the partition to `wanted`, because only partitions in that map later release their unused
             // space.
-            self.grounds.wanted.entry(group).or_default().large_at_ms = context.now.mono_ms;
+            self.direct_writes.wanted.entry(group).or_default().large_at_ms = context.now.mono_ms;
         }
-        self.grounds.wanted.contains_key(&group)
+        self.direct_writes.wanted.contains_key(&group)
     }
 
     /// Makes a deletion move its segment files to the segment pool, if this shard has received large batches
@@ -149,7 +153,7 @@ impl Storage {
     pub(super) fn with_pool(&self, context: &ShardContext, deletion: FileJob) -> FileJob {
         let limits = context.limits.segment_pool;
         let is_recent = |at_ms: u64| at_ms + limits.keep_ms > context.now.mono_ms;
-        if limits.bytes_max == 0 || !self.grounds.large_at_ms.is_some_and(is_recent) {
+        if limits.bytes_max == 0 || !self.direct_writes.large_at_ms.is_some_and(is_recent) {
             return deletion;
         }
         pool_job(context, Some(deletion))
@@ -158,8 +162,8 @@ impl Storage {
     /// Takes the next step towards a direct-write region, if the partition receives large batches. Call when
     /// a job on its files has finished.
     pub(super) fn prepare_direct_writes(&mut self, context: &mut ShardContext, group: RaftGroupId) {
-        let Some(wanted) = self.grounds.wanted.get(&group) else { return };
-        let share = context.spare_space() / SPARE_PART / self.grounds.wanted.len() as u64;
+        let Some(wanted) = self.direct_writes.wanted.get(&group) else { return };
+        let share = context.spare_space() / SPARE_PART / self.direct_writes.wanted.len() as u64;
         let ahead_bytes =
             context.limits.ahead_bytes.min(wanted.large_bytes.max(AHEAD_FIRST_BYTES)).min(share);
         // A smaller region would be used up before the next allocation, so the batches go through the WAL
@@ -181,7 +185,7 @@ impl Storage {
         let (written, synced) = (partition.files.written(), partition.files.synced());
         let is_named = |point: &FlushPoint| point.segment_base == written.segment_base && point.position > 0;
         match wanted.checkpoint.filter(|(_, point)| is_named(point)) {
-            Some((turn, _)) if turn <= context.wal.durable_turn() => {}
+            Some((write_number, _)) if write_number <= context.wal.durable_turn() => {}
             Some(_) => return,
             None if is_named(&synced) => return self.checkpoint(context),
             None => return self.flush_soon(context, group, written.index),
@@ -196,17 +200,18 @@ impl Storage {
             return context.wal.extend_ground(group, partition.files.allocated_to());
         }
         let policy = roll_policy(&context.snapshot, &partition.config, &partition.name.topic);
-        let Some(ground) = partition.files.ground(&policy) else { return };
+        let Some(region) = partition.files.ground(&policy) else { return };
         let pending = tail.entries(written.index.next(), tail.last_index().next(), u64::MAX);
-        context.wal.give_ground(group, ground, pending);
+        context.wal.give_ground(group, region, pending);
     }
 
     /// Releases the preallocated space of partitions that no longer receive large batches, or of all
     /// partitions if the disk is low on space.
     pub(super) fn release_idle_regions(&mut self, context: &mut ShardContext) {
-        let is_idle =
-            |wanted: &Wanted| context.space.is_low() || wanted.large_at_ms + IDLE_MS <= context.now.mono_ms;
-        let idle = self.grounds.wanted.iter().filter(|(_, wanted)| is_idle(wanted));
+        let is_idle = |wanted: &RegionRequest| {
+            context.space.is_low() || wanted.large_at_ms + IDLE_MS <= context.now.mono_ms
+        };
+        let idle = self.direct_writes.wanted.iter().filter(|(_, wanted)| is_idle(wanted));
         let idle = idle.map(|(group, _)| *group).collect();
         self.give_back(context, idle);
     }
@@ -216,7 +221,7 @@ impl Storage {
     pub(crate) fn cut_stale_bytes(&mut self, context: &mut ShardContext) {
         let has_stale =
             |group: &RaftGroupId| context.partitions.get(group).is_some_and(|p| p.files.has_stale_bytes());
-        let groups = self.grounds.wanted.keys().copied().filter(has_stale).collect();
+        let groups = self.direct_writes.wanted.keys().copied().filter(has_stale).collect();
         self.give_back(context, groups);
     }
 
@@ -227,13 +232,13 @@ impl Storage {
                 continue;
             }
             let Some(partition) = context.partitions.get_mut(&group) else {
-                self.grounds.wanted.remove(&group);
+                self.direct_writes.wanted.remove(&group);
                 continue;
             };
             if partition.files.is_busy() || self.deletions.blocks_writes(group) {
                 continue;
             }
-            self.grounds.wanted.remove(&group);
+            self.direct_writes.wanted.remove(&group);
             partition.files.set_placed(PlacedBehind::default());
             if let Some(job) = partition.files.give_back_ahead() {
                 self.start_file_job(context, group, job);
@@ -252,19 +257,20 @@ impl Storage {
         group: RaftGroupId,
         mark: WalWriteNumber,
     ) {
-        if self.grounds.wanted.remove(&group).is_some() && mark > context.wal.durable_turn() {
-            self.grounds.in_use.insert(group, mark);
+        if self.direct_writes.wanted.remove(&group).is_some() && mark > context.wal.durable_turn() {
+            self.direct_writes.in_use.insert(group, mark);
         }
     }
 
-    /// Deletes the files of removed replicas that were kept until WAL write `turn` was durable.
-    pub(super) fn delete_kept_files(&mut self, context: &mut ShardContext, turn: WalWriteNumber) {
-        if self.grounds.in_use.is_empty() {
+    /// Deletes the files of removed replicas that were kept until WAL write `write_number` was durable.
+    pub(super) fn delete_kept_files(&mut self, context: &mut ShardContext, write_number: WalWriteNumber) {
+        if self.direct_writes.in_use.is_empty() {
             return;
         }
-        let is_free = |(group, mark): (&RaftGroupId, &WalWriteNumber)| (*mark <= turn).then_some(*group);
-        let free: Vec<RaftGroupId> = self.grounds.in_use.iter().filter_map(is_free).collect();
-        self.grounds.in_use.retain(|_, mark| *mark > turn);
+        let is_free =
+            |(group, mark): (&RaftGroupId, &WalWriteNumber)| (*mark <= write_number).then_some(*group);
+        let free: Vec<RaftGroupId> = self.direct_writes.in_use.iter().filter_map(is_free).collect();
+        self.direct_writes.in_use.retain(|_, mark| *mark > write_number);
         free.into_iter().for_each(|group| self.delete_unused_files(context, group));
     }
 }

@@ -103,8 +103,8 @@ impl Shard {
     ///
     /// ORDER: call just before new peer ids are requested.
     pub(crate) fn proceed_lost_files(&mut self) {
-        let is_short =
-            !self.context.lost_files.is_empty() && (self.waits_for_room() || self.context.wal.is_overdrawn());
+        let is_short = !self.context.lost_files.is_empty()
+            && (self.waits_for_capacity() || self.context.wal.is_overdrawn());
         let context = &mut self.context;
         for (group, mut lost) in std::mem::take(&mut context.lost_files) {
             lost.is_confirmed |= lost.leader.is_some_and(|leader| leader.has_quorum(context));
@@ -116,7 +116,7 @@ impl Shard {
                 }
             }
             lost.try_without(context, group);
-            if context.led(group).is_ok() {
+            if context.leader_partition(group).is_ok() {
                 // A successor that has lost files too hands the leadership back.
                 lost.successor =
                     self.replication.leave_corrupt(context, group, |node| Some(node) != lost.successor);

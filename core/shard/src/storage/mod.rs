@@ -49,7 +49,7 @@ pub(super) struct Storage {
     compactor: Compactor,
     pub(super) repairs: repair::Repairs,
     scrubber: scrub::Scrubber,
-    grounds: DirectWrites,
+    direct_writes: DirectWrites,
     /// Files of removed replicas that a job is still using.
     in_use: BTreeMap<RaftGroupId, PartitionLog>,
     /// Removed replicas whose files still exist, with their topic id and partition index.

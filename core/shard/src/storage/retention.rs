@@ -48,7 +48,7 @@ impl Storage {
         self.release_set_aside(context);
         self.release_idle_regions(context);
         trim_pool(context);
-        self.look_for_compaction(context);
+        self.select_compaction(context);
         if now_ms < self.retention_at_ms.saturating_add(context.retention_interval_ms()) {
             return;
         }

@@ -26,7 +26,7 @@ const COPY_BYTES_MAX: u64 = 1024;
 
 /// Time allowed for files to be written and synced before the oldest segment's dependencies are checked
 /// again.
-const ASK_EVERY_MS: u64 = 5;
+const CHECK_EVERY_MS: u64 = 5;
 
 /// Maximum bytes of uncommitted entries that are written to the WAL again at once. This is more than a shard
 /// keeps in memory. The WAL segment size would be too small a limit, because with direct writes a segment can
@@ -40,15 +40,15 @@ pub struct Recycling {
     checkpoint: Option<WalWriteNumber>,
     /// When the oldest segment's dependencies are checked next. With thousands of Raft groups the check is
     /// not cheap.
-    ask_at_ms: u64,
+    check_at_ms: u64,
 }
 
 impl Storage {
     /// Advances recycling, if the WAL needs a free segment.
     pub(crate) fn recycle(&mut self, context: &mut ShardContext) {
-        context.wal.pin(self.is_damage_in_wal(context));
-        if let Some(turn) = self.recycling.checkpoint {
-            if context.wal.durable_turn() < turn {
+        context.wal.pin(self.is_corruption_in_wal(context));
+        if let Some(write_number) = self.recycling.checkpoint {
+            if context.wal.durable_turn() < write_number {
                 return;
             }
             self.recycling.checkpoint = None;
@@ -59,8 +59,8 @@ impl Storage {
                 Err(reason) => tracing::trace!(shard = context.id.0, %reason, "WAL segment kept"),
             }
         }
-        if self.may_recycle(context) && context.now.mono_ms >= self.recycling.ask_at_ms {
-            self.recycling.ask_at_ms = context.now.mono_ms + ASK_EVERY_MS;
+        if self.may_recycle(context) && context.now.mono_ms >= self.recycling.check_at_ms {
+            self.recycling.check_at_ms = context.now.mono_ms + CHECK_EVERY_MS;
             if !self.has_sync_backlog() {
                 self.prepare_release(context);
             }
@@ -69,26 +69,26 @@ impl Storage {
 
     /// When the next step is due, if one is.
     pub(crate) fn recycle_due_ms(&self, context: &ShardContext) -> Option<u64> {
-        self.may_recycle(context).then_some(self.recycling.ask_at_ms)
+        self.may_recycle(context).then_some(self.recycling.check_at_ms)
     }
 
     /// Returns whether to recycle now. While a corrupt partition needs the WAL for its repair, WAL segments
     /// are kept instead of recycled. If the WAL then reaches twice its size limit, produce requests wait for
     /// the repair.
     fn may_recycle(&self, context: &ShardContext) -> bool {
-        context.wal.recycle_wanted() && !self.is_damage_in_wal(context)
+        context.wal.recycle_wanted() && !self.is_corruption_in_wal(context)
     }
 
-    fn is_damage_in_wal(&self, context: &ShardContext) -> bool {
-        context.damaged.values().any(|damaged| damaged.in_wal)
+    fn is_corruption_in_wal(&self, context: &ShardContext) -> bool {
+        context.corrupt.values().any(|corrupt| corrupt.in_wal)
             || context.lost_files.values().any(|lost| lost.failed_job.is_some())
     }
 
     fn prepare_release(&mut self, context: &mut ShardContext) {
-        let (partitions, damaged, driver) = (&context.partitions, &context.damaged, &context.driver);
+        let (partitions, corrupt, driver) = (&context.partitions, &context.corrupt, &context.driver);
         let progress = |group: RaftGroupId| {
             let partition = partitions.get(&group);
-            let kept = || damaged.get(&group).and_then(|damaged| damaged.flushed);
+            let kept = || corrupt.get(&group).and_then(|corrupt| corrupt.flushed);
             let flushed = partition.map(|p| p.files.synced()).or_else(kept).unwrap_or_default().index;
             let applied = driver.applied(group).unwrap_or_default();
             let written = partition.map_or(RaftIndex(0), |p| p.files.written().index);
@@ -109,7 +109,7 @@ impl Storage {
             self.flush_soon(context, group, up_to);
         }
         for group in needs.rewrite_states {
-            let kept = || context.damaged.get(&group).and_then(|damaged| damaged.state.as_ref());
+            let kept = || context.corrupt.get(&group).and_then(|corrupt| corrupt.state.as_ref());
             if let Some(state) = context.driver.state(group).or_else(kept) {
                 context.wal.put_state(group, state);
             }
@@ -117,7 +117,7 @@ impl Storage {
         for (group, range) in needs.rewrite_entries {
             let commit = context.driver.commit(group).unwrap_or_default();
             let Some(tail) = context.driver.tail(group) else {
-                let kept = context.damaged.get(&group).map_or(&[][..], |damaged| &damaged.entries);
+                let kept = context.corrupt.get(&group).map_or(&[][..], |corrupt| &corrupt.entries);
                 let wanted = kept.iter().filter(|entry| range.contains(&entry.index().0));
                 context.wal.rewrite_frames(group, &wanted.cloned().collect::<Vec<_>>());
                 continue;
@@ -135,7 +135,7 @@ impl Storage {
 
     /// Writes a checkpoint with the synced position of every partition's files.
     pub(crate) fn checkpoint(&mut self, context: &mut ShardContext) {
-        let damaged = context.damaged.iter().filter_map(|(group, damaged)| Some((*group, damaged.flushed?)));
+        let corrupt = context.corrupt.iter().filter_map(|(group, corrupt)| Some((*group, corrupt.flushed?)));
         let points: Vec<(RaftGroupId, FlushPoint)> = context
             .partitions
             .iter()
@@ -143,12 +143,12 @@ impl Storage {
             // it until then.
             .filter(|(group, _)| context.driver.contains(**group))
             .map(|(group, partition)| (*group, partition.files.synced()))
-            .chain(damaged)
+            .chain(corrupt)
             .collect();
         context.wal.put_checkpoint(&points);
-        let turn = context.wal.filling_turn();
-        self.recycling.checkpoint = Some(turn);
-        self.compactor.checkpoint_written(turn, &points);
-        self.grounds.checkpoint_written(turn, &points);
+        let write_number = context.wal.filling_turn();
+        self.recycling.checkpoint = Some(write_number);
+        self.compactor.checkpoint_written(write_number, &points);
+        self.direct_writes.checkpoint_written(write_number, &points);
     }
 }

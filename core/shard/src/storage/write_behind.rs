@@ -74,7 +74,7 @@ pub struct WriteBehind {
     /// When file jobs are retried after the disk was full.
     retry_at_ms: Option<u64>,
     /// Partitions whose file writes found the disk full. Cleared by any successful write.
-    without_room: BTreeSet<RaftGroupId>,
+    waiting_for_space: BTreeSet<RaftGroupId>,
     /// The partition that was written last, for round-robin order.
     last: RaftGroupId,
 }
@@ -84,7 +84,7 @@ impl WriteBehind {
     pub(crate) fn note(&self, memory: &mut MemoryUse) {
         let has_none = self.urgent.is_empty() && self.by_age.is_empty() && self.to_sync.is_empty();
         memory.files_are_busy = self.in_flight > 0 || !has_none;
-        memory.files_are_full = !self.without_room.is_empty();
+        memory.files_are_full = !self.waiting_for_space.is_empty();
     }
 
     /// Returns when entries that have been unwritten since `since_ms` are due.
@@ -101,7 +101,7 @@ impl WriteBehind {
     }
 
     /// Schedules an append to a partition's files now.
-    pub(super) fn hurry(&mut self, group: RaftGroupId) {
+    pub(super) fn expedite(&mut self, group: RaftGroupId) {
         self.urgent.insert(group);
     }
 
@@ -109,7 +109,7 @@ impl WriteBehind {
     pub(crate) fn forget(&mut self, group: RaftGroupId) {
         self.urgent.remove(&group);
         self.to_sync.remove(&group);
-        self.without_room.remove(&group);
+        self.waiting_for_space.remove(&group);
     }
 }
 
@@ -254,7 +254,7 @@ impl Storage {
         match job {
             Some(job) => self.start_file_job(context, group, job),
             // The entries that were waiting to be written no longer exist.
-            None => drop(self.write_behind.without_room.remove(&group)),
+            None => drop(self.write_behind.waiting_for_space.remove(&group)),
         }
     }
 
@@ -309,7 +309,7 @@ impl Storage {
         let replaced = matches!(done, FileDone::Replaced(_));
         match partition.files.finished(done) {
             Ok(()) if dropped => {
-                self.write_behind.without_room.remove(&group);
+                self.write_behind.waiting_for_space.remove(&group);
                 return self.segments_deleted(context, group);
             }
             Ok(()) if replaced => {
@@ -332,7 +332,7 @@ impl Storage {
                     "no disk space for partition files; produce requests wait, while reads and deletes \
                      continue"
                 );
-                self.write_behind.without_room.insert(group);
+                self.write_behind.waiting_for_space.insert(group);
                 return self.try_files_again(context, group, dropped, FULL_RETRY_MS);
             }
             Err(FilesError::Occupied { .. }) => {
@@ -342,7 +342,7 @@ impl Storage {
         }
         let written = partition.files.written().index;
         if written > before {
-            self.write_behind.without_room.clear();
+            self.write_behind.waiting_for_space.clear();
             self.written(context, group, before, written);
             self.delete_closed_segments(context, group);
             self.prepare_direct_writes(context, group);
@@ -392,8 +392,8 @@ impl Storage {
         let bytes: u64 = entries().map(|entry| entry.data.len() as u64).sum();
         let large_bytes = large_bytes(context, entries());
         let Some(partition) = context.partitions.get_mut(&group) else { return };
-        let placed = context.wal.written_to_files(group, written);
-        context.metrics.file_bytes.add(bytes - placed);
+        let direct = context.wal.written_to_files(group, written);
+        context.metrics.file_bytes.add(bytes - direct);
         partition.unwritten_bytes = partition.unwritten_bytes.saturating_sub(bytes);
         let rest = partition.applied > written;
         partition.unwritten_since_ms = rest.then_some(context.now.mono_ms);

@@ -21,14 +21,14 @@ fn with_lag_ms(ms: &str) -> Cluster {
 fn acks_1_is_answered_from_the_leaders_disk_alone() {
     let (mut cluster, group, leader) = Cluster::led();
     cluster.isolate(leader);
-    cluster[leader].hold_turns = true;
-    let call = cluster.ask_produce(leader, group, value(), Acks::Leader);
-    let all = cluster.ask_produce(leader, group, value(), Acks::All);
-    cluster.settle();
+    cluster[leader].hold_wal_writes = true;
+    let call = cluster.send_produce(leader, group, value(), Acks::Leader);
+    let all = cluster.send_produce(leader, group, value(), Acks::All);
+    cluster.run_until_idle();
     assert!(cluster.produced(leader, call).is_none(), "acks=1 waits for the leader's disk");
-    cluster[leader].hold_turns = false;
-    cluster[leader].write_turn();
-    cluster.settle();
+    cluster[leader].hold_wal_writes = false;
+    cluster[leader].complete_wal_write();
+    cluster.run_until_idle();
     let outcome = cluster.produced(leader, call).expect("the batch is on the leader's disk");
     assert_eq!((outcome.error, outcome.base_offset.0), (ErrorCode::None, 0));
     assert_eq!(
@@ -42,9 +42,9 @@ fn acks_1_is_answered_from_the_leaders_disk_alone() {
 #[test]
 fn acks_1_fails_when_leadership_is_lost() {
     let (mut cluster, group, leader) = Cluster::led();
-    cluster[leader].hold_turns = true;
-    let call = cluster.ask_produce(leader, group, value(), Acks::Leader);
-    cluster.settle();
+    cluster[leader].hold_wal_writes = true;
+    let call = cluster.send_produce(leader, group, value(), Acks::Leader);
+    cluster.run_until_idle();
     cluster.isolate(leader);
     cluster.advance(1_500);
     let outcome = cluster.produced(leader, call).expect("answered");
@@ -57,14 +57,14 @@ fn acks_all_waits_for_as_many_disks_as_the_topic_wants() {
     let group = cluster.topic(TOPIC, 1, &[("min.insync.replicas", "3")]);
     let leader = cluster.leader(group);
     let slow = cluster.others(leader)[0];
-    cluster[slow].hold_turns = true;
-    let call = cluster.ask_produce(leader, group, value(), Acks::All);
-    cluster.settle();
+    cluster[slow].hold_wal_writes = true;
+    let call = cluster.send_produce(leader, group, value(), Acks::All);
+    cluster.run_until_idle();
     assert_eq!(cluster.high_watermark(leader, group), 1, "a quorum has the batch");
     assert!(cluster.produced(leader, call).is_none(), "min.insync.replicas=3 requires the third disk");
-    cluster[slow].hold_turns = false;
-    cluster[slow].write_turn();
-    cluster.settle();
+    cluster[slow].hold_wal_writes = false;
+    cluster[slow].complete_wal_write();
+    cluster.run_until_idle();
     assert_eq!(
         cluster.produced(leader, call).expect("the batch is on all three disks").error,
         ErrorCode::None
@@ -100,27 +100,27 @@ fn min_insync_replicas_is_capped_at_the_replica_count() {
     let mut cluster = Cluster::new();
     let group = cluster.topic(TOPIC, 1, &[("min.insync.replicas", "5")]);
     let leader = cluster.leader(group);
-    let figures = |cluster: &Cluster| {
+    let stats = |cluster: &Cluster| {
         let totals = cluster[leader].shard.report(&ReportScope::default()).totals;
         (totals.under_min_isr, totals.at_min_isr)
     };
     assert_eq!(cluster.produce(leader, group, value(), Acks::All).error, ErrorCode::None);
-    assert_eq!(figures(&cluster), (0, 1));
+    assert_eq!(stats(&cluster), (0, 1));
     let slow = cluster.others(leader)[0];
-    cluster[slow].hold_turns = true;
-    let call = cluster.ask_produce(leader, group, value(), Acks::All);
-    cluster.settle();
+    cluster[slow].hold_wal_writes = true;
+    let call = cluster.send_produce(leader, group, value(), Acks::All);
+    cluster.run_until_idle();
     assert!(cluster.produced(leader, call).is_none(), "all three replicas are required");
-    cluster[slow].hold_turns = false;
-    cluster[slow].write_turn();
-    cluster.settle();
+    cluster[slow].hold_wal_writes = false;
+    cluster[slow].complete_wal_write();
+    cluster.run_until_idle();
     assert_eq!(
         cluster.produced(leader, call).expect("the batch is on all three disks").error,
         ErrorCode::None
     );
     cluster.kill(slow, true);
-    cluster.settle();
-    assert_eq!(figures(&cluster), (1, 0));
+    cluster.run_until_idle();
+    assert_eq!(stats(&cluster), (1, 0));
     assert_eq!(cluster.produce(leader, group, value(), Acks::All).error, ErrorCode::NotEnoughReplicas);
 }
 
@@ -130,11 +130,11 @@ fn isr_shrinking_after_the_append_fails_the_request() {
     let group = cluster.topic(TOPIC, 1, &[("min.insync.replicas", "3")]);
     let leader = cluster.leader(group);
     let gone = cluster.others(leader)[0];
-    cluster[gone].hold_turns = true;
-    let call = cluster.ask_produce(leader, group, value(), Acks::All);
-    cluster.settle();
+    cluster[gone].hold_wal_writes = true;
+    let call = cluster.send_produce(leader, group, value(), Acks::All);
+    cluster.run_until_idle();
     cluster.kill(gone, true);
-    cluster.settle();
+    cluster.run_until_idle();
     let outcome = cluster.produced(leader, call).expect("the request fails instead of waiting");
     assert_eq!(outcome.error, ErrorCode::NotEnoughReplicasAfterAppend);
     assert_eq!(cluster.high_watermark(leader, group), 1);
@@ -167,12 +167,12 @@ fn a_follower_that_is_always_a_little_behind_is_in_sync() {
     let leader = cluster.leader(group);
     let slow = cluster.others(leader)[0];
     for _ in 0..20 {
-        cluster[slow].hold_turns = true;
+        cluster[slow].hold_wal_writes = true;
         cluster.produce(leader, group, value(), Acks::All);
         cluster.advance(80);
-        cluster[slow].hold_turns = false;
-        cluster[slow].write_turn();
-        cluster.ask_produce(leader, group, value(), Acks::All);
+        cluster[slow].hold_wal_writes = false;
+        cluster[slow].complete_wal_write();
+        cluster.send_produce(leader, group, value(), Acks::All);
         cluster.advance(20);
         assert_eq!(cluster.in_sync(leader, group).len(), 3);
     }

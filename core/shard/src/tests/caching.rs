@@ -28,13 +28,13 @@ fn cached(configs: &[(&str, &str)]) -> (Cluster, RaftGroupId, i32) {
 }
 
 fn stall_disks(cluster: &mut Cluster, are_stalled: bool) {
-    cluster.nodes.iter_mut().for_each(|node| node.hold_turns = are_stalled);
+    cluster.nodes.iter_mut().for_each(|node| node.hold_wal_writes = are_stalled);
 }
 
 /// Whether a batch is acknowledged without any time passing.
 fn is_acknowledged(cluster: &mut Cluster, leader: i32, group: RaftGroupId, acks: Acks) -> bool {
-    let call = cluster.ask_produce(leader, group, value(), acks);
-    cluster.settle();
+    let call = cluster.send_produce(leader, group, value(), acks);
+    cluster.run_until_idle();
     cluster.produced(leader, call).is_some_and(|outcome| outcome.error == ErrorCode::None)
 }
 
@@ -61,7 +61,7 @@ fn acks_all_needs_every_voter_and_acks_1_the_leader() {
     let (mut cluster, group, leader) = cached(&[ON]);
     cluster.cut(leader, cluster.others(leader)[0]);
     stall_disks(&mut cluster, true);
-    let call = cluster.ask_produce(leader, group, value(), Acks::All);
+    let call = cluster.send_produce(leader, group, value(), Acks::All);
     assert!(is_acknowledged(&mut cluster, leader, group, Acks::Leader));
     assert!(cluster.produced(leader, call).is_none());
     stall_disks(&mut cluster, false);
@@ -122,9 +122,10 @@ fn a_retry_of_a_batch_that_was_acknowledged_early_is_stored_once() {
     let (mut cluster, group, leader) = cached(&[ON]);
     stall_disks(&mut cluster, true);
     let sequences: Vec<i32> = (0..8).chain([7, 4, 8]).collect();
-    let send = |sequence: &i32| cluster.ask_produce(leader, group, idempotent(4, 0, *sequence, 1), Acks::All);
+    let send =
+        |sequence: &i32| cluster.send_produce(leader, group, idempotent(4, 0, *sequence, 1), Acks::All);
     let calls: Vec<Call> = sequences.iter().map(send).collect();
-    cluster.settle();
+    cluster.run_until_idle();
     for (call, sequence) in calls.into_iter().zip(sequences) {
         let outcome = cluster.produced(leader, call).expect("the batch is acknowledged early");
         assert_eq!((outcome.error, outcome.base_offset.0), (ErrorCode::None, i64::from(sequence) + 1));
@@ -141,13 +142,13 @@ fn requests_for_the_end_wait_for_the_commit_and_fail_when_the_disks_stall() {
         || Request::ListOffsets(vec![OffsetQuery { group, timestamp: -1, current_epoch, isolation }]);
     stall_disks(&mut cluster, true);
     assert!(is_acknowledged(&mut cluster, leader, group, Acks::All));
-    assert!(matches!(cluster.answer(leader, latest()), Reply::Unavailable));
-    let offsets = cluster[leader].ask(latest());
-    let fetch = cluster[leader].ask(Request::Fetch(fetch_of(&[(group, 0)], 0)));
+    assert!(matches!(cluster.call(leader, latest()), Reply::Unavailable));
+    let offsets = cluster[leader].send(latest());
+    let fetch = cluster[leader].send(Request::Fetch(fetch_of(&[(group, 0)], 0)));
     stall_disks(&mut cluster, false);
-    assert!(matches!(cluster.answer_to(leader, offsets), Reply::Offsets(told) if told[0].offset.0 == 2));
+    assert!(matches!(cluster.reply_to(leader, offsets), Reply::Offsets(told) if told[0].offset.0 == 2));
     assert!(
-        matches!(cluster.answer_to(leader, fetch), Reply::Fetch(read) if offsets_in(&read[0].records) == [0, 1])
+        matches!(cluster.reply_to(leader, fetch), Reply::Fetch(read) if offsets_in(&read[0].records) == [0, 1])
     );
     assert!(cluster[leader].shard.clients.is_empty());
 }
@@ -172,8 +173,8 @@ fn a_report_of_another_term_or_node_is_ignored() {
     let (follower, other) = (cluster.others(leader)[0], cluster.others(leader)[1]);
     cluster.cut(leader, follower);
     stall_disks(&mut cluster, true);
-    let call = cluster.ask_produce(leader, group, value(), Acks::All);
-    cluster.settle();
+    let call = cluster.send_produce(leader, group, value(), Acks::All);
+    cluster.run_until_idle();
     let driver = cluster[leader].shard.driver();
     let (index, term) = (driver.last_index(group).unwrap(), driver.leadership(group).unwrap().term());
     let peer = cluster[follower].shard.driver().state(group).unwrap().peer;
@@ -183,7 +184,7 @@ fn a_report_of_another_term_or_node_is_ignored() {
     {
         let message = PeerMessage::Cached(vec![report]);
         cluster[leader].handle(crate::Event::Peer { from: NodeId(from), message });
-        cluster.settle();
+        cluster.run_until_idle();
         assert_eq!(cluster.produced(leader, call).is_some(), counts, "{report:?} of node {from}");
     }
 }

@@ -33,7 +33,7 @@ fn isolated_leader_acknowledges_nothing_and_its_uncommitted_tail_is_replaced() {
     let old = cluster.leader(group);
     cluster.produce(old, group, records_of(&[b"kept"], WALL_MS), Acks::All);
     cluster.isolate(old);
-    let lost = cluster.ask_produce(old, group, records_of(&[b"lost"], WALL_MS), Acks::All);
+    let lost = cluster.send_produce(old, group, records_of(&[b"lost"], WALL_MS), Acks::All);
     cluster.advance(1_500);
     let outcome = cluster.produced(old, lost).expect("answered once the leader has stepped down");
     assert_eq!(outcome.error, ErrorCode::NotLeaderOrFollower);

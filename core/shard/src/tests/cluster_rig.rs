@@ -20,13 +20,13 @@ use crate::message::*;
 use crate::{Event, Now};
 
 /// Maximum time that [`Cluster`] waits for a condition that may need elections.
-const PATIENCE_MS: u64 = 10_000;
+const TIMEOUT_MS: u64 = 10_000;
 
 /// Decides whether a message from one node to another is dropped.
 pub(crate) type Loss = Box<dyn FnMut(NodeId, NodeId, &PeerMessage) -> bool>;
 
 /// A message in transit: sender, receiver and content.
-type OnTheWay = (NodeId, NodeId, PeerMessage);
+type InTransit = (NodeId, NodeId, PeerMessage);
 
 /// The nodes, the connections between them, and their shared clock.
 pub(crate) struct Cluster {
@@ -36,7 +36,7 @@ pub(crate) struct Cluster {
     /// Nodes that are paused, as by SIGSTOP. Messages for them are queued.
     paused: BTreeSet<NodeId>,
     cut: BTreeSet<(NodeId, NodeId)>,
-    mail: VecDeque<OnTheWay>,
+    messages: VecDeque<InTransit>,
     /// Messages for which this returns true are dropped.
     pub(crate) lose: Option<Loss>,
 }
@@ -92,7 +92,7 @@ impl Cluster {
             down: BTreeSet::new(),
             paused: BTreeSet::new(),
             cut: BTreeSet::new(),
-            mail: VecDeque::new(),
+            messages: VecDeque::new(),
             lose: None,
         };
         for node in &names {
@@ -104,13 +104,13 @@ impl Cluster {
     /// Restarts a killed node with an empty disk.
     pub(crate) fn restart_wiped(&mut self, node: i32) {
         assert!(self.down.remove(&NodeId(node)), "the node must have been killed");
-        let place = node as usize - 1;
-        let killed = self.nodes.remove(place);
+        let index = node as usize - 1;
+        let killed = self.nodes.remove(index);
         let disks = killed.setup.disks + 1;
         let setup = Setup { fresh: true, disks, ..killed.setup };
         let seed = 100 * disks + node as u64;
         let wiped = Rig::start(Arc::new(SimDisk::new(seed)), setup, self.now, seed);
-        self.nodes.insert(place, wiped);
+        self.nodes.insert(index, wiped);
         self.links_up(NodeId(node));
     }
 
@@ -139,17 +139,17 @@ impl Cluster {
     pub(crate) fn kill(&mut self, node: i32, noticed: bool) {
         let node = NodeId(node);
         self.down.insert(node);
-        self.mail.retain(|(from, to, _)| *from != node && *to != node);
+        self.messages.retain(|(from, to, _)| *from != node && *to != node);
         if noticed {
             self.notice_down(node, true);
         }
     }
 
     /// Tells the other nodes that their connections to a node are down.
-    pub(crate) fn notice_down(&mut self, node: NodeId, refused: bool) {
+    pub(crate) fn notice_down(&mut self, node: NodeId, rejected: bool) {
         for other in self.names().into_iter().map(NodeId) {
             if other != node && !self.down.contains(&other) {
-                self[other.0].handle(Event::NodeDown { node, refused });
+                self[other.0].handle(Event::NodeDown { node, refused: rejected });
             }
         }
     }
@@ -164,11 +164,11 @@ impl Cluster {
         self.start_again(node, Survival::All);
     }
 
-    fn start_again(&mut self, node: i32, survival: Survival) {
+    fn start_again(&mut self, node: i32, crash_policy: Survival) {
         assert!(self.down.remove(&NodeId(node)), "the node must have been killed");
-        let place = node as usize - 1;
-        let killed = self.nodes.remove(place);
-        self.nodes.insert(place, killed.crash_at(self.now, survival));
+        let index = node as usize - 1;
+        let killed = self.nodes.remove(index);
+        self.nodes.insert(index, killed.crash_at(self.now, crash_policy));
         self.links_up(NodeId(node));
     }
 
@@ -219,15 +219,15 @@ impl Cluster {
     fn post(&mut self, from: NodeId, to: NodeId, message: PeerMessage) {
         let lost = self.lose.as_mut().is_some_and(|lose| lose(from, to, &message));
         if !lost && !self.cut.contains(&(from, to)) && !self.down.contains(&to) {
-            self.mail.push_back((from, to, message));
+            self.messages.push_back((from, to, message));
         }
     }
 
     fn deliver(&mut self) -> bool {
         let mut delivered = false;
-        for (from, to, message) in std::mem::take(&mut self.mail) {
+        for (from, to, message) in std::mem::take(&mut self.messages) {
             if self.paused.contains(&to) {
-                self.mail.push_back((from, to, message));
+                self.messages.push_back((from, to, message));
                 continue;
             }
             delivered = true;
@@ -237,7 +237,7 @@ impl Cluster {
     }
 
     /// Runs until there is no work left at the current time.
-    pub(crate) fn settle(&mut self) {
+    pub(crate) fn run_until_idle(&mut self) {
         for _ in 0..100_000 {
             if !self.step() {
                 return;
@@ -249,7 +249,7 @@ impl Cluster {
     /// Lets time pass, from one deadline to the next.
     pub(crate) fn advance(&mut self, ms: u64) {
         let end = self.now.mono_ms + ms;
-        self.settle();
+        self.run_until_idle();
         while self.now.mono_ms < end {
             let running = self.nodes.iter().filter(|rig| self.runs(rig.setup.node));
             let due = running.filter_map(|rig| rig.shard.next_deadline_ms()).min().unwrap_or(end);
@@ -262,14 +262,14 @@ impl Cluster {
                     self[node].now = now;
                 }
             }
-            self.settle();
+            self.run_until_idle();
         }
     }
 
     /// Advances time until the condition holds.
     pub(crate) fn wait_until(&mut self, what: &str, mut holds: impl FnMut(&Self) -> bool) {
-        self.settle();
-        let end_ms = self.now.mono_ms + PATIENCE_MS;
+        self.run_until_idle();
+        let end_ms = self.now.mono_ms + TIMEOUT_MS;
         while !holds(self) {
             assert!(self.now.mono_ms < end_ms, "timed out waiting until {what}");
             self.advance(5);
@@ -322,8 +322,7 @@ impl Cluster {
     /// Sends a request to the active controller.
     pub(crate) fn admin(&mut self, request: ControllerRequest) -> ControllerReply {
         let controller = self.leader(RaftGroupId::METADATA);
-        match self.answer(controller, Request::Controller { request: Box::new(request), timeout_ms: 10_000 })
-        {
+        match self.call(controller, Request::Controller { request: Box::new(request), timeout_ms: 10_000 }) {
             Reply::Controller(reply) => *reply,
             other => panic!("expected a controller reply, got {other:?}"),
         }
@@ -339,11 +338,13 @@ impl Cluster {
     ) -> RaftGroupId {
         let controller = self.leader(RaftGroupId::METADATA);
         let request = creation_of(name, partitions, replicas, configs);
-        let Reply::Controller(reply) = self.answer(controller, request) else {
+        let Reply::Controller(reply) = self.call(controller, request) else {
             panic!("expected a controller reply")
         };
-        let ControllerReply::CreateTopics(made) = *reply else { panic!("expected a CreateTopics response") };
-        assert_eq!(made.topics[0].error_code, 0, "{made:?}");
+        let ControllerReply::CreateTopics(created) = *reply else {
+            panic!("expected a CreateTopics response")
+        };
+        assert_eq!(created.topics[0].error_code, 0, "{created:?}");
         let groups: Vec<RaftGroupId> =
             (0..partitions).map(|number| self[controller].group(name, number as usize)).collect();
         for group in &groups {
@@ -353,15 +354,16 @@ impl Cluster {
     }
 
     /// Sends a request to a node and waits for the reply.
-    pub(crate) fn answer(&mut self, node: i32, request: Request) -> Reply {
-        let call = self[node].ask(request);
-        self.answer_to(node, call)
+    pub(crate) fn call(&mut self, node: i32, request: Request) -> Reply {
+        let call = self[node].send(request);
+        self.reply_to(node, call)
     }
 
     /// Waits for the reply to an earlier request.
-    pub(crate) fn answer_to(&mut self, node: i32, call: Call) -> Reply {
-        let answered = |cluster: &Self| cluster[node].replies.iter().any(|(asked, _)| *asked == call);
-        self.wait_until("the request is answered", answered);
+    pub(crate) fn reply_to(&mut self, node: i32, call: Call) -> Reply {
+        let responded =
+            |cluster: &Self| cluster[node].replies.iter().any(|(request_call, _)| *request_call == call);
+        self.wait_until("the request is answered", responded);
         self[node].take(call).expect("the request is answered")
     }
 
@@ -373,24 +375,24 @@ impl Cluster {
         records: BytesMut,
         acks: Acks,
     ) -> ProduceOutcome {
-        match self.answer(node, Request::Produce(slice(vec![(group, records)], acks))) {
+        match self.call(node, Request::Produce(slice(vec![(group, records)], acks))) {
             Reply::Produce(mut outcomes) => outcomes.remove(0),
             other => panic!("expected a Produce reply, got {other:?}"),
         }
     }
 
     /// Sends a produce request to a node. The reply comes in a later step.
-    pub(crate) fn ask_produce(
+    pub(crate) fn send_produce(
         &mut self,
         node: i32,
         group: RaftGroupId,
         records: BytesMut,
         acks: Acks,
     ) -> Call {
-        self[node].ask(Request::Produce(slice(vec![(group, records)], acks)))
+        self[node].send(Request::Produce(slice(vec![(group, records)], acks)))
     }
 
-    /// The outcome of [`Cluster::ask_produce`], if there is one.
+    /// The outcome of [`Cluster::send_produce`], if there is one.
     pub(crate) fn produced(&mut self, node: i32, call: Call) -> Option<ProduceOutcome> {
         match self[node].take(call)? {
             Reply::Produce(mut outcomes) => Some(outcomes.remove(0)),
@@ -400,7 +402,7 @@ impl Cluster {
 
     /// Fetches from a node, without waiting for more records.
     pub(crate) fn fetch(&mut self, node: i32, group: RaftGroupId, offset: i64) -> FetchOutcome {
-        match self.answer(node, Request::Fetch(fetch_of(&[(group, offset)], 0))) {
+        match self.call(node, Request::Fetch(fetch_of(&[(group, offset)], 0))) {
             Reply::Fetch(mut outcomes) => outcomes.remove(0),
             other => panic!("expected a Fetch reply, got {other:?}"),
         }

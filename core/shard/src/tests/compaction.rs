@@ -95,7 +95,7 @@ impl Cluster {
     fn contents(&mut self, node: i32, group: RaftGroupId) -> Vec<Written> {
         read(|offset| {
             let slice = fetch_of(&[(group, offset)], 0);
-            match self.answer(node, Request::FetchFrom { slice, rack: "here".into() }) {
+            match self.call(node, Request::FetchFrom { slice, rack: "here".into() }) {
                 Reply::Fetch(mut outcomes) => outcomes.remove(0),
                 other => panic!("expected a Fetch reply, got {other:?}"),
             }

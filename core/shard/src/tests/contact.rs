@@ -23,7 +23,7 @@ fn latest(group: RaftGroupId) -> Request {
 
 fn offset(reply: Reply) -> (ErrorCode, i64) {
     match reply {
-        Reply::Offsets(answers) => (answers[0].error, answers[0].offset.0),
+        Reply::Offsets(responses) => (responses[0].error, responses[0].offset.0),
         other => panic!("expected a ListOffsets reply, got {other:?}"),
     }
 }
@@ -44,16 +44,16 @@ fn suspended_leader_does_not_answer_from_stale_state() {
         });
         cluster.resume(old);
         // The request arrives before any message from the other nodes, and is handled first.
-        let asked = cluster[old].ask(latest(group));
-        let written = cluster.ask_produce(old, group, value(), Acks::Leader);
-        let (error, end) = offset(cluster.answer_to(old, asked));
+        let request_call = cluster[old].send(latest(group));
+        let written = cluster.send_produce(old, group, value(), Acks::Leader);
+        let (error, end) = offset(cluster.reply_to(old, request_call));
         assert!(
             error == ErrorCode::NotLeaderOrFollower || end >= acknowledged,
             "after a pause of {slept_ms} ms, ListOffsets returned {error:?} and end offset {end}, but \
              {acknowledged} records were acknowledged"
         );
-        let answered = |cluster: &Cluster| cluster[old].replies.iter().any(|(call, _)| *call == written);
-        cluster.wait_until("acks=1 is answered", answered);
+        let responded = |cluster: &Cluster| cluster[old].replies.iter().any(|(call, _)| *call == written);
+        cluster.wait_until("acks=1 is answered", responded);
         let outcome = cluster.produced(old, written).expect("answered");
         if outcome.error == ErrorCode::None {
             assert!(cluster.read_all(group, 0).contains(&outcome.base_offset.0), "{slept_ms}");
@@ -69,9 +69,9 @@ fn isolated_leader_delays_responses_until_it_steps_down() {
     cluster.produce(old, group, value(), Acks::All);
     cluster.isolate(old);
     cluster.advance(310);
-    let asked = cluster[old].ask(latest(group));
-    let written = cluster.ask_produce(old, group, value(), Acks::Leader);
-    let (error, _) = offset(cluster.answer_to(old, asked));
+    let call = cluster[old].send(latest(group));
+    let written = cluster.send_produce(old, group, value(), Acks::Leader);
+    let (error, _) = offset(cluster.reply_to(old, call));
     assert_eq!(error, ErrorCode::NotLeaderOrFollower);
     assert_eq!(
         cluster.produced(old, written).expect("the produce request is answered too").error,
@@ -90,11 +90,11 @@ fn quiescent_leader_contacts_its_quorum_before_responding() {
         "the Raft group is quiescent"
     );
     let before_ms = cluster.now.mono_ms;
-    let asked = cluster[leader].ask(latest(group));
-    assert!(cluster[leader].take(asked).is_none());
-    cluster.settle();
+    let call = cluster[leader].send(latest(group));
+    assert!(cluster[leader].take(call).is_none());
+    cluster.run_until_idle();
     assert_eq!(
-        offset(cluster[leader].take(asked).expect("the response needs only a quorum round trip")),
+        offset(cluster[leader].take(call).expect("the response needs only a quorum round trip")),
         (ErrorCode::None, 1)
     );
     assert_eq!(cluster.now.mono_ms, before_ms);

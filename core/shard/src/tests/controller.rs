@@ -31,7 +31,7 @@ fn topics(rig: &Rig) -> Vec<(String, RaftGroupId)> {
 }
 
 fn producer_id(rig: &mut Rig) -> i64 {
-    match rig.answer(Request::ProducerId) {
+    match rig.call(Request::ProducerId) {
         Reply::ProducerId(Ok(id)) => id,
         other => panic!("expected a producer id, got {other:?}"),
     }
@@ -69,7 +69,7 @@ fn change_with_zero_timeout_times_out_and_is_not_applied() {
     let before = rig.shard.context.snapshot.clone();
     for change in &changes {
         let request = Box::new(change.clone());
-        let Reply::Controller(reply) = rig.answer(Request::Controller { request, timeout_ms: 0 }) else {
+        let Reply::Controller(reply) = rig.call(Request::Controller { request, timeout_ms: 0 }) else {
             panic!("expected a controller reply")
         };
         assert!(matches!(*reply, ControllerReply::Refused(ResponseError::RequestTimedOut, _)), "{reply:?}");
@@ -77,11 +77,11 @@ fn change_with_zero_timeout_times_out_and_is_not_applied() {
         assert!(rig.shard.context.snapshot.topics.iter().eq(before.topics.iter()), "{change:?}");
     }
     for change in changes {
-        rig.hold_turns = true;
-        let call = rig.ask(Request::Controller { request: Box::new(change), timeout_ms: 1 });
+        rig.hold_wal_writes = true;
+        let call = rig.send(Request::Controller { request: Box::new(change), timeout_ms: 1 });
         rig.advance(100);
-        rig.hold_turns = false;
-        rig.write_turn();
+        rig.hold_wal_writes = false;
+        rig.complete_wal_write();
         rig.advance(100);
         let Some(Reply::Controller(reply)) = rig.take(call) else { panic!("expected a controller reply") };
         let code = match *reply {
@@ -103,22 +103,22 @@ fn producer_id_block_is_not_reused_after_a_restart() {
     let mut cluster = Cluster::new();
     let leader = cluster.leader(RaftGroupId::METADATA);
     let node = cluster.others(leader)[0];
-    cluster.settle();
-    cluster[node].hold_turns = true;
-    let asked = cluster[node].ask(Request::ProducerId);
+    cluster.run_until_idle();
+    cluster[node].hold_wal_writes = true;
+    let call = cluster[node].send(Request::ProducerId);
     let given = loop {
         cluster.step();
-        if let Some(reply) = cluster[node].take(asked) {
+        if let Some(reply) = cluster[node].take(call) {
             break reply;
         }
         assert!(
-            cluster[node].write_turn() || cluster.step(),
+            cluster[node].complete_wal_write() || cluster.step(),
             "the request makes progress until it is answered"
         );
     };
     cluster.kill(node, true);
     cluster.restart(node);
-    let again = cluster.answer(node, Request::ProducerId);
+    let again = cluster.call(node, Request::ProducerId);
     match (given, again) {
         (Reply::ProducerId(Ok(given)), Reply::ProducerId(Ok(again))) => assert_ne!(given, again),
         other => panic!("expected two producer ids, got {other:?}"),
@@ -128,11 +128,11 @@ fn producer_id_block_is_not_reused_after_a_restart() {
 #[test]
 fn metadata_log_is_truncated_and_recovered_from_its_image() {
     let mut rig = Rig::with(short_log());
-    let mut made = Vec::new();
+    let mut created = Vec::new();
     for number in 0..60 {
         let name = format!("topic-{number:02}");
         let group = rig.topic(&name, 1, &[]);
-        made.push((name, group));
+        created.push((name, group));
         if number % 10 == 0 {
             rig.advance(1_000);
         }
@@ -141,11 +141,11 @@ fn metadata_log_is_truncated_and_recovered_from_its_image() {
     assert!(start.index > RaftIndex(30), "the log before the image is gone: {start:?}");
     for round in 0..4 {
         rig = if round == 1 { rig.restart() } else { rig.crash() };
-        assert_eq!(topics(&rig), made, "round {round}");
+        assert_eq!(topics(&rig), created, "round {round}");
         let name = format!("topic-{}", 60 + round);
         let group = rig.topic(&name, 1, &[]);
         assert_eq!(rig.produce(group, records_of(&[b"x"], WALL_MS)).base_offset.0, 0);
-        made.push((name, group));
+        created.push((name, group));
         rig.advance(1_000);
     }
 }
@@ -153,11 +153,11 @@ fn metadata_log_is_truncated_and_recovered_from_its_image() {
 #[test]
 fn a_power_cut_at_any_moment_leaves_the_metadata_whole() {
     let mut rig = Rig::with(short_log());
-    let mut made = Vec::new();
+    let mut created = Vec::new();
     let mut steps: usize = 0;
     for number in 0..24 {
         let name = format!("topic-{number:02}");
-        let request = rig.ask(create(&name));
+        let request = rig.send(create(&name));
         while rig.take(request).is_none() {
             rig.step();
             steps += 1;
@@ -166,10 +166,10 @@ fn a_power_cut_at_any_moment_leaves_the_metadata_whole() {
             let cut = Arc::new(rig.disk.crash(Survival::SyncedOnly));
             let again = Rig::on(cut, rig.setup.clone(), rig.now).crash();
             let found = topics(&again);
-            assert_eq!(&found[..made.len()], &made[..], "topic {number}, step {steps}");
-            assert!(found.len() <= made.len() + 1);
+            assert_eq!(&found[..created.len()], &created[..], "topic {number}, step {steps}");
+            assert!(found.len() <= created.len() + 1);
         }
-        made.push((name.clone(), rig.group(&name, 0)));
+        created.push((name.clone(), rig.group(&name, 0)));
     }
     let start = rig.shard.context.driver.log_start(RaftGroupId::METADATA).expect("a log start");
     assert!(start.index > RaftIndex(8), "metadata images were written during the test: {start:?}");
@@ -179,14 +179,14 @@ fn a_power_cut_at_any_moment_leaves_the_metadata_whole() {
 fn recovery_creates_no_image_for_an_entry_older_than_its_state() {
     let mut rig = Rig::new();
     rig.topic("before", 1, &[]);
-    rig.hold_turns = true;
+    rig.hold_wal_writes = true;
     let end = rig.shard.context.driver.log_end_offset(RaftGroupId::METADATA).expect("a log");
     rig.shard.context.propose_trim(RaftGroupId::METADATA, end);
-    rig.ask(create("after"));
-    rig.settle();
+    rig.send(create("after"));
+    rig.run_until_idle();
     // Both entries reach the disk, but the node crashes before it sees the write complete.
-    let turn = rig.turn.take().expect("a WAL write with both entries");
-    write_turn_blocking(&*rig.disk, &turn).expect("written");
+    let wal_write = rig.wal_write.take().expect("a WAL write with both entries");
+    write_turn_blocking(&*rig.disk, &wal_write).expect("written");
     let mut rig = rig.crash();
     let start = rig.shard.context.driver.log_start(RaftGroupId::METADATA).expect("a log");
     assert_eq!(start.index, RaftIndex(0), "the image would include later entries too");
@@ -203,11 +203,11 @@ fn recovery_creates_no_image_for_an_entry_older_than_its_state() {
 fn duplicate_of_a_rejected_request_is_rejected_too() {
     let (mut cluster, group, _) = Cluster::led();
     let controller = cluster.leader(RaftGroupId::METADATA);
-    let asker = cluster.others(controller)[0];
+    let requester = cluster.others(controller)[0];
     let sent = Rc::new(RefCell::new(Vec::new()));
     let noted = sent.clone();
     cluster.lose = Some(Box::new(move |from, to, message| {
-        let between = [from, to].contains(&NodeId(asker)) && [from, to].contains(&NodeId(controller));
+        let between = [from, to].contains(&NodeId(requester)) && [from, to].contains(&NodeId(controller));
         if between && matches!(message, PeerMessage::Ask { .. } | PeerMessage::Answer { .. }) {
             noted.borrow_mut().push(message.clone());
         }
@@ -215,14 +215,14 @@ fn duplicate_of_a_rejected_request_is_rejected_too() {
     }));
     let code = |reply: Reply| match reply {
         Reply::Controller(reply) => match *reply {
-            ControllerReply::CreateTopics(made) => made.topics[0].error_code,
+            ControllerReply::CreateTopics(created) => created.topics[0].error_code,
             other => panic!("expected a CreateTopics response, got {other:?}"),
         },
         other => panic!("expected a controller reply, got {other:?}"),
     };
-    assert_eq!(code(cluster.answer(asker, create(TOPIC))), ResponseError::TopicAlreadyExists.code());
+    assert_eq!(code(cluster.call(requester, create(TOPIC))), ResponseError::TopicAlreadyExists.code());
     let exchanged = sent.borrow().clone();
-    let [question @ PeerMessage::Ask { .. }, PeerMessage::Answer { body: answer, .. }] = &exchanged[..]
+    let [request @ PeerMessage::Ask { .. }, PeerMessage::Answer { body: response, .. }] = &exchanged[..]
     else {
         panic!("expected one request and its response, got {exchanged:?}")
     };
@@ -233,16 +233,16 @@ fn duplicate_of_a_rejected_request_is_rejected_too() {
         !cluster[controller].shard.context.partitions.contains_key(&group)
     });
     sent.borrow_mut().clear();
-    cluster[controller].handle(Event::Peer { from: NodeId(asker), message: question.clone() });
+    cluster[controller].handle(Event::Peer { from: NodeId(requester), message: request.clone() });
     cluster.advance(1_000);
     assert_eq!(topics(&cluster[controller]), [], "the client already received a rejection");
-    let told = sent.borrow().clone();
+    let reported = sent.borrow().clone();
     assert!(
-        matches!(&told[..], [PeerMessage::Answer { body, .. }] if body == answer),
-        "expected the same response again, got {told:?}"
+        matches!(&reported[..], [PeerMessage::Answer { body, .. }] if body == response),
+        "expected the same response again, got {reported:?}"
     );
     // A new request succeeds.
-    assert_eq!(code(cluster.answer(asker, create(TOPIC))), 0);
+    assert_eq!(code(cluster.call(requester, create(TOPIC))), 0);
 }
 
 /// DeleteTopics identifies the topic by name. By the time a duplicate arrives, the name belongs to a new
@@ -251,11 +251,11 @@ fn duplicate_of_a_rejected_request_is_rejected_too() {
 fn duplicate_of_a_deletion_leaves_a_recreated_topic_alone() {
     let (mut cluster, ..) = Cluster::led();
     let controller = cluster.leader(RaftGroupId::METADATA);
-    let asker = cluster.others(controller)[0];
+    let requester = cluster.others(controller)[0];
     let sent = Rc::new(RefCell::new(None));
     let noted = sent.clone();
     cluster.lose = Some(Box::new(move |from, _, message| {
-        if from == NodeId(asker) && matches!(message, PeerMessage::Ask { .. }) {
+        if from == NodeId(requester) && matches!(message, PeerMessage::Ask { .. }) {
             noted.borrow_mut().get_or_insert_with(|| message.clone());
         }
         false
@@ -263,12 +263,12 @@ fn duplicate_of_a_deletion_leaves_a_recreated_topic_alone() {
     let name = TopicName(StrBytes::from_static_str(TOPIC));
     let deletion = DeleteTopicsRequest::default().with_topic_names(vec![name]).with_timeout_ms(5_000);
     let request = Box::new(ControllerRequest::DeleteTopics(deletion, 3));
-    cluster.answer(asker, Request::Controller { request, timeout_ms: 5_000 });
+    cluster.call(requester, Request::Controller { request, timeout_ms: 5_000 });
     assert_eq!(topics(&cluster[controller]), []);
     cluster.topic(TOPIC, 1, &[]);
 
     let message = sent.borrow_mut().take().expect("the request was forwarded");
-    cluster[controller].handle(Event::Peer { from: NodeId(asker), message });
+    cluster[controller].handle(Event::Peer { from: NodeId(requester), message });
     cluster.advance(1_000);
     assert_eq!(topics(&cluster[controller]).len(), 1);
 }
@@ -287,9 +287,7 @@ fn a_catch_up_fails_while_the_node_lacks_metadata_although_the_controller_has_re
     let catch_up = |cluster: &mut Cluster| {
         let request =
             Request::Controller { request: Box::new(ControllerRequest::CATCH_UP), timeout_ms: 1_000 };
-        let Reply::Controller(reply) = cluster.answer(behind, request) else {
-            panic!("a controller response")
-        };
+        let Reply::Controller(reply) = cluster.call(behind, request) else { panic!("a controller response") };
         let knows = cluster[behind].shard.context.snapshot.topic(TOPIC).is_some();
         (matches!(*reply, ControllerReply::AutoCreate(_)), knows)
     };

@@ -35,11 +35,11 @@ fn leader_reports_out_of_order_sequence_after_quorum_contact() {
     for rest_ms in [0, 10_000] {
         cluster.advance(rest_ms);
         // The second batch arrives while the quorum check for the first is in progress.
-        let asked = [9, 12]
-            .map(|sequence| cluster.ask_produce(leader, group, idempotent(5, 0, sequence, 1), Acks::All));
-        let retried = cluster.ask_produce(leader, group, idempotent(5, 0, 0, 2), Acks::All);
-        cluster.settle();
-        for call in asked {
+        let request_call = [9, 12]
+            .map(|sequence| cluster.send_produce(leader, group, idempotent(5, 0, sequence, 1), Acks::All));
+        let retried = cluster.send_produce(leader, group, idempotent(5, 0, 0, 2), Acks::All);
+        cluster.run_until_idle();
+        for call in request_call {
             let outcome = cluster
                 .produced(leader, call)
                 .expect("the batch is answered after at most two quorum round trips");

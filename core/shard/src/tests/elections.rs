@@ -12,7 +12,7 @@ fn election(cluster: &Cluster, group: RaftGroupId, to: i32) -> Election {
 }
 
 fn elect(cluster: &mut Cluster, at: i32, elections: Vec<Election>) -> Vec<Election> {
-    match cluster.answer(at, Request::Elect { elections, timeout_ms: 4_000 }) {
+    match cluster.call(at, Request::Elect { elections, timeout_ms: 4_000 }) {
         Reply::Elected(left) => left,
         other => panic!("expected an Elect reply, got {other:?}"),
     }
@@ -24,17 +24,17 @@ fn election_reaches_the_leader_from_any_node() {
     let group = cluster.topic(TOPIC, 1, &[]);
     for _ in 0..2 {
         let leader = cluster.leader(group);
-        let [to, asked] = cluster.others(leader)[..] else { panic!("three nodes") };
+        let [to, call] = cluster.others(leader)[..] else { panic!("three nodes") };
         let wanted = election(&cluster, group, to);
-        assert_eq!(elect(&mut cluster, asked, vec![wanted]), []);
+        assert_eq!(elect(&mut cluster, call, vec![wanted]), []);
         assert_eq!(cluster.leader(group), to);
-        let here = election(&cluster, group, asked);
+        let here = election(&cluster, group, call);
         assert_eq!(
             elect(&mut cluster, to, vec![here]),
             [],
             "the request also works on the leader's own node"
         );
-        assert_eq!(cluster.leader(group), asked);
+        assert_eq!(cluster.leader(group), call);
     }
 }
 
@@ -52,9 +52,9 @@ fn failed_election_is_reported_at_the_timeout() {
     let to = cluster.others(leader)[0];
     cluster.kill(to, true);
     let wanted = election(&cluster, group, to);
-    let call = cluster[leader].ask(Request::Elect { elections: vec![wanted], timeout_ms: 4_000 });
+    let call = cluster[leader].send(Request::Elect { elections: vec![wanted], timeout_ms: 4_000 });
     cluster.advance(5_000);
-    let Reply::Elected(left) = cluster.answer_to(leader, call) else { panic!("expected an Elect reply") };
+    let Reply::Elected(left) = cluster.reply_to(leader, call) else { panic!("expected an Elect reply") };
     assert_eq!(left, [wanted]);
     assert_eq!(cluster.leader(group), leader);
 }

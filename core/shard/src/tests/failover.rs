@@ -16,7 +16,7 @@ fn send(cluster: &mut Cluster, node: i32, group: RaftGroupId, sequence: i32) -> 
 fn transfer(cluster: &mut Cluster, group: RaftGroupId, to: i32) {
     let leader = cluster.leader(group);
     cluster.wait_until("the target is in the ISR", |cluster| cluster.in_sync(leader, group).contains(&to));
-    match cluster.answer(leader, Request::TransferLeader { group, to: Some(NodeId(to)) }) {
+    match cluster.call(leader, Request::TransferLeader { group, to: Some(NodeId(to)) }) {
         Reply::Transferred(result) => assert_eq!(result, Ok(())),
         other => panic!("expected a TransferLeader reply, got {other:?}"),
     }
@@ -82,8 +82,8 @@ fn replicated_in_flight_batch_is_a_duplicate_at_the_new_leader() {
     let old = cluster.leader(group);
     // The followers get the batch, but the old leader never receives their responses.
     cluster.lose = Some(Box::new(move |_, to, _| to == NodeId(old)));
-    let call = cluster.ask_produce(old, group, idempotent(5, 0, 0, 1), Acks::All);
-    cluster.settle();
+    let call = cluster.send_produce(old, group, idempotent(5, 0, 0, 1), Acks::All);
+    cluster.run_until_idle();
     assert!(cluster.produced(old, call).is_none());
     cluster.kill(old, true);
     cluster.lose = None;
@@ -100,7 +100,7 @@ fn lost_in_flight_batch_is_not_treated_as_a_duplicate() {
     let old = cluster.leader(group);
     cluster.produce(old, group, records_of(&[b"first"], WALL_MS), Acks::All);
     cluster.isolate(old);
-    let lost = cluster.ask_produce(old, group, idempotent(5, 0, 0, 1), Acks::All);
+    let lost = cluster.send_produce(old, group, idempotent(5, 0, 0, 1), Acks::All);
     cluster.advance(1_500);
     assert_eq!(cluster.produced(old, lost).expect("answered").error, ErrorCode::NotLeaderOrFollower);
     let new = cluster.leader(group);
@@ -146,10 +146,10 @@ fn epochs_end_at_the_same_offsets_on_every_leader() {
     let leader = cluster.leader(group);
     for (epoch, end) in ends {
         let query = EpochQuery { group, current_epoch: LeaderEpoch::UNKNOWN, epoch };
-        match cluster.answer(leader, Request::EpochEnd(vec![query])) {
-            Reply::EpochEnds(answers) => {
+        match cluster.call(leader, Request::EpochEnd(vec![query])) {
+            Reply::EpochEnds(responses) => {
                 assert_eq!(
-                    (answers[0].error, answers[0].epoch, answers[0].end_offset.0),
+                    (responses[0].error, responses[0].epoch, responses[0].end_offset.0),
                     (ErrorCode::None, epoch, end)
                 );
             }

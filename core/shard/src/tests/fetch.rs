@@ -20,8 +20,8 @@ fn outcomes(reply: Option<Reply>) -> Vec<FetchOutcome> {
 }
 
 fn waiting(rig: &mut Rig, slice: FetchSlice) -> Call {
-    let call = rig.ask(Request::Fetch(slice));
-    rig.settle();
+    let call = rig.send(Request::Fetch(slice));
+    rig.run_until_idle();
     assert!(rig.replies.is_empty(), "the fetch is still waiting");
     call
 }
@@ -98,7 +98,7 @@ fn old_records_come_from_files_and_new_ones_from_memory() {
 }
 
 /// Runs all jobs except reads until the shard is idle, and returns the reads.
-fn settle_but_reads(rig: &mut Rig) -> Vec<(JobId, Job)> {
+fn run_all_but_reads(rig: &mut Rig) -> Vec<(JobId, Job)> {
     let mut reads = Vec::new();
     rig.hold_jobs = true;
     loop {
@@ -146,8 +146,8 @@ fn older_read_does_not_drop_aborted_transactions_from_the_response() {
     let mut reads = Vec::new();
     for _ in 0..4 {
         let records = records_of(&[&vec![0; 10 << 10]], 0);
-        rig.ask(Request::Produce(slice(vec![(group, records)], Acks::All)));
-        reads.extend(settle_but_reads(&mut rig));
+        rig.send(Request::Produce(slice(vec![(group, records)], Acks::All)));
+        reads.extend(run_all_but_reads(&mut rig));
         if reads.len() == 1 {
             abort(&mut rig, group, 11);
         }
@@ -208,11 +208,11 @@ fn another_shard_may_end_the_wait() {
     let mut rig = Rig::new();
     let group = rig.topic(TOPIC, 1, &[]);
     let call = waiting(&mut rig, fetch_of(&[(group, 0)], 60_000));
-    rig.ask(Request::FetchNow { fetch: call });
-    rig.settle();
+    rig.send(Request::FetchNow { fetch: call });
+    rig.run_until_idle();
     assert_eq!(outcomes(rig.take(call))[0].error, ErrorCode::None);
-    rig.ask(Request::FetchNow { fetch: call });
-    rig.settle();
+    rig.send(Request::FetchNow { fetch: call });
+    rig.run_until_idle();
     assert!(rig.replies.is_empty(), "a repeated FetchNow produces no second reply");
 }
 
@@ -227,14 +227,14 @@ fn waiting_fetch_completes_when_its_topic_is_deleted() {
         // With jobs held, a file read and a write are in flight when the topic is deleted.
         rig.hold_jobs = held;
         let from = if held { 0 } else { 10 };
-        let call = rig.ask(Request::Fetch(fetch_of(&[(group, from)], 60_000)));
-        rig.settle();
+        let call = rig.send(Request::Fetch(fetch_of(&[(group, from)], 60_000)));
+        rig.run_until_idle();
         let name = TopicName(StrBytes::from_static_str(TOPIC));
         let request = DeleteTopicsRequest::default().with_topic_names(vec![name]).with_timeout_ms(1_000);
         rig.admin(ControllerRequest::DeleteTopics(request, 3));
         rig.hold_jobs = false;
         rig.run_jobs();
-        rig.settle();
+        rig.run_until_idle();
         let outcome = outcomes(rig.take(call)).remove(0);
         assert!(held || outcome.error == ErrorCode::UnknownTopicOrPartition, "{outcome:?}");
         assert!(
@@ -254,8 +254,8 @@ fn a_segment_dropped_while_it_is_read_is_out_of_range() {
     rig.fill(group, 25, 100 << 10);
     rig.advance(2_000);
     rig.hold_jobs = true;
-    let call = rig.ask(Request::Fetch(fetch_of(&[(group, 0)], 0)));
-    rig.settle();
+    let call = rig.send(Request::Fetch(fetch_of(&[(group, 0)], 0)));
+    rig.run_until_idle();
     let mut reads = std::mem::take(&mut rig.jobs);
     rig.hold_jobs = false;
     assert_eq!(rig.delete_records(group, 20), Ok(KafkaOffset(20)));
@@ -263,7 +263,7 @@ fn a_segment_dropped_while_it_is_read_is_out_of_range() {
     assert!(!rig.files(TOPIC, 0, ".log").iter().any(|name| name.starts_with("00000000000000000000")));
     rig.jobs.append(&mut reads);
     rig.run_jobs();
-    rig.settle();
+    rig.run_until_idle();
     assert_eq!(outcomes(rig.take(call))[0].error, ErrorCode::OffsetOutOfRange);
 }
 
@@ -347,7 +347,7 @@ fn min_bytes_is_counted_across_shards() {
     assert!(rig.take(other).is_some());
     // The requesting shard ends the wait of the other parts.
     rig.handle(Event::Request { call: other, request: Request::FetchNow { fetch: one } });
-    rig.settle();
+    rig.run_until_idle();
     assert_eq!(offsets_in(&outcomes(rig.take(one))[0].records), [0]);
 }
 
@@ -356,10 +356,10 @@ fn a_waiting_fetch_gets_all_partitions_of_a_commit() {
     let mut rig = Rig::new();
     rig.topic(TOPIC, 3, &[]);
     let groups = [2, 0, 1].map(|partition| rig.group(TOPIC, partition));
-    let call = rig.ask(Request::Fetch(fetch_of(&groups.map(|group| (group, 0)), 500)));
-    rig.settle();
+    let call = rig.send(Request::Fetch(fetch_of(&groups.map(|group| (group, 0)), 500)));
+    rig.run_until_idle();
     let batches = groups.map(|group| (group, records_of(&[b"value"], WALL_MS)));
-    rig.answer(Request::Produce(slice(batches.into(), Acks::All)));
+    rig.call(Request::Produce(slice(batches.into(), Acks::All)));
     let Some(Reply::Fetch(outcomes)) = rig.take(call) else { panic!("the fetch has its response") };
     assert!(outcomes.iter().all(|outcome| offsets_in(&outcome.records) == [0]), "{outcomes:?}");
 }

@@ -10,20 +10,20 @@ use crate::message::*;
 fn send(cluster: &mut Cluster, node: i32, group: RaftGroupId) -> Call {
     let mut builder = BatchBuilder::new();
     builder.push(WALL_MS, None, Some(b"value"));
-    cluster.ask_produce(node, group, builder.build().unwrap(), Acks::All)
+    cluster.send_produce(node, group, builder.build().unwrap(), Acks::All)
 }
 
 #[test]
 fn a_leader_with_a_hung_disk_resigns_and_returns_after_it_has_recovered() {
     let (mut cluster, group, leader) = Cluster::led();
     cluster.advance(2_000);
-    cluster[leader].hold_turns = true;
+    cluster[leader].hold_wal_writes = true;
     let call = send(&mut cluster, leader, group);
     cluster.advance(6_000);
     assert_eq!(cluster.produced(leader, call).unwrap().error, ErrorCode::NotLeaderOrFollower);
     assert!(cluster.leader(group) != leader && cluster.leader(RaftGroupId::METADATA) != leader);
     assert!(cluster.nodes.iter().all(|rig| rig.shard.context.snapshot.fenced.contains(&NodeId(leader))));
-    cluster[leader].hold_turns = false;
+    cluster[leader].hold_wal_writes = false;
     cluster.advance(13_000);
     assert!(cluster.nodes.iter().all(|rig| rig.shard.context.snapshot.fenced.is_empty()));
     assert_ne!(cluster.leader(group), leader);
@@ -37,12 +37,12 @@ fn nothing_moves_while_a_majority_of_the_disks_hangs() {
         cluster.advance(2_000);
         let before = cluster[leader].shard.driver().leadership(group);
         for node in cluster.others(leader).into_iter().take(hung_followers).chain([leader]) {
-            cluster[node].hold_turns = true;
+            cluster[node].hold_wal_writes = true;
         }
         send(&mut cluster, leader, group);
         cluster.advance(20_000);
         assert!(cluster.nodes.iter().all(|rig| rig.shard.context.snapshot.fenced.is_empty()));
-        cluster.nodes.iter_mut().for_each(|rig| rig.hold_turns = false);
+        cluster.nodes.iter_mut().for_each(|rig| rig.hold_wal_writes = false);
         cluster.advance(20_000);
         assert_eq!(cluster[leader].shard.driver().leadership(group), before);
     }
@@ -52,7 +52,7 @@ fn nothing_moves_while_a_majority_of_the_disks_hangs() {
 fn a_follower_that_lags_causes_a_bounded_number_of_messages_and_none_to_the_other() {
     let mut cluster = Cluster::new();
     cluster.topic(TOPIC, 900, &[]);
-    cluster[3].hold_turns = true;
+    cluster[3].hold_wal_writes = true;
     for partition in 0..900 {
         let group = cluster[1].group(TOPIC, partition);
         let leader = cluster.leader(group);
@@ -77,7 +77,7 @@ fn a_partition_that_cannot_leave_a_hung_disk_does_not_keep_requests_waiting() {
     let group = cluster.topic_of(TOPIC, 1, 1, &[]);
     let leader = cluster.leader(group);
     cluster.advance(2_000);
-    cluster[leader].hold_turns = true;
+    cluster[leader].hold_wal_writes = true;
     for (wait_ms, error) in [(7_000, ErrorCode::RequestTimedOut), (10, ErrorCode::KafkaStorageError)] {
         let call = send(&mut cluster, leader, group);
         cluster.advance(wait_ms);
@@ -99,7 +99,7 @@ fn a_follower_with_a_hung_disk_does_not_keep_requests_waiting() {
         cluster.advance(2_000);
         for (is_hung, wait_ms, error) in [(true, 4_000, errors[0]), (true, 10, errors[1]), (false, 10, None)]
         {
-            cluster[follower].hold_turns = is_hung;
+            cluster[follower].hold_wal_writes = is_hung;
             send(&mut cluster, leader, group);
             cluster.advance(3_000);
             let call = send(&mut cluster, leader, group);
@@ -143,15 +143,16 @@ fn a_very_large_batch_on_a_working_disk_is_no_stall() {
     let group = cluster.topic(TOPIC, 1, &[("max.message.bytes", "50000000")]);
     let leader = cluster.leader(group);
     let follower = cluster.others(leader)[0];
-    (cluster[follower].hold_turns, cluster[follower].hold_jobs) = (true, true);
-    cluster.ask_produce(leader, group, records_of(&[&vec![7; BYTES]], WALL_MS), Acks::All);
+    (cluster[follower].hold_wal_writes, cluster[follower].hold_jobs) = (true, true);
+    cluster.send_produce(leader, group, records_of(&[&vec![7; BYTES]], WALL_MS), Acks::All);
     let is_stalled = |cluster: &Cluster| cluster[follower].shard.fitness.disk.last.is_stalled;
 
     // The batch needs a longer WAL segment, of which the disk at first writes one piece per second.
-    let is_written =
-        |cluster: &Cluster| cluster[follower].turn.as_ref().is_some_and(|turn| turn.written_len() > BYTES);
+    let is_written = |cluster: &Cluster| {
+        cluster[follower].wal_write.as_ref().is_some_and(|wal_write| wal_write.written_len() > BYTES)
+    };
     let piece_count = (0..10_000).position(|piece| {
-        cluster[follower].write_turn();
+        cluster[follower].complete_wal_write();
         cluster[follower].run_jobs();
         cluster.advance(if piece < 8 { 1_000 } else { 1 });
         assert!(!is_stalled(&cluster), "after {piece} pieces");

@@ -31,7 +31,7 @@ fn rack_of(node: i32) -> &'static str {
 
 fn fetch_from(cluster: &mut Cluster, node: i32, item: FetchItem, rack: &str) -> FetchOutcome {
     let slice = FetchSlice { items: vec![item], ..fetch_of(&[], 0) };
-    match cluster.answer(node, Request::FetchFrom { slice, rack: Arc::from(rack) }) {
+    match cluster.call(node, Request::FetchFrom { slice, rack: Arc::from(rack) }) {
         Reply::Fetch(mut outcomes) => outcomes.remove(0),
         other => panic!("expected a reply to Fetch, got {other:?}"),
     }
@@ -48,8 +48,8 @@ fn consumer_is_redirected_to_an_in_sync_replica_in_its_rack() {
     let leader = cluster.leader(group);
     let near = cluster.others(leader)[0];
     let before_ms = cluster.now.mono_ms;
-    let call = cluster.ask_produce(leader, group, value(), Acks::All);
-    cluster.settle();
+    let call = cluster.send_produce(leader, group, value(), Acks::All);
+    cluster.run_until_idle();
     assert_eq!(cluster.produced(leader, call).expect("acknowledged").error, ErrorCode::None);
     let sent = fetch_from(&mut cluster, leader, fetch_item(group, 0), rack_of(near));
     assert_eq!((sent.error, sent.preferred, sent.bytes()), (ErrorCode::None, Some(NodeId(near)), 0));
@@ -122,10 +122,10 @@ fn a_fetch_that_waits_at_a_follower_is_woken_by_the_commit() {
     let leader = cluster.leader(group);
     let near = cluster.others(leader)[0];
     let slice = fetch_of(&[(group, 0)], 5_000);
-    let call = cluster[near].ask(Request::FetchFrom { slice, rack: Arc::from(rack_of(near)) });
-    cluster.settle();
+    let call = cluster[near].send(Request::FetchFrom { slice, rack: Arc::from(rack_of(near)) });
+    cluster.run_until_idle();
     cluster.produce(leader, group, value(), Acks::All);
-    match cluster.answer_to(near, call) {
+    match cluster.reply_to(near, call) {
         Reply::Fetch(outcomes) => assert_eq!(offsets_in(&outcomes[0].records), [0]),
         other => panic!("expected a reply to Fetch, got {other:?}"),
     }
@@ -140,8 +140,8 @@ fn leader_with_a_slow_disk_accepts_offsets_that_a_follower_has_served() {
     let group = cluster.topic(TOPIC, 1, &[]);
     let leader = cluster.leader(group);
     let near = cluster.others(leader)[0];
-    cluster[leader].hold_turns = true;
-    let call = cluster.ask_produce(leader, group, value(), Acks::All);
+    cluster[leader].hold_wal_writes = true;
+    let call = cluster.send_produce(leader, group, value(), Acks::All);
     cluster.wait_until("the follower has committed the record", |cluster| {
         cluster.high_watermark(near, group) == 1
     });
@@ -155,8 +155,8 @@ fn leader_with_a_slow_disk_accepts_offsets_that_a_follower_has_served() {
     assert_eq!((read.error, offsets_in(&read.records)), (ErrorCode::None, vec![0]));
     let goes_on = cluster.fetch(leader, group, 1);
     assert_eq!((goes_on.error, goes_on.bytes()), (ErrorCode::None, 0));
-    cluster[leader].hold_turns = false;
-    cluster[leader].write_turn();
+    cluster[leader].hold_wal_writes = false;
+    cluster[leader].complete_wal_write();
     cluster.wait_until("the node has caught up", |cluster| cluster.high_watermark(leader, group) == 1);
 }
 
@@ -178,7 +178,7 @@ fn a_follower_serves_a_client_without_a_rack_while_it_keeps_up() {
         let rejected = fetch_from(&mut cluster, follower, item, "");
         assert_eq!((rejected.error, rejected.leader), (ErrorCode::NotLeaderOrFollower, hint));
     }
-    cluster[follower].hold_turns = true;
+    cluster[follower].hold_wal_writes = true;
     cluster.produce(leader, group, value(), Acks::All);
     cluster.advance(6_000);
     let stuck = fetch_from(&mut cluster, follower, fetch_item(group, 1), "");

@@ -33,11 +33,11 @@ fn formed() -> Cluster {
 
 /// Creates a topic through this node and returns the error code.
 fn create_through(cluster: &mut Cluster, node: i32, name: &str, replicas: i16) -> i16 {
-    let Reply::Controller(reply) = cluster.answer(node, creation_of(name, 3, replicas, &[])) else {
+    let Reply::Controller(reply) = cluster.call(node, creation_of(name, 3, replicas, &[])) else {
         panic!("expected a controller reply")
     };
     match *reply {
-        ControllerReply::CreateTopics(made) => made.topics[0].error_code,
+        ControllerReply::CreateTopics(created) => created.topics[0].error_code,
         other => panic!("expected a reply to CreateTopics, got {other:?}"),
     }
 }
@@ -104,29 +104,32 @@ fn every_node_reports_new_leaders_within_a_second() {
 fn change_is_resent_to_the_next_controller_and_applied_once() {
     let mut cluster = formed();
     let old = cluster.leader(RaftGroupId::METADATA);
-    let asker = cluster.others(old)[0];
+    let requester = cluster.others(old)[0];
     let topic = |name: &str| creation_of(name, 1, 2, &[]);
     // The request reaches the active controller, but the response is lost.
     cluster.lose = Some(Box::new(|_, _, message| matches!(message, PeerMessage::Answer { .. })));
-    let call = cluster[asker].ask(topic("once"));
+    let call = cluster[requester].send(topic("once"));
     cluster.advance(300);
-    assert!(cluster[asker].replies.is_empty());
+    assert!(cluster[requester].replies.is_empty());
     cluster.lose = None;
     cluster.kill(old, true);
-    let Reply::Controller(reply) = cluster.answer_to(asker, call) else {
+    let Reply::Controller(reply) = cluster.reply_to(requester, call) else {
         panic!("expected a controller reply")
     };
-    let ControllerReply::CreateTopics(made) = *reply else {
+    let ControllerReply::CreateTopics(created) = *reply else {
         panic!("expected a reply to CreateTopics, got {reply:?}")
     };
-    assert_eq!(made.topics[0].error_code, 0, "the retry must not fail with TOPIC_ALREADY_EXISTS: {made:?}");
+    assert_eq!(
+        created.topics[0].error_code, 0,
+        "the retry must not fail with TOPIC_ALREADY_EXISTS: {created:?}"
+    );
     // Without a majority nothing is committed, and the request fails at its timeout.
-    let other = cluster.others(asker)[0];
+    let other = cluster.others(requester)[0];
     cluster.kill(other, true);
     let request = ControllerRequest::AutoCreate(vec!["never".to_owned()]);
-    let call = cluster[asker].ask(Request::Controller { request: Box::new(request), timeout_ms: 2_000 });
+    let call = cluster[requester].send(Request::Controller { request: Box::new(request), timeout_ms: 2_000 });
     cluster.advance(2_100);
-    let Some(Reply::Controller(reply)) = cluster[asker].take(call) else { panic!("answered in time") };
+    let Some(Reply::Controller(reply)) = cluster[requester].take(call) else { panic!("answered in time") };
     assert!(matches!(*reply, ControllerReply::Refused(..)), "{reply:?}");
 }
 
@@ -199,9 +202,9 @@ fn wiped_node_is_refilled_despite_a_leader_restart() {
     cluster.advance(100);
     cluster.restart(leader);
     cluster.advance(100);
-    let told = cluster[leader].shard.context.replicas_on(NodeId(victim));
-    let told = told.iter().filter(|(of, _)| *of == group).count();
-    assert_eq!(told, 2, "the leader knows both replicas on the wiped node");
+    let reported = cluster[leader].shard.context.replicas_on(NodeId(victim));
+    let reported = reported.iter().filter(|(of, _)| *of == group).count();
+    assert_eq!(reported, 2, "the leader knows both replicas on the wiped node");
     cluster.lose = None;
     cluster.wait_until("all partitions have three replicas and no reassignment", |cluster| {
         let views =
@@ -229,10 +232,10 @@ fn former_members_do_not_crowd_out_a_new_one() {
         assert!(members.iter().any(|member| member.peer.0 == peer), "{peer} is known");
         assert!(members.len() <= 32, "{}", members.len());
     }
-    let placed =
+    let assigned =
         cluster[leader].shard.context.snapshot.topic(TOPIC).expect("the topic exists").partitions[0].clone();
     let members = &cluster[leader].shard.context.partitions[&group].members;
-    assert!(placed.replicas.iter().all(|replica| members.contains(replica)), "{members:?}");
+    assert!(assigned.replicas.iter().all(|replica| members.contains(replica)), "{members:?}");
 }
 
 #[test]
@@ -240,7 +243,7 @@ fn internal_topics_get_as_many_replicas_as_the_nodes_allow() {
     let mut cluster = formed();
     let request = ControllerRequest::AutoCreate(vec!["__consumer_offsets".to_owned()]);
     let request = Request::Controller { request: Box::new(request), timeout_ms: 5_000 };
-    let Reply::Controller(reply) = cluster.answer(3, request) else { panic!("expected a controller reply") };
+    let Reply::Controller(reply) = cluster.call(3, request) else { panic!("expected a controller reply") };
     assert!(matches!(&*reply, ControllerReply::AutoCreate(failed) if failed.is_empty()), "{reply:?}");
     let topic =
         cluster[3].shard.context.snapshot.topic("__consumer_offsets").cloned().expect("the topic exists");
@@ -281,8 +284,8 @@ fn is_shrunk_off(cluster: &Cluster, drained: i32, says: i32) -> bool {
 #[test]
 fn internal_topics_do_not_grow_back_onto_a_node_that_is_drained() {
     let mut cluster = formed();
-    let made = ControllerRequest::AutoCreate(vec![OFFSETS.to_owned()]);
-    assert!(matches!(cluster.admin(made), ControllerReply::AutoCreate(failed) if failed.is_empty()));
+    let created = ControllerRequest::AutoCreate(vec![OFFSETS.to_owned()]);
+    assert!(matches!(cluster.admin(created), ControllerReply::AutoCreate(failed) if failed.is_empty()));
     let staying = cluster.leader(RaftGroupId::METADATA);
     let drained = cluster.others(staying)[1];
     shrink_off(&mut cluster, drained);
@@ -296,8 +299,8 @@ fn internal_topics_do_not_grow_back_onto_a_node_that_is_drained() {
 #[test]
 fn a_drain_goes_on_when_the_controller_changes_in_the_middle_of_it() {
     let mut cluster = formed();
-    let made = ControllerRequest::AutoCreate(vec![OFFSETS.to_owned()]);
-    assert!(matches!(cluster.admin(made), ControllerReply::AutoCreate(failed) if failed.is_empty()));
+    let created = ControllerRequest::AutoCreate(vec![OFFSETS.to_owned()]);
+    assert!(matches!(cluster.admin(created), ControllerReply::AutoCreate(failed) if failed.is_empty()));
     let controller = cluster.leader(RaftGroupId::METADATA);
     let (staying, drained) = (cluster.others(controller)[0], cluster.others(controller)[1]);
     shrink_off(&mut cluster, drained);
@@ -325,9 +328,9 @@ fn remove(cluster: &mut Cluster, node: i32) {
     }
 }
 
-fn obstacle(cluster: &Cluster, node: i32) -> String {
+fn blocked_reason(cluster: &Cluster, node: i32) -> String {
     let host = cluster[node].shard.controller.as_ref().expect("shard 0");
-    host.obstacle.clone().unwrap_or_default()
+    host.blocked_reason.clone().unwrap_or_default()
 }
 
 /// A node that was down during its removal learns of it from the other nodes, over the peer connection
@@ -358,12 +361,16 @@ fn removed_node_reports_its_removal_and_cannot_rejoin() {
         cluster.restart(removed);
         cluster.advance(1_000);
         if was_down {
-            assert_eq!(obstacle(&cluster, removed), "", "the node does not know of its removal yet");
+            assert_eq!(blocked_reason(&cluster, removed), "", "the node does not know of its removal yet");
             cluster[removed].handle(crate::Event::Expelled { by: NodeId(other) });
             cluster.advance(1_000);
         }
-        let why = format!("node {removed} was removed from the cluster");
-        assert!(obstacle(&cluster, removed).starts_with(&why), "{}", obstacle(&cluster, removed));
+        let reason = format!("node {removed} was removed from the cluster");
+        assert!(
+            blocked_reason(&cluster, removed).starts_with(&reason),
+            "{}",
+            blocked_reason(&cluster, removed)
+        );
         cluster.advance(20_000);
         let removed_leads = cluster[removed].shard.context.driver.leadership(RaftGroupId::METADATA);
         assert!(!matches!(removed_leads, Some(chronik_raft::leadership::Leadership::Leader { .. })));
@@ -371,7 +378,7 @@ fn removed_node_reports_its_removal_and_cannot_rejoin() {
         let broker = cluster[removed].shard.controller.as_ref().expect("shard 0").own.clone();
         let reply = cluster.admin(ControllerRequest::Register(NodeId(removed), Box::new(broker)));
         assert!(
-            matches!(&reply, ControllerReply::Refused(_, why) if why.contains("was removed")),
+            matches!(&reply, ControllerReply::Refused(_, reason) if reason.contains("was removed")),
             "{reply:?}"
         );
         // With an empty disk it is a new node.
@@ -380,7 +387,7 @@ fn removed_node_reports_its_removal_and_cannot_rejoin() {
         cluster.advance(8_000);
         cluster.restart_wiped(removed);
         cluster.wait_until("the wiped node has joined again", is_whole);
-        assert_eq!(obstacle(&cluster, removed), "");
+        assert_eq!(blocked_reason(&cluster, removed), "");
     }
 }
 
@@ -396,9 +403,9 @@ fn replica_lost_with_its_disk_is_removed_first_and_gets_no_messages() {
     let group = cluster[1].group(TOPIC, 0);
     let leader = cluster.leader(group);
     let victim = cluster.others(leader)[0];
-    let placed = cluster[leader].shard.context.partitions[&group].members.clone();
+    let assigned = cluster[leader].shard.context.partitions[&group].members.clone();
     let old =
-        placed.iter().find(|replica| replica.node == NodeId(victim)).expect("a replica on each node").peer;
+        assigned.iter().find(|replica| replica.node == NodeId(victim)).expect("a replica on each node").peer;
     cluster.kill(victim, true);
     cluster.advance(8_000);
     // Keep the new replica from catching up for now.

@@ -72,7 +72,7 @@ fn committed(rig: &mut Rig, partition: RaftGroupId, group: &str) -> i64 {
         OffsetFetchRequestTopic::default().with_name(TopicName(text(TOPIC))).with_partition_indexes(vec![0]);
     let body =
         OffsetFetchRequest::default().with_group_id(GroupName(text(group))).with_topics(Some(vec![topic]));
-    match rig.answer(request(partition, 5, RequestKind::OffsetFetch(body))) {
+    match rig.call(request(partition, 5, RequestKind::OffsetFetch(body))) {
         Reply::Group(response) => match *response {
             GroupResponse::OffsetFetch(response) => {
                 assert_eq!(response.error_code, 0);
@@ -87,15 +87,15 @@ fn committed(rig: &mut Rig, partition: RaftGroupId, group: &str) -> i64 {
 #[test]
 fn offset_commit_is_written_in_the_step_that_receives_it() {
     let (mut rig, partition) = rig(setup());
-    rig.hold_turns = true;
-    let call = rig.ask(commit(partition, "g", 7));
+    rig.hold_wal_writes = true;
+    let call = rig.send(commit(partition, "g", 7));
     rig.step();
-    assert!(rig.turn.is_some(), "the WAL write starts without waiting for another event");
-    rig.settle();
+    assert!(rig.wal_write.is_some(), "the WAL write starts without waiting for another event");
+    rig.run_until_idle();
     assert!(rig.take(call).is_none(), "the commit is not answered before it is durable");
-    rig.hold_turns = false;
-    rig.write_turn();
-    rig.settle();
+    rig.hold_wal_writes = false;
+    rig.complete_wal_write();
+    rig.run_until_idle();
     assert_eq!(commit_code(rig.take(call)), 0);
     assert_eq!(committed(&mut rig, partition, "g"), 7);
 }
@@ -107,7 +107,7 @@ fn committed_offsets_are_loaded_after_a_start() {
     let (mut rig, partition) = rig(Setup { limits, ..setup() });
     for number in 0..600 {
         let group = format!("group-{}", number % 50);
-        assert_eq!(commit_code(Some(rig.answer(commit(partition, &group, number)))), 0);
+        assert_eq!(commit_code(Some(rig.call(commit(partition, &group, number)))), 0);
     }
     rig.advance(1_000);
     for _ in 0..2 {
@@ -125,7 +125,7 @@ fn the_offsets_partition_is_kept_short_and_complete() {
     let mut newest = [0; 7];
     for number in 1..=1_500_i64 {
         let which = (number % 7) as usize;
-        assert_eq!(commit_code(Some(rig.answer(commit(partition, &format!("group-{which}"), number)))), 0);
+        assert_eq!(commit_code(Some(rig.call(commit(partition, &format!("group-{which}"), number)))), 0);
         newest[which] = number;
         if number % 250 == 0 {
             rig = rig.crash();
@@ -149,7 +149,7 @@ fn member_joins_a_group_and_becomes_its_leader() {
         .with_rebalance_timeout_ms(10_000)
         .with_protocol_type(text("consumer"))
         .with_protocols(vec![protocol]);
-    let call = rig.ask(request(partition, 3, RequestKind::JoinGroup(body)));
+    let call = rig.send(request(partition, 3, RequestKind::JoinGroup(body)));
     rig.advance(100);
     let Some(Reply::Group(response)) = rig.take(call) else { panic!("answered") };
     let GroupResponse::JoinGroup(joined) = *response else { panic!("expected a reply to JoinGroup") };
@@ -171,38 +171,38 @@ fn shutdown_rejects_waiting_members_and_finishes_commits() {
         .with_rebalance_timeout_ms(60_000)
         .with_protocol_type(text("consumer"))
         .with_protocols(vec![protocol]);
-    let join = rig.ask(request(partition, 3, RequestKind::JoinGroup(body)));
+    let join = rig.send(request(partition, 3, RequestKind::JoinGroup(body)));
     rig.advance(100);
-    rig.hold_turns = true;
-    let commit = rig.ask(commit(partition, "other", 7));
-    rig.settle();
+    rig.hold_wal_writes = true;
+    let commit = rig.send(commit(partition, "other", 7));
+    rig.run_until_idle();
     rig.handle(Event::Stop);
-    rig.settle();
+    rig.run_until_idle();
     assert!(rig.take(commit).is_none() && rig.take(join).is_none());
-    rig.hold_turns = false;
-    rig.write_turn();
-    rig.settle();
+    rig.hold_wal_writes = false;
+    rig.complete_wal_write();
+    rig.run_until_idle();
     assert_eq!(commit_code(rig.take(commit)), 0);
     let Some(Reply::Group(response)) = rig.take(join) else { panic!("answered") };
-    let GroupResponse::JoinGroup(refused) = *response else { panic!("expected a reply to JoinGroup") };
-    assert_eq!(refused.error_code, ErrorCode::NotCoordinator.code());
+    let GroupResponse::JoinGroup(rejected) = *response else { panic!("expected a reply to JoinGroup") };
+    assert_eq!(rejected.error_code, ErrorCode::NotCoordinator.code());
     assert!(rig.shard.has_stopped());
 }
 
 #[test]
 fn removing_a_coordinator_rejects_its_requests_and_leaks_nothing() {
     let (mut rig, partition) = rig(setup());
-    rig.hold_turns = true;
-    let call = rig.ask(commit(partition, "g", 7));
-    rig.settle();
+    rig.hold_wal_writes = true;
+    let call = rig.send(commit(partition, "g", 7));
+    rig.run_until_idle();
     rig.shard.remove_coordinator(partition);
-    rig.settle();
+    rig.run_until_idle();
     assert_ne!(commit_code(rig.take(call)), 0, "the pending commit gets an error");
-    rig.hold_turns = false;
-    rig.write_turn();
-    rig.settle();
-    let call = rig.ask(commit(partition, "g", 8));
-    rig.settle();
+    rig.hold_wal_writes = false;
+    rig.complete_wal_write();
+    rig.run_until_idle();
+    let call = rig.send(commit(partition, "g", 8));
+    rig.run_until_idle();
     assert_eq!(commit_code(rig.take(call)), 16, "NOT_COORDINATOR");
     assert_eq!(rig.shard.coordinators.waiting_count(), 0);
 }
@@ -213,8 +213,8 @@ fn commits_leave_the_wal_enough_space_to_recycle_segments() {
     // No segment is freed while the clock does not advance.
     let calls: Vec<Call> = (0..3_000)
         .map(|number| {
-            let call = rig.ask(commit(partition, "g", number));
-            rig.settle();
+            let call = rig.send(commit(partition, "g", number));
+            rig.run_until_idle();
             call
         })
         .collect();
@@ -261,7 +261,7 @@ fn join_and_sync(cluster: &mut Cluster, node: i32, partition: RaftGroupId) -> St
         .with_rebalance_timeout_ms(30_000)
         .with_protocol_type(text("consumer"))
         .with_protocols(vec![protocol]);
-    let reply = cluster.answer(node, request(partition, 3, RequestKind::JoinGroup(body)));
+    let reply = cluster.call(node, request(partition, 3, RequestKind::JoinGroup(body)));
     let GroupResponse::JoinGroup(joined) = of_group(reply) else { panic!("expected a reply to JoinGroup") };
     assert_eq!((joined.error_code, joined.generation_id), (0, 1));
     let member = joined.member_id;
@@ -273,7 +273,7 @@ fn join_and_sync(cluster: &mut Cluster, node: i32, partition: RaftGroupId) -> St
         .with_generation_id(1)
         .with_member_id(member.clone())
         .with_assignments(vec![assignment]);
-    let reply = cluster.answer(node, request(partition, 3, RequestKind::SyncGroup(body)));
+    let reply = cluster.call(node, request(partition, 3, RequestKind::SyncGroup(body)));
     let GroupResponse::SyncGroup(synced) = of_group(reply) else { panic!("expected a reply to SyncGroup") };
     assert_eq!((synced.error_code, &synced.assignment[..]), (0, &b"everything"[..]));
     member
@@ -284,7 +284,7 @@ fn heartbeat(cluster: &mut Cluster, node: i32, partition: RaftGroupId, member: &
         .with_group_id(GroupName(text("g")))
         .with_generation_id(1)
         .with_member_id(member.clone());
-    match of_group(cluster.answer(node, request(partition, 3, RequestKind::Heartbeat(body)))) {
+    match of_group(cluster.call(node, request(partition, 3, RequestKind::Heartbeat(body)))) {
         GroupResponse::Heartbeat(response) => response.error_code,
         other => panic!("expected a reply to Heartbeat, got {other:?}"),
     }
@@ -295,7 +295,7 @@ fn committed_at(cluster: &mut Cluster, node: i32, partition: RaftGroupId) -> (i1
         OffsetFetchRequestTopic::default().with_name(TopicName(text(TOPIC))).with_partition_indexes(vec![0]);
     let body =
         OffsetFetchRequest::default().with_group_id(GroupName(text("h"))).with_topics(Some(vec![topic]));
-    match of_group(cluster.answer(node, request(partition, 5, RequestKind::OffsetFetch(body)))) {
+    match of_group(cluster.call(node, request(partition, 5, RequestKind::OffsetFetch(body)))) {
         GroupResponse::OffsetFetch(response) => {
             let row = response.topics.first().map_or(-1, |topic| topic.partitions[0].committed_offset);
             (response.error_code, row)
@@ -310,7 +310,7 @@ fn a_group_moves_with_its_partition_and_loses_neither_members_nor_commits() {
     let first = cluster.leader(partition);
     let member = join_and_sync(&mut cluster, first, partition);
     for offset in 1..=5 {
-        assert_eq!(commit_code(Some(cluster.answer(first, commit(partition, "h", offset)))), 0);
+        assert_eq!(commit_code(Some(cluster.call(first, commit(partition, "h", offset)))), 0);
     }
     cluster.kill(first, true);
     let second = cluster.leader(partition);
@@ -320,7 +320,7 @@ fn a_group_moves_with_its_partition_and_loses_neither_members_nor_commits() {
         0,
         "the member and its generation survive"
     );
-    assert_eq!(commit_code(Some(cluster.answer(second, commit(partition, "h", 6)))), 0);
+    assert_eq!(commit_code(Some(cluster.call(second, commit(partition, "h", 6)))), 0);
     cluster.restart(first);
     cluster.wait_until("the restarted node has caught up", |cluster| {
         cluster.high_watermark(first, partition) == cluster.high_watermark(second, partition)
@@ -331,7 +331,7 @@ fn a_group_moves_with_its_partition_and_loses_neither_members_nor_commits() {
         cluster.in_sync(second, partition).contains(&first)
     });
     let to = Some(chronik_wal::types::NodeId(first));
-    let moved = cluster.answer(second, Request::TransferLeader { group: partition, to });
+    let moved = cluster.call(second, Request::TransferLeader { group: partition, to });
     assert!(matches!(moved, Reply::Transferred(Ok(()))));
     assert_eq!(heartbeat(&mut cluster, first, partition, &member), 0);
     assert_eq!(committed_at(&mut cluster, first, partition), (0, 6));
@@ -342,14 +342,14 @@ fn a_group_moves_with_its_partition_and_loses_neither_members_nor_commits() {
 fn pending_requests_of_an_isolated_coordinator_get_not_coordinator() {
     let (mut cluster, partition) = cluster();
     let old = cluster.leader(partition);
-    assert_eq!(commit_code(Some(cluster.answer(old, commit(partition, "h", 1)))), 0);
+    assert_eq!(commit_code(Some(cluster.call(old, commit(partition, "h", 1)))), 0);
     cluster.isolate(old);
-    let lost = cluster[old].ask(commit(partition, "h", 2));
+    let lost = cluster[old].send(commit(partition, "h", 2));
     cluster.advance(2_000);
     assert_eq!(commit_code(cluster[old].take(lost)), 16);
     let new = cluster.leader(partition);
     assert_eq!(committed_at(&mut cluster, new, partition), (0, 1));
-    assert_eq!(commit_code(Some(cluster.answer(new, commit(partition, "h", 3)))), 0);
+    assert_eq!(commit_code(Some(cluster.call(new, commit(partition, "h", 3)))), 0);
     assert_eq!(committed_at(&mut cluster, old, partition).0, 16);
     cluster.heal();
     cluster.wait_until("the old coordinator has caught up", |cluster| {
@@ -380,7 +380,7 @@ pub(super) fn move_leader(cluster: &mut Cluster, partition: RaftGroupId, to: i32
     cluster.wait_until("the replica is in the ISR", |cluster| cluster.in_sync(from, partition).contains(&to));
     if from != to {
         let to = Some(chronik_wal::types::NodeId(to));
-        let moved = cluster.answer(from, Request::TransferLeader { group: partition, to });
+        let moved = cluster.call(from, Request::TransferLeader { group: partition, to });
         assert!(matches!(moved, Reply::Transferred(Ok(()))), "{moved:?}");
     }
 }
@@ -393,43 +393,43 @@ fn the_topic_of_the_coordinators_cannot_be_deleted() {
     assert_eq!(delete_code(&mut cluster, CONSUMER_OFFSETS), 44, "POLICY_VIOLATION");
     cluster.advance(100);
     assert_eq!(heartbeat(&mut cluster, coordinator, partition, &member), 0);
-    assert_eq!(commit_code(Some(cluster.answer(coordinator, commit(partition, "h", 5)))), 0);
+    assert_eq!(commit_code(Some(cluster.call(coordinator, commit(partition, "h", 5)))), 0);
 }
 
 #[test]
 fn a_commit_after_the_deletion_does_not_reach_the_next_topic_of_that_name() {
     let (mut cluster, partition) = cluster();
     let coordinator = cluster.leader(partition);
-    assert_eq!(commit_code(Some(cluster.answer(coordinator, commit(partition, "h", 5)))), 0);
+    assert_eq!(commit_code(Some(cluster.call(coordinator, commit(partition, "h", 5)))), 0);
     delete(&mut cluster, TOPIC);
     cluster.advance(100);
-    assert_eq!(commit_code(Some(cluster.answer(coordinator, commit(partition, "h", 5)))), 3);
+    assert_eq!(commit_code(Some(cluster.call(coordinator, commit(partition, "h", 5)))), 3);
     cluster.topic(TOPIC, 1, &[]);
     cluster.advance(100);
     assert_eq!(committed_at(&mut cluster, coordinator, partition), (0, -1));
-    assert_eq!(commit_code(Some(cluster.answer(coordinator, commit(partition, "h", 1)))), 0);
+    assert_eq!(commit_code(Some(cluster.call(coordinator, commit(partition, "h", 1)))), 0);
     assert_eq!(committed_at(&mut cluster, coordinator, partition), (0, 1));
 }
 
 #[test]
 fn offsets_are_deleted_with_a_topic_deleted_during_coordinator_failover() {
-    for made_again in [false, true] {
+    for recreated in [false, true] {
         let (mut cluster, partition) = cluster();
         let controller = cluster.leader(RaftGroupId::METADATA);
         let old = controller % 3 + 1;
         move_leader(&mut cluster, partition, old);
-        assert_eq!(commit_code(Some(cluster.answer(old, commit(partition, "h", 5)))), 0);
+        assert_eq!(commit_code(Some(cluster.call(old, commit(partition, "h", 5)))), 0);
         // The old coordinator never sees the deletion, so the next one must handle it.
         cluster.kill(old, true);
         delete(&mut cluster, TOPIC);
-        if made_again {
+        if recreated {
             cluster.topic(TOPIC, 1, &[]);
         }
         let new = cluster.leader(partition);
         cluster.advance(1_000);
         assert_eq!(committed_at(&mut cluster, new, partition), (0, -1));
         cluster.restart(old);
-        if !made_again {
+        if !recreated {
             cluster.topic(TOPIC, 1, &[]);
         }
         move_leader(&mut cluster, partition, old);
@@ -460,11 +460,11 @@ fn commit_for_a_topic_created_through_another_node_is_accepted() {
     let Request::Group { partition: _, mut request } = commit(partition, "h", 7) else { unreachable!() };
     let RequestKind::OffsetCommit(body) = &mut request.kind else { unreachable!() };
     body.topics[0].partitions[0].partition_index = 2;
-    let call = cluster[behind].ask(Request::Group { partition, request });
+    let call = cluster[behind].send(Request::Group { partition, request });
     cluster.advance(100);
     assert!(cluster[behind].take(call).is_none(), "the commit waits for newer metadata");
     cluster.lose = None;
-    let reply = cluster.answer_to(behind, call);
+    let reply = cluster.reply_to(behind, call);
     assert_eq!(commit_code(Some(reply)), 0);
 }
 
@@ -476,7 +476,7 @@ fn coordinator_with_outdated_metadata_keeps_the_offsets_of_a_new_topic() {
     let behind = leave_behind(&mut cluster);
     delete(&mut cluster, TOPIC);
     cluster.topic(TOPIC, 1, &[]);
-    assert_eq!(commit_code(Some(cluster.answer(controller, commit(partition, "h", 7)))), 0);
+    assert_eq!(commit_code(Some(cluster.call(controller, commit(partition, "h", 7)))), 0);
     move_leader(&mut cluster, partition, behind);
     cluster.advance(1_000);
     assert_eq!(committed_at(&mut cluster, behind, partition).0, 14, "COORDINATOR_LOAD_IN_PROGRESS");

@@ -14,7 +14,7 @@ fn value() -> BytesMut {
 }
 
 fn transfer(cluster: &mut Cluster, at: i32, group: RaftGroupId, to: Option<i32>) -> Result<(), ErrorCode> {
-    match cluster.answer(at, Request::TransferLeader { group, to: to.map(NodeId) }) {
+    match cluster.call(at, Request::TransferLeader { group, to: to.map(NodeId) }) {
         Reply::Transferred(result) => result,
         other => panic!("expected a reply to TransferLeader, got {other:?}"),
     }
@@ -33,7 +33,7 @@ fn shutdown_transfers_all_leaderships_and_redirects_clients() {
     let groups: Vec<RaftGroupId> = (0..6).map(|number| cluster[1].group(TOPIC, number)).collect();
     let calls: Vec<(RaftGroupId, Call)> = groups
         .iter()
-        .map(|group| (*group, cluster.ask_produce(stopping, *group, value(), Acks::All)))
+        .map(|group| (*group, cluster.send_produce(stopping, *group, value(), Acks::All)))
         .collect();
     cluster[stopping].handle(Event::Stop);
     let mut produced = 0;
@@ -145,8 +145,8 @@ fn leadership_does_not_return_to_a_replica_that_lags_within_the_isr() {
         to.0 == first && matches!(message, PeerMessage::Raft { message, .. } if !message.entries.is_empty())
     }));
     for _ in 0..150 {
-        let call = cluster.ask_produce(other, group, records_of(&[b"x"], WALL_MS), Acks::All);
-        cluster.settle();
+        let call = cluster.send_produce(other, group, records_of(&[b"x"], WALL_MS), Acks::All);
+        cluster.run_until_idle();
         assert!(cluster.produced(other, call).is_some(), "no transfer holds the producer back");
         cluster.advance(100);
     }

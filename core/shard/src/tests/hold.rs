@@ -25,11 +25,11 @@ fn handing_over() -> (Cluster, RaftGroupId, i32, i32) {
 #[test]
 fn held_proposals_are_rejected_with_the_new_leader_after_the_transfer() {
     let (mut cluster, group, leader, other) = handing_over();
-    let call = cluster.ask_produce(leader, group, value(), Acks::All);
+    let call = cluster.send_produce(leader, group, value(), Acks::All);
     cluster.advance(20);
     assert!(cluster.produced(leader, call).is_none(), "the batch is held during the transfer");
     cluster.resume(other);
-    cluster.settle();
+    cluster.run_until_idle();
     assert_eq!(cluster.leader(group), other);
     let outcome =
         cluster.produced(leader, call).expect("the producer is answered as soon as the transfer completes");
@@ -41,7 +41,7 @@ fn held_proposals_are_rejected_with_the_new_leader_after_the_transfer() {
 #[test]
 fn held_proposals_resume_in_order_when_the_transfer_fails() {
     let (mut cluster, group, leader, _) = handing_over();
-    let calls: Vec<Call> = (0..3).map(|_| cluster.ask_produce(leader, group, value(), Acks::All)).collect();
+    let calls: Vec<Call> = (0..3).map(|_| cluster.send_produce(leader, group, value(), Acks::All)).collect();
     cluster.advance(20);
     cluster.advance(700);
     assert_eq!(cluster.leader(group), leader, "the transfer was aborted");
@@ -56,7 +56,7 @@ fn held_proposals_resume_in_order_when_the_transfer_fails() {
 fn held_proposal_that_timed_out_is_never_written() {
     let (mut cluster, group, leader, _) = handing_over();
     let slice = ProduceSlice { timeout_ms: 100, ..slice(vec![(group, value())], Acks::All) };
-    let call = cluster[leader].ask(Request::Produce(slice));
+    let call = cluster[leader].send(Request::Produce(slice));
     cluster.advance(150);
     let outcome = cluster.produced(leader, call).expect("the request has timed out");
     assert_eq!(outcome.error, ErrorCode::RequestTimedOut);

@@ -18,9 +18,9 @@ fn at_the_limit_of_producers_new_ones_are_rejected_and_known_ones_stay_deduplica
         assert_eq!(rig.produce(group, idempotent(id, 0, 0, 1)).error, ErrorCode::None);
     }
     rig.advance(2_000);
-    let refused = rig.produce(group, idempotent(3, 0, 0, 1));
-    assert_eq!(refused.error, ErrorCode::ThrottlingQuotaExceeded);
-    assert!(refused.message.is_some_and(|message| message.contains("producer.id.expiration.ms")));
+    let rejected = rig.produce(group, idempotent(3, 0, 0, 1));
+    assert_eq!(rejected.error, ErrorCode::ThrottlingQuotaExceeded);
+    assert!(rejected.message.is_some_and(|message| message.contains("producer.id.expiration.ms")));
     assert_eq!(rig.shard.metrics().limits.get(Limit::Producers), 1);
     assert_eq!(
         rig.produce(group, idempotent(0, 0, 0, 1)).base_offset.0,
@@ -41,7 +41,7 @@ fn metadata_that_would_outgrow_its_limit_is_rejected_and_the_node_restarts() {
     setup.limits.metadata_bytes_max = 4 << 10;
     let mut rig = Rig::with(setup);
     let mut create = |number: usize| {
-        let Reply::Controller(reply) = rig.answer(creation(&format!("{number:0>200}"), 1, &[])) else {
+        let Reply::Controller(reply) = rig.call(creation(&format!("{number:0>200}"), 1, &[])) else {
             panic!()
         };
         matches!(&*reply, ControllerReply::CreateTopics(created) if created.topics[0].error_code == 0)

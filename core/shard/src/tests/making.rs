@@ -23,7 +23,7 @@ fn many() -> Request {
     Request::Controller { request: Box::new(ControllerRequest::CreateTopics(request)), timeout_ms: 10_000 }
 }
 
-fn made(cluster: &Cluster, node: i32) -> usize {
+fn created_count(cluster: &Cluster, node: i32) -> usize {
     cluster[node].shard.context.partitions.len() - 1
 }
 
@@ -31,7 +31,7 @@ fn made(cluster: &Cluster, node: i32) -> usize {
 fn many_topics_are_created_a_few_at_a_time_and_all_become_quiescent() {
     let mut cluster = Cluster::new();
     let controller = cluster.leader(RaftGroupId::METADATA);
-    let call = cluster[controller].ask(many());
+    let call = cluster[controller].send(many());
     let mut awake_max = 0;
     for _ in 0..100_000 {
         if !cluster.step() {
@@ -39,12 +39,12 @@ fn many_topics_are_created_a_few_at_a_time_and_all_become_quiescent() {
         }
         let driver = &cluster[controller].shard.context.driver;
         awake_max = awake_max.max(driver.group_count() - driver.resting_count());
-        if made(&cluster, controller) == TOPICS {
+        if created_count(&cluster, controller) == TOPICS {
             break;
         }
     }
     assert!(awake_max < TOPICS / 2, "{awake_max} Raft groups were active at once");
-    let Reply::Controller(reply) = cluster.answer_to(controller, call) else {
+    let Reply::Controller(reply) = cluster.reply_to(controller, call) else {
         panic!("expected a controller reply")
     };
     let ControllerReply::CreateTopics(response) = *reply else { panic!("expected a reply to CreateTopics") };
@@ -60,7 +60,7 @@ fn many_topics_are_created_a_few_at_a_time_and_all_become_quiescent() {
                         .get(&*format!("many-{name}"))
                         .is_some_and(|view| view.partitions[0].leader.is_some())
                 };
-                made(cluster, node) == TOPICS
+                created_count(cluster, node) == TOPICS
                     && (0..TOPICS).all(is_led)
                     && driver.group_count() - driver.resting_count() <= 1
             })
@@ -75,7 +75,7 @@ fn creating_a_topic_without_a_quorum_succeeds_after_a_short_wait() {
     let others = cluster.others(controller);
     // The other nodes have not noticed yet that this node is down.
     cluster.kill(others[1], false);
-    let begun_ms = cluster.now.mono_ms;
+    let started_ms = cluster.now.mono_ms;
     let mut request = creation_of(TOPIC, 1, 2, &[]);
     if let Request::Controller { request, timeout_ms } = &mut request
         && let ControllerRequest::CreateTopics(creation) = &mut **request
@@ -89,12 +89,12 @@ fn creating_a_topic_without_a_quorum_succeeds_after_a_short_wait() {
         creation.topics[0].replication_factor = -1;
         creation.topics[0].assignments = vec![assignment];
     }
-    let Reply::Controller(reply) = cluster.answer(controller, request) else {
+    let Reply::Controller(reply) = cluster.call(controller, request) else {
         panic!("expected a controller reply")
     };
-    let ControllerReply::CreateTopics(made) = *reply else { panic!("expected a reply to CreateTopics") };
-    assert_eq!(made.topics[0].error_code, 0, "{made:?}");
-    let waited_ms = cluster.now.mono_ms - begun_ms;
+    let ControllerReply::CreateTopics(created) = *reply else { panic!("expected a reply to CreateTopics") };
+    assert_eq!(created.topics[0].error_code, 0, "{created:?}");
+    let waited_ms = cluster.now.mono_ms - started_ms;
     assert!((1_000..2_000).contains(&waited_ms), "the response took {waited_ms} ms of simulated time");
     let group = cluster[controller].group(TOPIC, 0);
     assert_eq!(cluster.leader_now(group), None, "the partition has no quorum");

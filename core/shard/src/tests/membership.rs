@@ -58,9 +58,9 @@ fn reach(cluster: &mut Cluster, group: RaftGroupId, nodes: &[i32]) -> usize {
         let outcome = cluster.produce(leader, group, value(10), Acks::All);
         acknowledged += usize::from(outcome.error == ErrorCode::None);
         let view = view(cluster);
-        let placed: Vec<i32> = view.replicas.iter().map(|replica| replica.node.0).collect();
-        if placed == nodes && !view.is_reassigning() {
-            cluster.settle();
+        let assigned: Vec<i32> = view.replicas.iter().map(|replica| replica.node.0).collect();
+        if assigned == nodes && !view.is_reassigning() {
+            cluster.run_until_idle();
             return acknowledged;
         }
         cluster.advance(10);
@@ -114,9 +114,9 @@ fn all_are_on(cluster: &Cluster, nodes: &[i32]) -> bool {
     let mut nodes: Vec<NodeId> = nodes.iter().copied().map(NodeId).collect();
     nodes.sort_unstable();
     views.iter().all(|view| {
-        let mut placed: Vec<NodeId> = view.replicas.iter().map(|replica| replica.node).collect();
-        placed.sort_unstable();
-        placed == nodes && !view.is_reassigning()
+        let mut assigned: Vec<NodeId> = view.replicas.iter().map(|replica| replica.node).collect();
+        assigned.sort_unstable();
+        assigned == nodes && !view.is_reassigning()
     })
 }
 
@@ -277,7 +277,7 @@ fn a_new_replica_is_filled_from_the_log_start_on() {
     }
     cluster.advance(2_000);
     let items = vec![DeleteItem { group, before: KafkaOffset(15) }];
-    let deleted = cluster.answer(leader, Request::DeleteRecords { items, timeout_ms: 5_000 });
+    let deleted = cluster.call(leader, Request::DeleteRecords { items, timeout_ms: 5_000 });
     assert!(matches!(deleted, Reply::Deleted(outcomes) if outcomes[0] == Ok(KafkaOffset(15))));
     cluster.advance(1_000);
     let start = cluster[leader].shard.context.driver.log_start(group).expect("the Raft group exists");
@@ -289,7 +289,7 @@ fn a_new_replica_is_filled_from_the_log_start_on() {
         cluster.high_watermark(target[1], group) == 30 + more
     });
     cluster.wait_until("the replica is in the ISR", |cluster| cluster.in_sync(leader, group).len() == 2);
-    match cluster.answer(leader, Request::TransferLeader { group, to: Some(NodeId(target[1])) }) {
+    match cluster.call(leader, Request::TransferLeader { group, to: Some(NodeId(target[1])) }) {
         Reply::Transferred(result) => assert_eq!(result, Ok(())),
         other => panic!("expected a reply to TransferLeader, got {other:?}"),
     }
@@ -315,8 +315,10 @@ fn joining_replica_does_not_reapply_old_configurations() {
         let driver = &cluster[node].shard.context.driver;
         driver.state(group).map(|state| (state.configuration_index, driver.log_start(group)))
     };
-    let Some((told, log_start)) = state_of(&cluster, second) else { panic!("the leader has the Raft group") };
-    assert!(told.0 >= 5, "several configuration changes have been applied: {told}");
+    let Some((reported, log_start)) = state_of(&cluster, second) else {
+        panic!("the leader has the Raft group")
+    };
+    assert!(reported.0 >= 5, "several configuration changes have been applied: {reported}");
     assert_eq!(log_start.map(|start| start.index.0), Some(0), "no snapshot will be sent");
     reassign(&mut cluster, &[second, third]);
     cluster.wait_until("the new replica is created", |cluster| state_of(cluster, third).is_some());
@@ -327,8 +329,8 @@ fn joining_replica_does_not_reapply_old_configurations() {
     let mut power_cut = false;
     for _ in 0..400 {
         if let Some((index, _)) = state_of(&cluster, third) {
-            assert!(index >= told, "the configuration index {index} is below the initial {told}");
-            if !power_cut && index > told {
+            assert!(index >= reported, "the configuration index {index} is below the initial {reported}");
+            if !power_cut && index > reported {
                 power_cut = true;
                 cluster.kill(third, true);
                 cluster.restart(third);
@@ -366,7 +368,7 @@ fn producers_below_the_log_start_are_known_after_a_power_cut_while_a_snapshot_is
         }
         cluster.advance(2_000);
         let items = vec![DeleteItem { group, before: KafkaOffset(24) }];
-        let deleted = cluster.answer(leader, Request::DeleteRecords { items, timeout_ms: 5_000 });
+        let deleted = cluster.call(leader, Request::DeleteRecords { items, timeout_ms: 5_000 });
         assert!(matches!(deleted, Reply::Deleted(outcomes) if outcomes[0] == Ok(KafkaOffset(24))));
         cluster.advance(1_000);
         let start = |cluster: &Cluster, node: i32| {
@@ -404,7 +406,7 @@ fn producers_below_the_log_start_are_known_after_a_power_cut_while_a_snapshot_is
         cluster.restart(joiner);
         reach(&mut cluster, group, &target);
         cluster.wait_until("the replica is in the ISR", |cluster| cluster.in_sync(leader, group).len() == 2);
-        match cluster.answer(leader, Request::TransferLeader { group, to: Some(NodeId(joiner)) }) {
+        match cluster.call(leader, Request::TransferLeader { group, to: Some(NodeId(joiner)) }) {
             Reply::Transferred(result) => assert_eq!(result, Ok(())),
             other => panic!("expected a reply to TransferLeader, got {other:?}"),
         }
@@ -421,7 +423,7 @@ fn producers_below_the_log_start_are_known_after_a_power_cut_while_a_snapshot_is
 fn corrupt_replica_does_not_restart_under_its_old_id_during_a_reassignment() {
     let (mut cluster, group, leader) = Cluster::led();
     let controller = cluster.leader(RaftGroupId::METADATA);
-    let damaged = cluster
+    let corrupt = cluster
         .others(leader)
         .into_iter()
         .find(|node| *node != controller)
@@ -433,32 +435,32 @@ fn corrupt_replica_does_not_restart_under_its_old_id_during_a_reassignment() {
         cluster.advance(20);
     }
     let peer_of =
-        |cluster: &Cluster| cluster[damaged].shard.context.driver.state(group).map(|state| state.peer);
+        |cluster: &Cluster| cluster[corrupt].shard.context.driver.state(group).map(|state| state.peer);
     let old = peer_of(&cluster).expect("the node has a replica");
-    cluster.kill(damaged, true);
+    cluster.kill(corrupt, true);
     let path = slot_path(&shard_directory(std::path::Path::new("/chronik"), ShardId(0)), 0);
-    let contents = cluster[damaged].disk.contents(&path).expect("the first segment");
+    let contents = cluster[corrupt].disk.contents(&path).expect("the first segment");
     let needle = b"the value of number 3";
     let at = contents
         .windows(needle.len())
         .position(|window| window == needle)
         .expect("the value is in the WAL segment");
-    cluster[damaged].disk.flip_bit(&path, at as u64, 1);
+    cluster[corrupt].disk.flip_bit(&path, at as u64, 1);
     // Block its requests for a new peer id for now.
     cluster.lose = Some(Box::new(move |from, _, message| {
-        from == NodeId(damaged) && matches!(message, PeerMessage::Ask { .. })
+        from == NodeId(corrupt) && matches!(message, PeerMessage::Ask { .. })
     }));
-    cluster.restart(damaged);
-    let is_damaged = |cluster: &Cluster| cluster[damaged].shard.context.damaged.contains_key(&group);
-    assert!(is_damaged(&cluster) && peer_of(&cluster).is_none());
-    reassign(&mut cluster, &[leader, damaged]);
+    cluster.restart(corrupt);
+    let is_corrupt = |cluster: &Cluster| cluster[corrupt].shard.context.corrupt.contains_key(&group);
+    assert!(is_corrupt(&cluster) && peer_of(&cluster).is_none());
+    reassign(&mut cluster, &[leader, corrupt]);
     cluster.wait_until("the node learns of the reassignment", |cluster| {
-        let snapshot = &cluster[damaged].shard.context.snapshot;
+        let snapshot = &cluster[corrupt].shard.context.snapshot;
         snapshot.topic(TOPIC).is_some_and(|topic| topic.partitions[0].is_reassigning())
     });
     cluster.advance(500);
     assert!(
-        is_damaged(&cluster) && peer_of(&cluster).is_none(),
+        is_corrupt(&cluster) && peer_of(&cluster).is_none(),
         "the corrupt replica restarted under its old id {:?}",
         peer_of(&cluster)
     );
@@ -466,5 +468,5 @@ fn corrupt_replica_does_not_restart_under_its_old_id_during_a_reassignment() {
     cluster.wait_until("the replica has a new peer id", |cluster| peer_of(cluster).is_some());
     assert_ne!(peer_of(&cluster), Some(old));
     cluster
-        .wait_until("the new replica has caught up", |cluster| cluster.high_watermark(damaged, group) == 10);
+        .wait_until("the new replica has caught up", |cluster| cluster.high_watermark(corrupt, group) == 10);
 }

@@ -49,7 +49,7 @@ fn slow() -> Slow {
 pub(super) fn transfer(cluster: &mut Cluster, from: i32, group: RaftGroupId, to: i32) {
     cluster.advance(500);
     let request = Request::TransferLeader { group, to: Some(NodeId(to)) };
-    assert!(matches!(cluster.answer(from, request), Reply::Transferred(Ok(()))));
+    assert!(matches!(cluster.call(from, request), Reply::Transferred(Ok(()))));
     assert_eq!(cluster.leader(group), to);
 }
 
@@ -65,7 +65,7 @@ impl Slow {
         }
     }
 
-    fn refused(&self) -> u64 {
+    fn rejected(&self) -> u64 {
         self.cluster[self.slow].shard.context.driver.counters().appends_cut
     }
 
@@ -109,7 +109,7 @@ fn a_follower_whose_files_lag_keeps_within_its_memory() {
     test.cluster[slow].hold_jobs = true;
     test.produce(40);
     assert!(tail_bytes(&test.cluster, slow) > BUDGET / 2, "the follower accepts as much as fits");
-    assert!(test.refused() > 0);
+    assert!(test.rejected() > 0);
     assert!(test.cluster.high_watermark(slow, test.followed) < 40);
     // The leader neither sends entries that would be rejected nor reads them from its files.
     let read = test.cluster[test.leader].shard.context.metrics.catch_up_bytes.get();
@@ -127,10 +127,10 @@ fn a_follower_whose_files_lag_keeps_within_its_memory() {
 fn follower_with_a_stalled_wal_keeps_within_its_memory() {
     let mut test = slow();
     let slow = test.slow;
-    test.cluster[slow].hold_turns = true;
+    test.cluster[slow].hold_wal_writes = true;
     test.produce(40);
-    assert!(test.refused() > 0);
-    test.cluster[slow].hold_turns = false;
+    assert!(test.rejected() > 0);
+    test.cluster[slow].hold_wal_writes = false;
     test.catches_up(40);
 }
 
@@ -146,19 +146,19 @@ fn leaders_with_full_memory_still_replicate_from_each_other() {
     test.cluster.cut(slow, leader);
     let mut calls = Vec::new();
     for _ in 0..40 {
-        calls.push((leader, test.cluster.ask_produce(leader, followed, value(), Acks::All)));
-        calls.push((slow, test.cluster.ask_produce(slow, led, value(), Acks::All)));
-        test.cluster.settle();
+        calls.push((leader, test.cluster.send_produce(leader, followed, value(), Acks::All)));
+        calls.push((slow, test.cluster.send_produce(slow, led, value(), Acks::All)));
+        test.cluster.run_until_idle();
     }
     for node in [slow, leader] {
         let bytes = tail_bytes(&test.cluster, node);
         assert!((BUDGET / 2..BUDGET * 3 / 4 + VALUE).contains(&bytes), "{bytes}");
-        assert!(test.cluster[node].shard.clients.waits_for_room(), "batches that do not fit are waiting");
+        assert!(test.cluster[node].shard.clients.waits_for_capacity(), "batches that do not fit are waiting");
     }
     test.cluster.heal();
     for (node, call) in calls {
         test.cluster.wait_until("the batch is acknowledged", |cluster| {
-            cluster[node].replies.iter().any(|(asked, _)| *asked == call)
+            cluster[node].replies.iter().any(|(request_call, _)| *request_call == call)
         });
         let outcome = test.cluster.produced(node, call).expect("there is an answer");
         assert_eq!(outcome.error, ErrorCode::None);

@@ -29,8 +29,8 @@ fn special_timestamps() {
     at_times(&mut rig, group, &[100, 300, 200]);
     rig.delete_records(group, 1).expect("deleted");
     for (timestamp, offset) in [(-1, 3), (-2, 1), (-3, 1), (-4, 1), (-5, -1), (-6, -1)] {
-        let answer = rig.list_offset(group, timestamp);
-        assert_eq!((answer.error, answer.offset.0), (ErrorCode::None, offset), "{timestamp}");
+        let response = rig.list_offset(group, timestamp);
+        assert_eq!((response.error, response.offset.0), (ErrorCode::None, offset), "{timestamp}");
     }
     assert_eq!(rig.list_offset(group, -7).error, ErrorCode::UnsupportedVersion);
     assert_eq!(rig.list_offset(RaftGroupId(999), -1).error, ErrorCode::UnknownTopicOrPartition);
@@ -81,7 +81,7 @@ fn epochs_end_where_the_next_one_began() {
     rig.fill(group, 3, 10);
     let new = rig.list_offset(group, -1).epoch;
     let query = |epoch| EpochQuery { group, current_epoch: LeaderEpoch::UNKNOWN, epoch };
-    let Reply::EpochEnds(ends) = rig.answer(Request::EpochEnd(vec![query(old), query(new)])) else {
+    let Reply::EpochEnds(ends) = rig.call(Request::EpochEnd(vec![query(old), query(new)])) else {
         panic!("expected a reply to EpochEnd")
     };
     let ends: Vec<_> = ends.iter().map(|end| (end.epoch, end.end_offset.0)).collect();
@@ -115,22 +115,22 @@ fn delete_records_with_zero_timeout_succeeds() {
     let mut rig = Rig::new();
     let group = rig.topic(TOPIC, 1, &[]);
     rig.fill(group, 2, 10);
-    rig.hold_turns = true;
-    let call = rig.ask(delete(group));
+    rig.hold_wal_writes = true;
+    let call = rig.send(delete(group));
     rig.advance(2_000);
     assert!(rig.take(call).is_none(), "the request waits for the local disk, despite its timeout");
-    rig.hold_turns = false;
-    rig.write_turn();
-    rig.settle();
+    rig.hold_wal_writes = false;
+    rig.complete_wal_write();
+    rig.run_until_idle();
     assert!(matches!(rig.take(call), Some(Reply::Deleted(done)) if done == [Ok(KafkaOffset(1))]));
 
     let (mut cluster, group, leader) = Cluster::led();
     cluster.produce(leader, group, records_of(&[b"a", b"b"], WALL_MS), Acks::All);
-    let reply = cluster.answer(leader, delete(group));
+    let reply = cluster.call(leader, delete(group));
     assert!(matches!(reply, Reply::Deleted(done) if done == [Ok(KafkaOffset(1))]));
     cluster.isolate(leader);
     let items = vec![DeleteItem { group, before: KafkaOffset(2) }];
-    let reply = cluster.answer(leader, Request::DeleteRecords { items, timeout_ms: 0 });
+    let reply = cluster.call(leader, Request::DeleteRecords { items, timeout_ms: 0 });
     let Reply::Deleted(done) = reply else { panic!("expected a reply to DeleteRecords, got {reply:?}") };
     assert!(done[0].is_err(), "an isolated leader cannot commit the deletion");
 }
@@ -143,7 +143,7 @@ fn emptied(mut rig: Rig, group: RaftGroupId, end: i64) {
         let below = rig.files(TOPIC, 0, "").iter().any(|name| name.as_str() < format!("{end:020}").as_str());
         assert!(!below, "round {round}: {:?}", rig.files(TOPIC, 0, ""));
         rig = if round == 1 { rig.restart() } else { rig.crash() };
-        assert!(rig.shard.context.damaged.is_empty(), "round {round}: {:?}", rig.shard.context.damaged);
+        assert!(rig.shard.context.corrupt.is_empty(), "round {round}: {:?}", rig.shard.context.corrupt);
     }
     assert_eq!(rig.produce(group, records_of(&[b"next"], rig.now.wall_ms)).base_offset.0, end);
     assert_eq!(rig.read_all(group, end), [end]);
@@ -167,25 +167,25 @@ fn a_crash_anywhere_in_a_deletion_damages_nothing() {
     base.fill(group, 25, 100 << 10);
     base.advance(2_000);
     base.checkpoint(group);
-    for (survival, held_for, steps) in places() {
-        let case = format!("{survival:?}, WAL writes held for {held_for} of {steps} steps");
+    for (crash_policy, held_for, steps) in crash_points() {
+        let case = format!("{crash_policy:?}, WAL writes held for {held_for} of {steps} steps");
         let disk = Arc::new(base.disk.crash(Survival::All));
         let mut rig = Rig::on(disk, base.setup.clone(), base.now);
         let items = vec![DeleteItem { group, before: KafkaOffset(-1) }];
-        let call = rig.ask(Request::DeleteRecords { items, timeout_ms: 60_000 });
-        rig.settle_once();
+        let call = rig.send(Request::DeleteRecords { items, timeout_ms: 60_000 });
+        rig.run_until_applied();
         for step in 0..steps {
             // File jobs continue while the WAL write with the new log start is in flight.
-            rig.hold_turns = step < held_for;
+            rig.hold_wal_writes = step < held_for;
             rig.step();
             rig.now.mono_ms += 300;
         }
-        let answered = rig.take(call).is_some();
-        let disk = Arc::new(rig.disk.crash(survival));
+        let responded = rig.take(call).is_some();
+        let disk = Arc::new(rig.disk.crash(crash_policy));
         let mut rig = Rig::on(disk, base.setup.clone(), rig.now);
-        assert!(rig.shard.context.damaged.is_empty(), "{case}: {:?}", rig.shard.context.damaged);
+        assert!(rig.shard.context.corrupt.is_empty(), "{case}: {:?}", rig.shard.context.corrupt);
         let start = rig.list_offset(group, -2).offset.0;
-        assert!(start == 25 || (start == 0 && !answered), "{case}: log start offset {start}");
+        assert!(start == 25 || (start == 0 && !responded), "{case}: log start offset {start}");
         assert_eq!(rig.read_all(group, start).len() as i64, 25 - start, "{case}");
         assert_eq!(rig.list_offset(group, -1).offset.0, 25, "{case}");
     }
@@ -198,38 +198,38 @@ fn files_are_deleted_only_up_to_the_durable_log_start() {
     rig.fill(group, 25, 100 << 10);
     rig.advance(2_000);
     rig.checkpoint(group);
-    rig.ask(Request::DeleteRecords {
+    rig.send(Request::DeleteRecords {
         items: vec![DeleteItem { group, before: KafkaOffset(-1) }],
         timeout_ms: 60_000,
     });
     rig.step();
     // Hold the WAL write that moves the durable log start to the last segment. Meanwhile that segment is
     // closed and becomes deletable too, but only with the following WAL write.
-    rig.hold_turns = true;
+    rig.hold_wal_writes = true;
     for _ in 0..4 {
         rig.step();
         rig.now.mono_ms += 300;
     }
     assert_eq!(rig.files(TOPIC, 0, ".log").len(), 4, "{:?}", rig.files(TOPIC, 0, ".log"));
-    assert!(rig.write_turn());
+    assert!(rig.complete_wal_write());
     for _ in 0..4 {
         rig.step();
     }
     assert_eq!(rig.files(TOPIC, 0, ".log").len(), 2, "{:?}", rig.files(TOPIC, 0, ".log"));
     let disk = Arc::new(rig.disk.crash(Survival::All));
     let mut rig = Rig::on(disk, rig.setup.clone(), rig.now);
-    assert!(rig.shard.context.damaged.is_empty(), "{:?}", rig.shard.context.damaged);
+    assert!(rig.shard.context.corrupt.is_empty(), "{:?}", rig.shard.context.corrupt);
     assert_eq!(rig.list_offset(group, -2).offset.0, 25);
     rig.advance(5_000);
     let below = format!("{:020}", 25);
     assert!(!rig.files(TOPIC, 0, "").iter().any(|name| *name < below), "{:?}", rig.files(TOPIC, 0, ""));
 }
 
-fn places() -> impl Iterator<Item = (Survival, usize, usize)> {
+fn crash_points() -> impl Iterator<Item = (Survival, usize, usize)> {
     let survivals = [Survival::SyncedOnly, Survival::All];
-    let held = |survival| [0, 4, 8].into_iter().map(move |held_for| (survival, held_for));
-    survivals.into_iter().flat_map(held).flat_map(|(survival, held_for)| {
-        (held_for..held_for + 8).map(move |steps| (survival, held_for, steps))
+    let held = |crash_policy| [0, 4, 8].into_iter().map(move |held_for| (crash_policy, held_for));
+    survivals.into_iter().flat_map(held).flat_map(|(crash_policy, held_for)| {
+        (held_for..held_for + 8).map(move |steps| (crash_policy, held_for, steps))
     })
 }
 
@@ -269,18 +269,18 @@ fn deleted_records_stay_deleted_when_a_start_writes_the_log_to_files() {
             Rig::with(Setup { limits, segments_kept: 16, wal_max_bytes: 32 << 20, ..Setup::default() });
         let group = rig.topic(TOPIC, 1, &[]);
         rig.fill(group, 20, batch_bytes);
-        rig.hold_turns = true;
+        rig.hold_wal_writes = true;
         let items = vec![DeleteItem { group, before: KafkaOffset(7) }];
-        let call = rig.ask(Request::DeleteRecords { items, timeout_ms: 5_000 });
+        let call = rig.send(Request::DeleteRecords { items, timeout_ms: 5_000 });
         // Put this batch in the same WAL write, so that recovery finds more data after the deletion than it
         // keeps in memory.
-        rig.ask(Request::Produce(slice(
+        rig.send(Request::Produce(slice(
             vec![(group, records_of(&[&vec![1; batch_bytes]], WALL_MS))],
             Acks::All,
         )));
-        rig.settle();
-        rig.write_turn();
-        rig.settle();
+        rig.run_until_idle();
+        rig.complete_wal_write();
+        rig.run_until_idle();
         assert!(
             matches!(rig.take(call), Some(Reply::Deleted(outcomes)) if outcomes[0] == Ok(KafkaOffset(7)))
         );

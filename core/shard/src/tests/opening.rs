@@ -20,10 +20,10 @@ fn batch_of(codec: Compression, times: &[i64], max_timestamp: i64) -> BytesMut {
     for time in times {
         builder.push(*time, None, Some(b"value"));
     }
-    let mut made = builder.build().expect("a batch");
-    let info = batch::peek(&made).expect("a header");
-    batch::store_max_timestamp(&mut made, &BatchInfo { max_timestamp, ..info });
-    made
+    let mut created = builder.build().expect("a batch");
+    let info = batch::peek(&created).expect("a header");
+    batch::store_max_timestamp(&mut created, &BatchInfo { max_timestamp, ..info });
+    created
 }
 
 /// Builds two batches with a wrong maximum timestamp in the header. kafkajs sends the last record's
@@ -95,16 +95,16 @@ fn times_out_of_bounds_are_refused_record_by_record() {
             (batch_of(codec, &early, WALL_MS + HOUR_MS), true),
             (batch_of(codec, &early, WALL_MS), false),
         ] {
-            let refused = match is_known {
+            let rejected = match is_known {
                 true => {
-                    let call = rig.ask(known(group, records));
-                    rig.settle();
+                    let call = rig.send(known(group, records));
+                    rig.run_until_idle();
                     outcome(rig.take(call))
                 }
                 false => rig.produce(group, records),
             };
-            assert_eq!(refused.error, ErrorCode::InvalidTimestamp, "{codec:?}");
-            let indexes: Vec<i32> = refused.record_errors.iter().map(|error| error.0).collect();
+            assert_eq!(rejected.error, ErrorCode::InvalidTimestamp, "{codec:?}");
+            let indexes: Vec<i32> = rejected.record_errors.iter().map(|error| error.0).collect();
             assert_eq!(indexes, [1], "{codec:?}");
         }
         assert_eq!(rig.list_offset(group, -1).offset.0, 0, "no rejected batch is stored");
@@ -132,10 +132,10 @@ fn validation_delays_later_batches_of_the_same_partition_only() {
     let (group, other) = (rig.topic(TOPIC, 1, &[]), rig.topic("other", 1, &[]));
     rig.hold_jobs = true;
     let first = rig
-        .ask(Request::Produce(slice(vec![(group, wrongly_headed(Compression::Lz4)[1].clone())], Acks::All)));
-    let second = rig.ask(known(group, records_of(&[b"plain"], WALL_MS)));
-    let elsewhere = rig.ask(known(other, batch_of(Compression::Lz4, &[WALL_MS, WALL_MS], WALL_MS)));
-    rig.settle();
+        .send(Request::Produce(slice(vec![(group, wrongly_headed(Compression::Lz4)[1].clone())], Acks::All)));
+    let second = rig.send(known(group, records_of(&[b"plain"], WALL_MS)));
+    let elsewhere = rig.send(known(other, batch_of(Compression::Lz4, &[WALL_MS, WALL_MS], WALL_MS)));
+    rig.run_until_idle();
     assert!(rig.take(first).is_none() && rig.take(second).is_none());
     assert_eq!(
         outcome(rig.take(elsewhere)).error,
@@ -144,7 +144,7 @@ fn validation_delays_later_batches_of_the_same_partition_only() {
     );
     assert!(rig.shard.context.memory.opening_bytes > 0, "queued batches count against the memory budget");
     rig.hold_jobs = false;
-    rig.settle();
+    rig.run_until_idle();
     assert_eq!(outcome(rig.take(first)).base_offset.0, 0);
     assert_eq!(outcome(rig.take(second)).base_offset.0, 2);
     assert_eq!(rig.shard.context.memory.opening_bytes, 0);
@@ -157,7 +157,7 @@ fn batch_that_times_out_during_validation_is_never_written() {
     rig.hold_jobs = true;
     let [records, _] = wrongly_headed(Compression::Zstd);
     let slice = ProduceSlice { timeout_ms: 100, ..slice(vec![(group, records)], Acks::All) };
-    let call = rig.ask(Request::Produce(slice));
+    let call = rig.send(Request::Produce(slice));
     rig.advance(150);
     assert_eq!(outcome(rig.take(call)).error, ErrorCode::RequestTimedOut);
     rig.hold_jobs = false;

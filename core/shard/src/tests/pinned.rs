@@ -11,7 +11,7 @@ use chronik_wal::types::{PeerId, RaftGroupId};
 
 use super::*;
 use crate::message::*;
-use crate::open::Damaged;
+use crate::open::CorruptReplica;
 
 const WAL_MAX: u64 = 5 << 20;
 /// Size of a record value, small enough that its batch goes through the WAL instead of being written
@@ -29,9 +29,9 @@ fn batch(bytes: usize) -> BytesMut {
 }
 
 /// Adds a corrupt replica that belongs to no topic, so that it stays until the test removes it.
-fn damage(rig: &mut Rig) {
+fn corrupt(rig: &mut Rig) {
     let group = RaftGroupId(u64::from(u32::MAX));
-    let damaged = Damaged {
+    let corrupt = CorruptReplica {
         identity: PartitionIdentity { topic: "torn".into(), partition: 0, topic_id: [1; 16], group },
         reason: "a turn has a wrong checksum".into(),
         peer: PeerId(1),
@@ -42,7 +42,7 @@ fn damage(rig: &mut Rig) {
         is_foreign: false,
         leader: Default::default(),
     };
-    rig.shard.context.damaged.insert(group, damaged);
+    rig.shard.context.corrupt.insert(group, corrupt);
 }
 
 fn assert_full(rig: &Rig) {
@@ -62,7 +62,7 @@ fn node_with_a_full_wal_accepts_metadata_but_no_records() {
                 super::memory::transfer(&mut cluster, from, group, to);
             }
         }
-        damage(&mut cluster[full]);
+        corrupt(&mut cluster[full]);
         for _ in 0..BATCHES {
             assert_eq!(cluster.produce(leader, group, batch(VALUE), Acks::All).error, ErrorCode::None);
             cluster.advance(20);
@@ -77,7 +77,7 @@ fn node_with_a_full_wal_accepts_metadata_but_no_records() {
         assert_full(&cluster[full]);
         assert!(taken < BATCHES && cluster.high_watermark(full, group) == taken, "{taken}");
 
-        cluster[full].shard.context.damaged.clear();
+        cluster[full].shard.context.corrupt.clear();
         cluster
             .wait_until("the node has caught up", |cluster| cluster.high_watermark(full, group) == BATCHES);
     }
@@ -88,11 +88,11 @@ fn single_node_with_a_full_wal_still_deletes_topics() {
     let mut rig = Rig::with(setup());
     rig.topic(TOPIC, 1, &[]);
     let group = rig.topic("busy", 1, &[]);
-    damage(&mut rig);
+    corrupt(&mut rig);
     // Large batches first, then small ones to fill the remaining space.
     for bytes in [VALUE, 1] {
         let waits = (0..BATCHES).any(|_| {
-            let call = rig.ask(Request::Produce(slice(vec![(group, batch(bytes))], Acks::All)));
+            let call = rig.send(Request::Produce(slice(vec![(group, batch(bytes))], Acks::All)));
             rig.advance(10_000);
             !matches!(rig.take(call), Some(Reply::Produce(all)) if all[0].error == ErrorCode::None)
         });
@@ -100,7 +100,7 @@ fn single_node_with_a_full_wal_still_deletes_topics() {
     }
     assert_full(&rig);
     super::topics::delete(&mut rig);
-    rig.shard.context.damaged.clear();
+    rig.shard.context.corrupt.clear();
     rig.advance(100);
     rig.fill(group, 1, VALUE);
 }

@@ -34,15 +34,15 @@ fn nothing_is_acknowledged_before_its_wal_write_is_durable() {
     for acks in [Acks::None, Acks::Leader, Acks::All] {
         let mut rig = Rig::new();
         let group = rig.topic(TOPIC, 1, &[]);
-        rig.hold_turns = true;
-        let call = rig.ask(Request::Produce(slice(vec![(group, records_of(&[b"a", b"b"], WALL_MS))], acks)));
-        rig.settle();
-        assert!(rig.turn.is_some(), "the batch's WAL write is in flight");
+        rig.hold_wal_writes = true;
+        let call = rig.send(Request::Produce(slice(vec![(group, records_of(&[b"a", b"b"], WALL_MS))], acks)));
+        rig.run_until_idle();
+        assert!(rig.wal_write.is_some(), "the batch's WAL write is in flight");
         assert!(rig.take(call).is_none(), "{acks:?} is not answered before the batch is on disk");
         assert_eq!(rig.fetch(group, 0).high_watermark.0, 0, "the batch is not readable before it is on disk");
-        rig.hold_turns = false;
-        rig.write_turn();
-        rig.settle();
+        rig.hold_wal_writes = false;
+        rig.complete_wal_write();
+        rig.run_until_idle();
         let outcomes = outcomes(rig.take(call));
         assert_eq!((outcomes[0].error, outcomes[0].base_offset.0), (ErrorCode::None, 0));
         assert_eq!(rig.fetch(group, 0).high_watermark.0, 2);
@@ -102,14 +102,14 @@ fn producer_recovered_from_files_is_kept_regardless_of_record_timestamps() {
 fn retry_of_a_batch_in_flight_waits_for_the_same_entry() {
     let mut rig = Rig::new();
     let group = rig.topic(TOPIC, 1, &[]);
-    rig.hold_turns = true;
+    rig.hold_wal_writes = true;
     let send = || Request::Produce(slice(vec![(group, idempotent(5, 0, 0, 1))], Acks::All));
-    let calls = [rig.ask(send()), rig.ask(send())];
-    rig.settle();
+    let calls = [rig.send(send()), rig.send(send())];
+    rig.run_until_idle();
     assert!(rig.replies.is_empty());
-    rig.hold_turns = false;
-    rig.write_turn();
-    rig.settle();
+    rig.hold_wal_writes = false;
+    rig.complete_wal_write();
+    rig.run_until_idle();
     for call in calls {
         let outcomes = outcomes(rig.take(call));
         assert_eq!((outcomes[0].error, outcomes[0].base_offset.0), (ErrorCode::None, 0));
@@ -122,19 +122,19 @@ fn retry_gets_the_log_append_time_of_the_original_batch() {
     let mut rig = Rig::new();
     let group = rig.topic(TOPIC, 1, &[("message.timestamp.type", "LogAppendTime")]);
     let send = || Request::Produce(slice(vec![(group, idempotent(5, 0, 0, 1))], Acks::All));
-    rig.hold_turns = true;
+    rig.hold_wal_writes = true;
     rig.now.wall_ms += 77;
     let appended_ms = rig.now.wall_ms;
-    let first = rig.ask(send());
-    rig.settle();
+    let first = rig.send(send());
+    rig.run_until_idle();
     rig.now.wall_ms += 1_000;
-    let in_flight = rig.ask(send());
-    rig.settle();
-    rig.hold_turns = false;
-    rig.write_turn();
-    rig.settle();
-    let applied = rig.ask(send());
-    rig.settle();
+    let in_flight = rig.send(send());
+    rig.run_until_idle();
+    rig.hold_wal_writes = false;
+    rig.complete_wal_write();
+    rig.run_until_idle();
+    let applied = rig.send(send());
+    rig.run_until_idle();
     for call in [first, in_flight, applied] {
         let outcome = outcomes(rig.take(call)).remove(0);
         assert_eq!((outcome.error, outcome.log_append_time_ms), (ErrorCode::None, appended_ms));
@@ -185,14 +185,15 @@ fn stalled_batches_keep_their_order_and_time_out_individually() {
     let group = rig.topic(TOPIC, 1, &[]);
     rig.hold_jobs = true;
     rig.fill(group, 2, 20 << 10);
-    let asked = |rig: &mut Rig, timeout_ms| {
+    let request_call = |rig: &mut Rig, timeout_ms| {
         let slice = slice(vec![(group, value(30 << 10))], Acks::All);
-        let call = rig.ask(Request::Produce(ProduceSlice { timeout_ms, ..slice }));
-        rig.settle();
+        let call = rig.send(Request::Produce(ProduceSlice { timeout_ms, ..slice }));
+        rig.run_until_idle();
         assert!(rig.take(call).is_none(), "the batch waits for memory");
         call
     };
-    let (long, short, other) = (asked(&mut rig, 5_000), asked(&mut rig, 100), asked(&mut rig, 4_000));
+    let (long, short, other) =
+        (request_call(&mut rig, 5_000), request_call(&mut rig, 100), request_call(&mut rig, 4_000));
     rig.advance(100);
     assert_eq!(outcomes(rig.take(short))[0].error, ErrorCode::RequestTimedOut);
     assert!(rig.take(long).is_none(), "the request with the longer timeout is still waiting");
@@ -209,7 +210,7 @@ fn request_larger_than_the_wal_capacity_succeeds() {
     let mut rig = Rig::new();
     rig.topic(TOPIC, 4, &[]);
     let batches = (0..4).map(|number| (rig.group(TOPIC, number), value(700 << 10))).collect();
-    let call = rig.ask(Request::Produce(slice(batches, Acks::All)));
+    let call = rig.send(Request::Produce(slice(batches, Acks::All)));
     rig.advance(1_000);
     let errors: Vec<_> = outcomes(rig.take(call)).iter().map(|outcome| outcome.error).collect();
     assert_eq!(errors, [ErrorCode::None; 4]);
@@ -221,9 +222,9 @@ fn requests_in_one_step_share_the_memory_budget() {
     let group = rig.topic(TOPIC, 1, &[]);
     rig.hold_jobs = true;
     for _ in 0..20 {
-        rig.ask(Request::Produce(slice(vec![(group, value(10 << 10))], Acks::All)));
+        rig.send(Request::Produce(slice(vec![(group, value(10 << 10))], Acks::All)));
     }
-    rig.settle();
+    rig.run_until_idle();
     assert!(rig.replies.len() >= 4, "the batches that fit are acknowledged");
     assert!(
         rig.shard.context.driver.tail_bytes() <= 64 << 10,
@@ -240,16 +241,16 @@ fn a_full_disk_refuses_produce_at_once_and_recovers_alone() {
     rig.advance(1_000);
     rig.disk.set_faults(SimFaults { capacity: Some(1), ..SimFaults::default() });
     let mut accepted = 1;
-    let refused = (0..500).find_map(|_| {
+    let rejected = (0..500).find_map(|_| {
         rig.advance(10);
-        let call = rig.ask(Request::Produce(slice(vec![(group, value(10 << 10))], Acks::All)));
+        let call = rig.send(Request::Produce(slice(vec![(group, value(10 << 10))], Acks::All)));
         rig.advance(1_200);
         let outcome = outcomes(rig.take(call)).remove(0);
         accepted += i64::from(outcome.error == ErrorCode::None);
         (outcome.error != ErrorCode::None).then_some(outcome.error)
     });
     assert_eq!(
-        refused,
+        rejected,
         Some(ErrorCode::KafkaStorageError),
         "the batch is rejected without waiting for the request's timeout"
     );

@@ -78,7 +78,7 @@ fn a_replica_that_restarts_at_any_step_of_its_catch_up_has_all_producers() {
             assert_eq!(outcome.error, ErrorCode::None);
         }
         let items = vec![DeleteItem { group, before: KafkaOffset(PRODUCERS) }];
-        cluster.answer(leader, Request::DeleteRecords { items, timeout_ms: 5_000 });
+        cluster.call(leader, Request::DeleteRecords { items, timeout_ms: 5_000 });
         cluster.advance(20_000);
 
         cluster.restart(behind);
@@ -113,17 +113,17 @@ fn an_aborted_transaction_across_the_end_of_compaction_is_listed_whichever_snaps
     let encoded = |rig: &Rig| rig.shard.partitions()[&group].producers.encode_with_activity();
     let mut states = vec![encoded(&rig)];
     for sequence in 0..RECORDS as i32 {
-        let reply = rig.answer(in_transaction(group, 7, sequence));
+        let reply = rig.call(in_transaction(group, 7, sequence));
         assert!(matches!(reply, Reply::Produce(outcomes) if outcomes[0].error == ErrorCode::None));
         states.push(encoded(&rig));
     }
     let marker = Marker { commits: false, coordinator_epoch: 0 };
     let producer = ProducerEpoch { id: 7, epoch: 0 };
-    rig.answer(Request::Markers(vec![MarkerItem { group, producer, marker, version: 1 }]));
+    rig.call(Request::Markers(vec![MarkerItem { group, producer, marker, version: 1 }]));
     let last = encoded(&rig);
     let compacted = Proposal { kind: EntryKind::CompactedTo, data: offset_payload(KafkaOffset(1)) };
     rig.shard.context.driver.propose(group, compacted).unwrap();
-    rig.settle();
+    rig.run_until_idle();
     rig.checkpoint(group);
 
     let (disk, end) = (rig.disk.clone(), KafkaOffset(RECORDS + 1));
@@ -148,17 +148,17 @@ fn no_snapshot_is_written_before_the_log_start_is_durable() {
     rig.fill(group, 3, 100);
     let snapshots = |rig: &Rig| rig.files(TOPIC, 0, ".snapshot").len();
     let before = snapshots(&rig);
-    rig.hold_turns = true;
+    rig.hold_wal_writes = true;
     let items = vec![DeleteItem { group, before: chronik_wal::types::KafkaOffset(3) }];
-    rig.ask(Request::DeleteRecords { items, timeout_ms: 5_000 });
-    rig.settle();
-    rig.write_turn();
-    rig.settle();
+    rig.send(Request::DeleteRecords { items, timeout_ms: 5_000 });
+    rig.run_until_idle();
+    rig.complete_wal_write();
+    rig.run_until_idle();
     // The entry has closed the segment; the state with the new log start is in the next WAL write.
     rig.shard.storage.flush_soon(&mut rig.shard.context, group, chronik_wal::types::RaftIndex(1));
-    rig.settle();
+    rig.run_until_idle();
     assert_eq!((rig.files(TOPIC, 0, ".log").len(), snapshots(&rig)), (2, before));
-    rig.hold_turns = false;
+    rig.hold_wal_writes = false;
     rig.fill(group, 1, 100);
     rig.checkpoint(group);
     assert!(snapshots(&rig) > before);

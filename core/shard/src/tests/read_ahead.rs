@@ -52,11 +52,11 @@ fn the_next_fetch_of_a_backlog_needs_no_read() {
     rig.hold_jobs = true;
     assert_eq!(read(&mut rig, group, 4, FETCH_BYTES), Ok(vec![4, 5, 6, 7]));
     // This fetch finds its read-ahead still running, and starts no other read.
-    let call = rig.ask(Request::Fetch(request(group, 8, FETCH_BYTES)));
-    rig.settle();
+    let call = rig.send(Request::Fetch(request(group, 8, FETCH_BYTES)));
+    rig.run_until_idle();
     assert!(rig.take(call).is_none() && rig.jobs.len() == 1);
     rig.hold_jobs = false;
-    rig.settle();
+    rig.run_until_idle();
     assert!(
         matches!(rig.take(call), Some(Reply::Fetch(out)) if offsets_in(&out[0].records) == [8, 9, 10, 11])
     );

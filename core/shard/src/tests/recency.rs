@@ -11,17 +11,17 @@ use crate::message::PeerMessage;
 const SOON_MS: u64 = 1_000;
 
 fn judging() -> Cluster {
-    let mut cluster = Cluster::with(&Setup { judges: true, ..Setup::default() });
+    let mut cluster = Cluster::with(&Setup { authorizes: true, ..Setup::default() });
     cluster.advance(SOON_MS);
     cluster
 }
 
-fn recency(rig: &Rig) -> &Freshness {
-    &rig.shard.controller.as_ref().expect("shard 0").recency
+fn freshness(rig: &Rig) -> &Freshness {
+    &rig.shard.controller.as_ref().expect("shard 0").freshness
 }
 
 fn holds(cluster: &Cluster, node: i32) -> bool {
-    recency(&cluster[node]).holds(cluster.now.mono_ms)
+    freshness(&cluster[node]).holds(cluster.now.mono_ms)
 }
 
 /// Advances time, and checks that these nodes consider their metadata fresh throughout.
@@ -91,10 +91,10 @@ fn a_node_that_lacks_entries_is_not_recent() {
 #[test]
 fn freshness_requests_are_few_and_wake_no_raft_group() {
     for judges in [false, true] {
-        let mut cluster = Cluster::with(&Setup { judges, ..Setup::default() });
+        let mut cluster = Cluster::with(&Setup { authorizes: judges, ..Setup::default() });
         cluster.advance(3 * SOON_MS);
-        let asked = std::rc::Rc::new(std::cell::Cell::new((0, 0)));
-        let count = asked.clone();
+        let call = std::rc::Rc::new(std::cell::Cell::new((0, 0)));
+        let count = call.clone();
         cluster.lose = Some(Box::new(move |_, _, message| {
             let (asks, of_raft) = count.get();
             count.set(match message {
@@ -105,7 +105,7 @@ fn freshness_requests_are_few_and_wake_no_raft_group() {
             false
         }));
         cluster.advance(10 * SURVEY_EVERY_MS);
-        let (asks, of_raft) = asked.get();
+        let (asks, of_raft) = call.get();
         assert_eq!(of_raft, 0);
         // Each of the three nodes queries the other two ten times.
         assert!(if judges { (50..=60).contains(&asks) } else { asks == 0 }, "{asks}");
@@ -114,10 +114,10 @@ fn freshness_requests_are_few_and_wake_no_raft_group() {
 
 #[test]
 fn single_node_always_has_fresh_metadata() {
-    let mut rig = Rig::with(Setup { judges: true, ..Setup::default() });
-    rig.settle();
+    let mut rig = Rig::with(Setup { authorizes: true, ..Setup::default() });
+    rig.run_until_idle();
     for now_ms in [rig.now.mono_ms, rig.now.mono_ms + 100 * STALENESS_MAX_MS] {
-        assert!(recency(&rig).holds(now_ms));
+        assert!(freshness(&rig).holds(now_ms));
     }
 }
 
@@ -125,7 +125,7 @@ fn single_node_always_has_fresh_metadata() {
 /// metadata Raft group yet ignore it.
 #[test]
 fn a_node_that_was_not_answered_asks_again_long_before_its_next_survey() {
-    let mut cluster = Cluster::start(&Setup { judges: true, ..Setup::default() });
+    let mut cluster = Cluster::start(&Setup { authorizes: true, ..Setup::default() });
     cluster.lose = Some(Box::new(|_, _, message| matches!(message, PeerMessage::Ask { .. })));
     cluster.advance(SURVEY_EVERY_MS + SOON_MS / 2);
     assert!(!holds(&cluster, 1));

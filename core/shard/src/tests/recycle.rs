@@ -45,7 +45,7 @@ fn segments_are_freed_while_their_partition_is_written_all_the_time() {
     for _ in 0..150 {
         // Keep producing, so that write-behind has new entries whenever a file job ends.
         let value = records_of(&[&vec![1; 60 << 10]], WALL_MS);
-        calls.push(rig.ask(Request::Produce(slice(vec![(group, value)], Acks::All))));
+        calls.push(rig.send(Request::Produce(slice(vec![(group, value)], Acks::All))));
         rig.step();
         rig.now.mono_ms += 1;
         most = most.max(rig.shard.context.wal.usage().0);
@@ -71,7 +71,7 @@ fn power_cut_at_any_step_of_recycling_loses_nothing() {
             rig.step();
         }
         rig = rig.crash();
-        assert!(rig.shard.context.damaged.is_empty(), "round {round}: {:?}", rig.shard.context.damaged);
+        assert!(rig.shard.context.corrupt.is_empty(), "round {round}: {:?}", rig.shard.context.corrupt);
         assert_eq!(rig.read_all(group, 0), (0..acknowledged).collect::<Vec<_>>(), "round {round}");
         assert_eq!(rig.read_all(quiet, 0), [0, 1], "round {round}");
     }

@@ -14,10 +14,10 @@ use crate::Event;
 use crate::message::{Reply, Request};
 
 /// A group is stable after two heartbeat intervals without a change.
-const REST_MS: u64 = 10_000;
+const STABLE_MS: u64 = 10_000;
 const SESSION_MS: u64 = 45_000;
 
-fn beat(group: &str, member_epoch: i32) -> ModernRequest {
+fn heartbeat(group: &str, member_epoch: i32) -> ModernRequest {
     let joins = member_epoch == 0;
     ModernRequest::ConsumerGroupHeartbeat(ConsumerHeartbeat {
         group_id: group.into(),
@@ -30,15 +30,15 @@ fn beat(group: &str, member_epoch: i32) -> ModernRequest {
     })
 }
 
-fn in_turn(partition: RaftGroupId, group: &str, epoch: i32) -> Request {
-    request(partition, 1, RequestKind::Modern(Arc::new(beat(group, epoch)), None))
+fn queued_heartbeat(partition: RaftGroupId, group: &str, epoch: i32) -> Request {
+    request(partition, 1, RequestKind::Modern(Arc::new(heartbeat(group, epoch)), None))
 }
 
 fn epoch_in(reply: Reply) -> i32 {
     let Reply::Group(response) = reply else { panic!("{reply:?}") };
     match *response {
-        GroupResponse::Modern(ModernResponse::ConsumerGroupHeartbeat(answer)) if answer.fault.is_none() => {
-            answer.member_epoch
+        GroupResponse::Modern(ModernResponse::ConsumerGroupHeartbeat(result)) if result.fault.is_none() => {
+            result.member_epoch
         }
         other => panic!("{other:?}"),
     }
@@ -46,23 +46,23 @@ fn epoch_in(reply: Reply) -> i32 {
 
 /// Returns whether a heartbeat sent `after_ms` after the shard's last step is answered without a step.
 fn is_renewed(rig: &mut Rig, partition: RaftGroupId, epoch: i32, after_ms: u64) -> bool {
-    let beat = beat("g", epoch);
-    let renewal = Renewal::of(&beat, "client", "/127.0.0.1").unwrap();
+    let heartbeat = heartbeat("g", epoch);
+    let renewal = Renewal::of(&heartbeat, "client", "/127.0.0.1").unwrap();
     rig.shard.renew(partition, &renewal, rig.now.mono_ms + after_ms).is_some()
 }
 
-fn at_rest() -> (Rig, RaftGroupId, i32) {
+fn stable_group() -> (Rig, RaftGroupId, i32) {
     let (mut rig, partition) = rig(setup());
-    let epoch = epoch_in(rig.answer(in_turn(partition, "g", 0)));
-    rig.advance(REST_MS);
-    rig.answer(in_turn(partition, "g", epoch));
+    let epoch = epoch_in(rig.call(queued_heartbeat(partition, "g", 0)));
+    rig.advance(STABLE_MS);
+    rig.call(queued_heartbeat(partition, "g", epoch));
     assert!(is_renewed(&mut rig, partition, epoch, 0));
     (rig, partition, epoch)
 }
 
 #[test]
 fn a_session_lasts_by_renewals_alone_and_ends_without_them() {
-    let (mut rig, partition, epoch) = at_rest();
+    let (mut rig, partition, epoch) = stable_group();
     for (silent_ms, is_member) in
         [(SESSION_MS - 1_000, true), (SESSION_MS - 1_000, true), (SESSION_MS + 1_000, false)]
     {
@@ -75,16 +75,16 @@ fn a_session_lasts_by_renewals_alone_and_ends_without_them() {
 fn pending_append_new_metadata_and_shutdown_each_require_a_step() {
     let changes: [fn(&mut Rig, RaftGroupId); 3] = [
         |rig, partition| {
-            rig.hold_turns = true;
-            rig.ask(in_turn(partition, "other", 0));
+            rig.hold_wal_writes = true;
+            rig.send(queued_heartbeat(partition, "other", 0));
         },
         |rig, _| _ = rig.topic("another", 1, &[]),
         |rig, _| rig.handle(Event::Stop),
     ];
     for (number, change) in changes.into_iter().enumerate() {
-        let (mut rig, partition, epoch) = at_rest();
+        let (mut rig, partition, epoch) = stable_group();
         change(&mut rig, partition);
-        rig.settle();
+        rig.run_until_idle();
         assert!(!is_renewed(&mut rig, partition, epoch, 0), "{number}");
     }
 }
@@ -93,9 +93,9 @@ fn pending_append_new_metadata_and_shutdown_each_require_a_step() {
 fn only_a_leader_with_recent_quorum_contact_renews() {
     let (mut cluster, partition) = cluster();
     let leader = cluster.leader(partition);
-    let epoch = epoch_in(cluster.answer(leader, in_turn(partition, "g", 0)));
-    cluster.advance(REST_MS);
-    assert_eq!(epoch_in(cluster.answer(leader, in_turn(partition, "g", epoch))), epoch);
+    let epoch = epoch_in(cluster.call(leader, queued_heartbeat(partition, "g", 0)));
+    cluster.advance(STABLE_MS);
+    assert_eq!(epoch_in(cluster.call(leader, queued_heartbeat(partition, "g", epoch))), epoch);
     for node in cluster.names() {
         assert_eq!(is_renewed(&mut cluster[node], partition, epoch, 0), node == leader);
     }

@@ -58,8 +58,7 @@ fn reports(rig: &Rig, kind: Kind) -> bool {
 fn scrub(cluster: &mut Cluster, node: i32, group: RaftGroupId) -> usize {
     let (mut from, mut errors) = (0, 0);
     while from < 12 {
-        let Reply::Scrubbed(progress) =
-            cluster.answer(node, Request::Scrub { group, from: KafkaOffset(from) })
+        let Reply::Scrubbed(progress) = cluster.call(node, Request::Scrub { group, from: KafkaOffset(from) })
         else {
             panic!("another reply")
         };
@@ -86,7 +85,7 @@ fn a_failed_fetch_moves_the_leader_and_repairs_a_closed_or_active_segment() {
         });
         cluster.kill(leader, true);
         cluster.restart(leader);
-        assert!(segments(&cluster[leader]) == before && cluster[leader].shard.context.damaged.is_empty());
+        assert!(segments(&cluster[leader]) == before && cluster[leader].shard.context.corrupt.is_empty());
     }
 }
 
@@ -115,14 +114,14 @@ fn the_scrubber_finds_a_flip_in_every_byte_of_a_header_and_each_lost_file() {
 
 #[test]
 fn replicas_that_are_all_corrupt_in_different_batches_recover() {
-    for places in [
+    for indexes in [
         [(0, 100), (1, 100), (3, 100)],
         [(1, 100), (1, 6_000), (1, 12_000)],
         [(3, 100), (3, 100), (3, 6_000)],
     ] {
         let (mut cluster, group) = filled("0", &[]);
         let before = segments(&cluster[1]);
-        for (node, (segment, position)) in (1..).zip(places) {
+        for (node, (segment, position)) in (1..).zip(indexes) {
             cluster[node].disk.flip_bit(&before[segment].0, position, 0);
         }
         (1..=3).for_each(|node| _ = scrub(&mut cluster, node, group));
@@ -237,7 +236,7 @@ fn a_replica_whose_directory_is_removed_is_rebuilt_while_its_node_runs() {
         if is_written {
             cluster.produce(leader, group, records_of(&[b"rolls"], WALL_MS + 60_000), Acks::All);
         } else {
-            cluster.answer(node, Request::Scrub { group, from: KafkaOffset(0) });
+            cluster.call(node, Request::Scrub { group, from: KafkaOffset(0) });
         }
         cluster.wait_until("it is reported", |cluster| reports(&cluster[node], Kind::ReplicaCorrupt));
         cluster.advance(30_000);
@@ -255,7 +254,7 @@ fn a_replica_with_lost_files_is_kept_while_the_others_have_no_quorum_without_it(
     let members = cluster[leader].shard.context.partitions[&group].members.clone();
     cluster.isolate(others[1]);
     cluster[others[0]].disk.remove_dir_all(segments(&cluster[leader])[0].0.parent().unwrap()).unwrap();
-    cluster.answer(others[0], Request::Scrub { group, from: KafkaOffset(0) });
+    cluster.call(others[0], Request::Scrub { group, from: KafkaOffset(0) });
     cluster.advance(30_000);
     assert_eq!(cluster[leader].shard.context.partitions[&group].members, members);
     assert_eq!(cluster.read_all(group, 0), Vec::from_iter(0..12));

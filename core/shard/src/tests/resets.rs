@@ -12,7 +12,7 @@ fn value(bytes: usize) -> BytesMut {
 }
 
 /// Makes every member replace the metadata log so far with an image.
-fn ask_for_image(cluster: &mut Cluster) {
+fn request_image(cluster: &mut Cluster) {
     let leader = cluster.leader(RaftGroupId::METADATA);
     let shard = &mut cluster[leader].shard;
     let end = shard.context.driver.log_end_offset(RaftGroupId::METADATA).expect("a log");
@@ -37,30 +37,33 @@ fn metadata_image_arrives_during_the_deletion_for_the_previous_one() {
     let follower = cluster.others(leader)[0];
     cluster.topic("one", 1, &[]);
     cluster[follower].hold_jobs = true;
-    ask_for_image(&mut cluster);
-    cluster.settle();
+    request_image(&mut cluster);
+    cluster.run_until_idle();
     let first = log_start(&cluster, follower, RaftGroupId::METADATA);
     cluster.topic("two", 1, &[]);
-    ask_for_image(&mut cluster);
+    request_image(&mut cluster);
     // Keep the WAL write with the second image in flight while the files are deleted for the first.
-    cluster[follower].hold_turns = true;
+    cluster[follower].hold_wal_writes = true;
     loop {
         cluster.step();
         if log_start(&cluster, follower, RaftGroupId::METADATA) > first {
             break;
         }
-        assert!(cluster[follower].write_turn() | cluster.step(), "the follower applies the second image");
+        assert!(
+            cluster[follower].complete_wal_write() | cluster.step(),
+            "the follower applies the second image"
+        );
     }
     cluster[follower].hold_jobs = false;
-    cluster.settle();
+    cluster.run_until_idle();
     cluster.advance(1_000);
     assert_eq!(
         written(&cluster, follower, RaftGroupId::METADATA),
         first,
         "nothing is written that the next reset would delete"
     );
-    cluster[follower].hold_turns = false;
-    cluster[follower].write_turn();
+    cluster[follower].hold_wal_writes = false;
+    cluster[follower].complete_wal_write();
     cluster.topic("three", 1, &[]);
     cluster.advance(2_000);
     let second = log_start(&cluster, follower, RaftGroupId::METADATA);
@@ -107,7 +110,7 @@ fn snapshot_over_old_segments(cluster: &mut Cluster) -> (RaftGroupId, i32, i32) 
 
 fn delete_before(cluster: &mut Cluster, leader: i32, group: RaftGroupId, before: i64) {
     let items = vec![DeleteItem { group, before: KafkaOffset(before) }];
-    let deleted = cluster.answer(leader, Request::DeleteRecords { items, timeout_ms: 5_000 });
+    let deleted = cluster.call(leader, Request::DeleteRecords { items, timeout_ms: 5_000 });
     assert!(matches!(deleted, Reply::Deleted(outcomes) if outcomes[0] == Ok(KafkaOffset(before))));
     cluster.advance(1_000);
 }

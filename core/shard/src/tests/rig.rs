@@ -38,8 +38,8 @@ pub(crate) const WALL_MS: i64 = 1_700_000_000_000;
 /// The topic that most tests use.
 pub(crate) const TOPIC: &str = "orders";
 
-/// Maximum number of times that [`Rig::answer`] advances time by 5 ms.
-const ANSWER_TRIES: usize = 20;
+/// Maximum number of times that [`Rig::call`] advances time by 5 ms.
+const REPLY_TRIES: usize = 20;
 
 /// The configuration of a rig.
 #[derive(Clone)]
@@ -55,7 +55,7 @@ pub(crate) struct Setup {
     pub(crate) limits: ShardLimits,
     pub(crate) configs: ConfigMap,
     /// Whether authorization is enabled.
-    pub(crate) judges: bool,
+    pub(crate) authorizes: bool,
     pub(crate) wal_max_bytes: u64,
     pub(crate) segments_kept: usize,
 }
@@ -71,7 +71,7 @@ impl Default for Setup {
             racks: BTreeMap::new(),
             limits,
             configs: ConfigMap::new(),
-            judges: false,
+            authorizes: false,
             wal_max_bytes: 8 << 20,
             segments_kept: 4,
         }
@@ -84,9 +84,9 @@ pub(crate) struct Rig {
     pub(crate) disk: Arc<SimDisk>,
     pub(crate) now: Now,
     pub(crate) replies: VecDeque<(Call, Reply)>,
-    /// While set, WAL writes stay in [`Rig::turn`].
-    pub(crate) hold_turns: bool,
-    pub(crate) turn: Option<TurnWrite>,
+    /// While set, WAL writes stay in [`Rig::wal_write`].
+    pub(crate) hold_wal_writes: bool,
+    pub(crate) wal_write: Option<TurnWrite>,
     /// While set, jobs stay in [`Rig::jobs`].
     pub(crate) hold_jobs: bool,
     pub(crate) jobs: VecDeque<(JobId, Job)>,
@@ -121,8 +121,8 @@ impl Rig {
             disk,
             now,
             replies: VecDeque::new(),
-            hold_turns: false,
-            turn: None,
+            hold_wal_writes: false,
+            wal_write: None,
             hold_jobs: false,
             jobs: VecDeque::new(),
             peer: Vec::new(),
@@ -132,7 +132,7 @@ impl Rig {
             starts,
             next_call: starts << 32,
         };
-        rig.settle();
+        rig.run_until_idle();
         rig
     }
 
@@ -143,8 +143,8 @@ impl Rig {
     }
 
     /// Like [`Rig::crash`], but restarts at time `now`.
-    pub(crate) fn crash_at(self, now: Now, survival: Survival) -> Self {
-        let disk = Arc::new(self.disk.crash(survival));
+    pub(crate) fn crash_at(self, now: Now, crash_policy: Survival) -> Self {
+        let disk = Arc::new(self.disk.crash(crash_policy));
         Self::start(disk, self.setup, now, self.starts + 1)
     }
 
@@ -156,7 +156,7 @@ impl Rig {
 
     pub(crate) fn stop(&mut self) {
         self.handle(Event::Stop);
-        self.settle();
+        self.run_until_idle();
         assert!(self.shard.has_stopped(), "the clean shutdown completes");
     }
 
@@ -165,7 +165,7 @@ impl Rig {
     }
 
     /// Sends a request. The reply comes in a later step.
-    pub(crate) fn ask(&mut self, request: Request) -> Call {
+    pub(crate) fn send(&mut self, request: Request) -> Call {
         self.next_call += 1;
         let call = Call { origin: ShardId(0), id: self.next_call };
         self.handle(Event::Request { call, request });
@@ -173,10 +173,10 @@ impl Rig {
     }
 
     /// Sends a request and runs until it is answered, advancing time a little if needed.
-    pub(crate) fn answer(&mut self, request: Request) -> Reply {
-        let call = self.ask(request);
-        self.settle();
-        for _ in 0..ANSWER_TRIES {
+    pub(crate) fn call(&mut self, request: Request) -> Reply {
+        let call = self.send(request);
+        self.run_until_idle();
+        for _ in 0..REPLY_TRIES {
             if let Some(reply) = self.take(call) {
                 return reply;
             }
@@ -187,20 +187,21 @@ impl Rig {
     }
 
     pub(crate) fn take(&mut self, call: Call) -> Option<Reply> {
-        let place = self.replies.iter().position(|(asked, _)| *asked == call)?;
-        self.replies.remove(place).map(|(_, reply)| reply)
+        let index = self.replies.iter().position(|(request_call, _)| *request_call == call)?;
+        self.replies.remove(index).map(|(_, reply)| reply)
     }
 
     /// Runs one shard step and executes its outputs. Returns true if there is more work at the current time.
     pub(crate) fn step(&mut self) -> bool {
-        let more = self.shard.turn(self.now);
+        let more = self.shard.step(self.now);
         let outputs = self.shard.take_outputs();
-        let Outputs { replies, messages, peer, turn, jobs, publish, fatal, outdated, store } = outputs;
+        let Outputs { replies, messages, peer, turn: wal_write, jobs, publish, fatal, outdated, store } =
+            outputs;
         assert_eq!(outdated, None);
         assert!(peer.is_empty() || !self.setup.cluster.is_empty(), "a single node sends no peer messages");
         self.peer.extend(peer);
-        if let Some(why) = fatal {
-            self.fatal.get_or_insert(why);
+        if let Some(reason) = fatal {
+            self.fatal.get_or_insert(reason);
         }
         self.replies.extend(replies);
         let mut worked = more || publish.is_some();
@@ -212,9 +213,9 @@ impl Rig {
             worked = true;
             self.handle(event);
         }
-        if let Some(turn) = turn {
-            assert!(self.turn.is_none(), "at most one WAL write is in flight");
-            self.turn = Some(turn);
+        if let Some(wal_write) = wal_write {
+            assert!(self.wal_write.is_none(), "at most one WAL write is in flight");
+            self.wal_write = Some(wal_write);
         }
         self.jobs.extend(jobs);
         self.store.waiting.extend(store);
@@ -222,8 +223,8 @@ impl Rig {
             worked = true;
             self.handle(response);
         }
-        if !self.hold_turns {
-            worked |= self.write_turn();
+        if !self.hold_wal_writes {
+            worked |= self.complete_wal_write();
         }
         if !self.hold_jobs {
             worked |= self.run_jobs();
@@ -235,14 +236,14 @@ impl Rig {
     /// afterwards.
     pub(crate) fn prepare_wal(&mut self) {
         self.shard.context.wal.hurry();
-        self.settle();
+        self.run_until_idle();
     }
 
     /// Makes the WAL write in flight durable.
-    pub(crate) fn write_turn(&mut self) -> bool {
-        let Some(turn) = self.turn.take() else { return false };
-        write_turn_blocking(&*self.disk, &turn).expect("the WAL is written");
-        self.handle(Event::TurnDurable(turn.turn));
+    pub(crate) fn complete_wal_write(&mut self) -> bool {
+        let Some(wal_write) = self.wal_write.take() else { return false };
+        write_turn_blocking(&*self.disk, &wal_write).expect("the WAL is written");
+        self.handle(Event::TurnDurable(wal_write.turn));
         true
     }
 
@@ -258,7 +259,7 @@ impl Rig {
 
     /// Runs until there is no work left at the current time. Like the pump, runs no further step once the
     /// shard reports that it is idle.
-    pub(crate) fn settle(&mut self) {
+    pub(crate) fn run_until_idle(&mut self) {
         for _ in 0..100_000 {
             if !self.step() {
                 return;
@@ -268,7 +269,7 @@ impl Rig {
     }
 
     /// Runs until the entry just proposed is applied and its effects wait for the next WAL write.
-    pub(crate) fn settle_once(&mut self) {
+    pub(crate) fn run_until_applied(&mut self) {
         self.step();
         self.step();
     }
@@ -277,29 +278,29 @@ impl Rig {
     pub(crate) fn checkpoint(&mut self, group: RaftGroupId) {
         let applied = self.shard.context.partitions[&group].applied;
         self.shard.storage.flush_soon(&mut self.shard.context, group, applied);
-        self.settle();
+        self.run_until_idle();
         assert_eq!(self.shard.context.partitions[&group].files.synced().index, applied);
         self.shard.storage.checkpoint(&mut self.shard.context);
-        self.settle();
+        self.run_until_idle();
     }
 
     /// Lets time pass, from one deadline to the next.
     pub(crate) fn advance(&mut self, ms: u64) {
         let end = self.now.mono_ms + ms;
-        self.settle();
+        self.run_until_idle();
         while self.now.mono_ms < end {
             let due = self.shard.next_deadline_ms().unwrap_or(end);
             let next = due.clamp(self.now.mono_ms + 1, end);
             self.now.wall_ms += (next - self.now.mono_ms) as i64;
             self.now.mono_ms = next;
-            self.settle();
+            self.run_until_idle();
         }
     }
 
     // --- topics
 
     pub(crate) fn admin(&mut self, request: ControllerRequest) -> ControllerReply {
-        match self.answer(Request::Controller { request: Box::new(request), timeout_ms: 10_000 }) {
+        match self.call(Request::Controller { request: Box::new(request), timeout_ms: 10_000 }) {
             Reply::Controller(reply) => *reply,
             other => panic!("expected a controller reply, got {other:?}"),
         }
@@ -307,11 +308,13 @@ impl Rig {
 
     /// Creates a topic, and waits until its partitions have leaders.
     pub(crate) fn topic(&mut self, name: &str, partitions: i32, configs: &[(&str, &str)]) -> RaftGroupId {
-        let Reply::Controller(reply) = self.answer(creation(name, partitions, configs)) else {
+        let Reply::Controller(reply) = self.call(creation(name, partitions, configs)) else {
             panic!("expected a controller reply")
         };
-        let ControllerReply::CreateTopics(made) = *reply else { panic!("expected a reply to CreateTopics") };
-        assert_eq!(made.topics[0].error_code, 0, "{made:?}");
+        let ControllerReply::CreateTopics(created) = *reply else {
+            panic!("expected a reply to CreateTopics")
+        };
+        assert_eq!(created.topics[0].error_code, 0, "{created:?}");
         self.group(name, 0)
     }
 
@@ -355,7 +358,7 @@ impl Rig {
         records: BytesMut,
         acks: Acks,
     ) -> ProduceOutcome {
-        match self.answer(Request::Produce(slice(vec![(group, records)], acks))) {
+        match self.call(Request::Produce(slice(vec![(group, records)], acks))) {
             Reply::Produce(mut outcomes) => outcomes.remove(0),
             other => panic!("expected a reply to Produce, got {other:?}"),
         }
@@ -375,7 +378,7 @@ impl Rig {
     }
 
     pub(crate) fn fetch_slice(&mut self, slice: FetchSlice) -> Vec<FetchOutcome> {
-        match self.answer(Request::Fetch(slice)) {
+        match self.call(Request::Fetch(slice)) {
             Reply::Fetch(outcomes) => outcomes,
             other => panic!("expected a reply to Fetch, got {other:?}"),
         }
@@ -405,8 +408,8 @@ impl Rig {
             current_epoch: LeaderEpoch::UNKNOWN,
             isolation: Isolation::ReadUncommitted,
         };
-        match self.answer(Request::ListOffsets(vec![query])) {
-            Reply::Offsets(answers) => answers[0],
+        match self.call(Request::ListOffsets(vec![query])) {
+            Reply::Offsets(responses) => responses[0],
             other => panic!("expected a reply to ListOffsets, got {other:?}"),
         }
     }
@@ -417,7 +420,7 @@ impl Rig {
         before: i64,
     ) -> Result<KafkaOffset, ErrorCode> {
         let items = vec![DeleteItem { group, before: KafkaOffset(before) }];
-        match self.answer(Request::DeleteRecords { items, timeout_ms: 5_000 }) {
+        match self.call(Request::DeleteRecords { items, timeout_ms: 5_000 }) {
             Reply::Deleted(outcomes) => outcomes[0],
             other => panic!("expected a reply to DeleteRecords, got {other:?}"),
         }
@@ -475,7 +478,7 @@ fn open(disk: &dyn Disk, setup: &Setup, now: Now, starts: u64) -> Shard {
     let image = image::encode(&log.state);
     let mut host =
         ControllerHost::new(log.state.clone(), log.applied, builder, own, SmallRng::seed_from_u64(starts));
-    host.keep(Arc::new(Freshness::new(setup.judges)));
+    host.keep(Arc::new(Freshness::new(setup.authorizes)));
     let part = MetadataPart { log, host };
     let mut shard = Shard::open(disk, &seed, recovered, snapshot, Some(part)).expect("the shard starts");
     if setup.cluster.is_empty() || setup.fresh {

@@ -54,13 +54,14 @@ impl Queue {
     }
 
     /// Sends these acknowledgements, or a fetch if there are none.
-    fn ask(&mut self, member: &str, said: &[Range<i8>]) -> (i32, Call) {
+    fn send(&mut self, member: &str, acknowledgements: &[Range<i8>]) -> (i32, Call) {
         let batch = |&(first_offset, last_offset, kind)| Acknowledgement {
             first_offset,
             last_offset,
             types: vec![kind],
         };
-        let (acknowledged, is_fetched) = (said.iter().map(batch).collect(), said.is_empty());
+        let (acknowledged, is_fetched) =
+            (acknowledgements.iter().map(batch).collect(), acknowledgements.is_empty());
         let slice = ShareSlice {
             group: "g".into(),
             holder: Holder { member: member.into(), session: 1 },
@@ -75,29 +76,29 @@ impl Queue {
             }),
         };
         let leader = self.cluster.leader(self.partition);
-        let call = self.cluster[leader].ask(Request::Share(Box::new(ShareRequest::Serve(slice))));
-        self.cluster.settle();
+        let call = self.cluster[leader].send(Request::Share(Box::new(ShareRequest::Serve(slice))));
+        self.cluster.run_until_idle();
         (leader, call)
     }
 
     fn is_waiting(&self, (node, call): (i32, Call)) -> bool {
-        self.cluster[node].replies.iter().all(|(answered, _)| *answered != call)
+        self.cluster[node].replies.iter().all(|(responded, _)| *responded != call)
     }
 
     fn outcome(&mut self, (node, call): (i32, Call)) -> Delivery {
-        match self.cluster.answer_to(node, call) {
+        match self.cluster.reply_to(node, call) {
             Reply::Share(mut rows) => rows.remove(0),
             other => panic!("expected a reply to a share fetch, got {other:?}"),
         }
     }
 
-    fn say(&mut self, member: &str, said: &[Range<i8>]) -> i16 {
-        let call = self.ask(member, said);
+    fn acknowledge(&mut self, member: &str, acknowledgements: &[Range<i8>]) -> i16 {
+        let call = self.send(member, acknowledgements);
         self.outcome(call).acknowledge_fault.code
     }
 
     fn take(&mut self, member: &str) -> Vec<Range<i16>> {
-        let call = self.ask(member, &[]);
+        let call = self.send(member, &[]);
         acquired(&self.outcome(call))
     }
 
@@ -129,7 +130,7 @@ fn write_survives_a_coordinator_failure_whether_or_not_it_was_committed() {
     for was_committed in [false, true] {
         let mut queue = Queue::new(3);
         queue.lose_writes(was_committed);
-        let call = queue.ask("one", &[(2, 5, ACCEPT), (6, 7, RELEASE)]);
+        let call = queue.send("one", &[(2, 5, ACCEPT), (6, 7, RELEASE)]);
         assert!(queue.is_waiting(call));
         queue.cluster.kill(queue.coordinator, true);
         queue.cluster.lose = None;
@@ -145,7 +146,7 @@ fn write_survives_a_coordinator_failure_whether_or_not_it_was_committed() {
 fn record_acquired_during_its_release_gets_a_lock_that_expires() {
     let mut queue = Queue::new(3);
     queue.lose_writes(false);
-    let calls = [queue.ask("one", &[(0, 3, RELEASE), (4, 9, ACCEPT)]), queue.ask("other", &[])];
+    let calls = [queue.send("one", &[(0, 3, RELEASE), (4, 9, ACCEPT)]), queue.send("other", &[])];
     queue.cluster.advance(1_000);
     assert!(calls.iter().all(|call| queue.is_waiting(*call)));
     queue.cluster.lose = None;
@@ -161,7 +162,7 @@ fn writes_failing_past_lock_expiry_cause_no_extra_delivery() {
     for (of_answers, changes_leader) in [(false, false), (false, true), (true, false), (true, true)] {
         let mut queue = Queue::new(3);
         queue.lose_writes(of_answers);
-        assert_eq!(queue.say("one", &[(0, 3, RELEASE)]), 7, "REQUEST_TIMED_OUT");
+        assert_eq!(queue.acknowledge("one", &[(0, 3, RELEASE)]), 7, "REQUEST_TIMED_OUT");
         for _ in 0..8 {
             assert_eq!(
                 queue.take("other"),
@@ -178,7 +179,7 @@ fn writes_failing_past_lock_expiry_cause_no_extra_delivery() {
         while let Some(ranges) = Some(queue.take("other")).filter(|ranges| !ranges.is_empty()) {
             for (first, last, count) in ranges {
                 (first..=last).for_each(|offset| counts[offset as usize].push(count));
-                assert_eq!(queue.say("other", &[(first, last, RELEASE)]), 0);
+                assert_eq!(queue.acknowledge("other", &[(first, last, RELEASE)]), 0);
             }
         }
         assert_eq!(
@@ -196,18 +197,18 @@ fn leader_suspended_past_lock_expiry_rejects_a_late_acknowledgement() {
     queue.cluster.pause(leader);
     queue.cluster.advance(LOCK_MS + 1);
     queue.cluster.resume(leader);
-    assert_eq!(queue.say("one", &[(0, 9, ACCEPT)]), 121, "INVALID_RECORD_STATE");
+    assert_eq!(queue.acknowledge("one", &[(0, 9, ACCEPT)]), 121, "INVALID_RECORD_STATE");
     assert_eq!(queue.take("other"), [(0, 9, 2)]);
 }
 
 #[test]
 fn a_fetch_without_time_to_wait_still_waits_for_the_budget_that_another_shard_holds() {
     let mut queue = Queue::new(3);
-    assert_eq!(queue.say("one", &[(0, 3, RELEASE)]), 0);
+    assert_eq!(queue.acknowledge("one", &[(0, 3, RELEASE)]), 0);
     let budget = Budget::new(100, 1 << 20);
     let (records, bytes) = budget.take().expect("no shard holds the budget");
     let (partition, acknowledged) = (queue.partition, Vec::new());
-    let wish = Wish {
+    let fetch_params = Wish {
         min_bytes: 1,
         max_wait_ms: 0,
         only_waits: false,
@@ -219,11 +220,11 @@ fn a_fetch_without_time_to_wait_still_waits_for_the_budget_that_another_shard_ho
         group: "g".into(),
         holder: Holder { member: "two".into(), session: 1 },
         items: vec![ShareItem { partition, acknowledged, is_fetched: true, is_new: false }],
-        wish: Some(wish),
+        wish: Some(fetch_params),
     };
     let leader = queue.cluster.leader(partition);
-    let call = (leader, queue.cluster[leader].ask(Request::Share(Box::new(ShareRequest::Serve(slice)))));
-    queue.cluster.settle();
+    let call = (leader, queue.cluster[leader].send(Request::Share(Box::new(ShareRequest::Serve(slice)))));
+    queue.cluster.run_until_idle();
     assert!(queue.is_waiting(call));
     budget.put_back(records, bytes);
     assert_eq!(acquired(&queue.outcome(call)), [(0, 3, 2)]);

@@ -15,23 +15,23 @@ fn a_stop_answers_what_is_in_flight_and_closes_the_wal() {
     let mut rig = Rig::new();
     let group = rig.topic(TOPIC, 1, &[]);
     rig.fill(group, 3, 1_000);
-    rig.hold_turns = true;
-    let produce = rig.ask(Request::Produce(slice(vec![(group, records_of(&[b"x"], WALL_MS))], Acks::All)));
-    let fetch = rig.ask(Request::Fetch(fetch_of(&[(group, 3)], 60_000)));
-    rig.settle();
+    rig.hold_wal_writes = true;
+    let produce = rig.send(Request::Produce(slice(vec![(group, records_of(&[b"x"], WALL_MS))], Acks::All)));
+    let fetch = rig.send(Request::Fetch(fetch_of(&[(group, 3)], 60_000)));
+    rig.run_until_idle();
     rig.handle(Event::Stop);
-    rig.settle();
+    rig.run_until_idle();
     assert!(matches!(rig.take(fetch), Some(Reply::Fetch(_))), "a shutdown completes waiting fetches");
     assert!(
         rig.take(produce).is_none() && !rig.shard.has_stopped(),
         "a shutdown waits for batches in flight"
     );
-    let refused = rig.ask(Request::Produce(slice(vec![(group, records_of(&[b"x"], WALL_MS))], Acks::All)));
-    rig.settle();
-    assert!(matches!(rig.take(refused), Some(Reply::Unavailable)));
-    rig.hold_turns = false;
-    rig.write_turn();
-    rig.settle();
+    let rejected = rig.send(Request::Produce(slice(vec![(group, records_of(&[b"x"], WALL_MS))], Acks::All)));
+    rig.run_until_idle();
+    assert!(matches!(rig.take(rejected), Some(Reply::Unavailable)));
+    rig.hold_wal_writes = false;
+    rig.complete_wal_write();
+    rig.run_until_idle();
     assert!(
         matches!(rig.take(produce), Some(Reply::Produce(outcomes)) if outcomes[0].error == ErrorCode::None)
     );
@@ -48,7 +48,7 @@ fn unverified() -> (Rig, Call) {
     let mut rig = Rig::new();
     let group = rig.topic(TOPIC, 1, &[]);
     rig.admin(ControllerRequest::AutoCreate(vec![TRANSACTION_STATE.to_owned()]));
-    let produce = rig.ask(in_transaction(group, 7, 0));
+    let produce = rig.send(in_transaction(group, 7, 0));
     assert_eq!(rig.shard.take_outputs().messages.len(), 1);
     (rig, produce)
 }
@@ -77,7 +77,7 @@ fn a_stop_ends_on_a_full_disk() {
     rig.fill(group, 3, 1_000);
     rig.disk.set_faults(SimFaults { capacity: Some(1), ..SimFaults::default() });
     rig.shard.storage.flush_soon(&mut rig.shard.context, group, chronik_wal::types::RaftIndex(3));
-    rig.settle();
+    rig.run_until_idle();
     rig.stop();
     rig.disk.set_faults(SimFaults::default());
     let mut rig = rig.crash();
@@ -93,7 +93,7 @@ fn a_stop_does_not_wait_for_a_batch_that_waits_for_memory() {
     let group = rig.topic(TOPIC, 1, &[]);
     let produce = |rig: &mut Rig| {
         let records = records_of(&[&vec![7; 30 << 10]], WALL_MS);
-        rig.ask(Request::Produce(slice(vec![(group, records)], Acks::Leader)))
+        rig.send(Request::Produce(slice(vec![(group, records)], Acks::Leader)))
     };
     let calls = [produce(&mut rig), produce(&mut rig), produce(&mut rig)];
     rig.stop();
@@ -128,7 +128,7 @@ fn a_stop_ends_though_the_others_fill_the_wal() {
     }
     for _ in 0..500 {
         let to = cluster.others(leader).into_iter().find(|node| *node != stops);
-        cluster.answer(leader, Request::TransferLeader { group, to: to.map(NodeId) });
+        cluster.call(leader, Request::TransferLeader { group, to: to.map(NodeId) });
         leader = cluster.leader(group);
     }
     cluster.wait_until("the node has stopped", |cluster| cluster[stops].shard.has_stopped());
@@ -154,7 +154,7 @@ fn the_closing_mark_comes_after_what_others_still_send() {
     let follower = cluster.others(leader)[0];
     cluster[follower].handle(Event::Stop);
     for _ in 0..2_000 {
-        cluster.ask_produce(leader, group, records_of(&[b"x"], WALL_MS), Acks::All);
+        cluster.send_produce(leader, group, records_of(&[b"x"], WALL_MS), Acks::All);
         cluster.step();
         if cluster[follower].shard.has_stopped() {
             break;
@@ -162,7 +162,7 @@ fn the_closing_mark_comes_after_what_others_still_send() {
     }
     assert!(cluster[follower].shard.has_stopped(), "a shutdown completes although other nodes keep sending");
     // One more entry arrives before the process exits.
-    cluster.ask_produce(leader, group, records_of(&[b"x"], WALL_MS), Acks::All);
+    cluster.send_produce(leader, group, records_of(&[b"x"], WALL_MS), Acks::All);
     for _ in 0..100 {
         cluster.step();
     }

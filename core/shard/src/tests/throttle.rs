@@ -51,8 +51,8 @@ fn fill(cluster: &mut Cluster, leader: i32, group: RaftGroupId) {
 /// Returns whether a record is acknowledged within a few heartbeats, which is far sooner than a throttled
 /// append would allow.
 fn is_acknowledged_soon(cluster: &mut Cluster, leader: i32, group: RaftGroupId) -> bool {
-    let call = cluster.ask_produce(leader, group, value(10), Acks::All);
-    cluster.settle();
+    let call = cluster.send_produce(leader, group, value(10), Acks::All);
+    cluster.run_until_idle();
     (0..20).any(|_| {
         let outcome = cluster.produced(leader, call);
         cluster.advance(if outcome.is_some() { 0 } else { 10 });
@@ -154,7 +154,7 @@ fn a_catch_up_that_starts_with_a_snapshot_is_charged_only_for_the_bytes_sent() {
         fill(&mut cluster, leader, group);
         cluster.advance(40_000);
         let items = vec![DeleteItem { group, before: KafkaOffset(BATCHES as i64) }];
-        cluster.answer(leader, Request::DeleteRecords { items, timeout_ms: 5_000 });
+        cluster.call(leader, Request::DeleteRecords { items, timeout_ms: 5_000 });
         cluster.advance(2_000);
         let start = cluster[leader].shard.context.driver.log_start(group).expect("the Raft group exists");
         assert!(start.index.0 > 0, "{side}: the Raft log start has moved");

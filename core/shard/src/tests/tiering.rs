@@ -144,9 +144,9 @@ fn tiered_records_are_found_by_offset_and_by_time_also_after_a_crash() {
     for _ in 0..2 {
         assert_eq!(offsets(&mut rig, group), [0, 68, RECORDS - 1, RECORDS]);
         for number in [0, 33, 67, 68, 99] {
-            let answer = rig.list_offset(group, WALL_MS + 10 * number - 5);
-            assert_eq!((answer.offset.0, answer.timestamp), (number, WALL_MS + 10 * number));
-            assert_ne!(answer.epoch, LeaderEpoch::UNKNOWN);
+            let response = rig.list_offset(group, WALL_MS + 10 * number - 5);
+            assert_eq!((response.offset.0, response.timestamp), (number, WALL_MS + 10 * number));
+            assert_ne!(response.epoch, LeaderEpoch::UNKNOWN);
         }
         assert_eq!(consume(&mut rig, group), Vec::from_iter(0..RECORDS));
         let store = std::mem::take(&mut rig.store);
@@ -190,7 +190,7 @@ fn a_stalled_store_delays_neither_producers_nor_local_reads_nor_a_shutdown() {
         isolation: Isolation::ReadUncommitted,
     };
     let (lookup, fetch) =
-        (rig.ask(Request::ListOffsets(vec![query])), rig.ask(Request::Fetch(fetch_of(&[(group, 0)], 500))));
+        (rig.send(Request::ListOffsets(vec![query])), rig.send(Request::Fetch(fetch_of(&[(group, 0)], 500))));
     rig.advance(500);
     assert!(matches!(rig.take(fetch), Some(Reply::Fetch(outcomes)) if outcomes[0].error == ErrorCode::None));
     rig.advance(60_000);
@@ -261,7 +261,7 @@ fn a_share_group_starts_at_a_tiered_record() {
         let message = ShareMessage { operation: Operation::Ensure, key, state, ..ShareMessage::default() };
         let message = PeerMessage::Share { group: rig.group(SHARE_STATE, 0), message };
         rig.handle(Event::Peer { from: NodeId(1), message });
-        let wish = Wish {
+        let fetch_params = Wish {
             min_bytes: 1,
             max_wait_ms: 500,
             only_waits: false,
@@ -273,9 +273,9 @@ fn a_share_group_starts_at_a_tiered_record() {
             group: group.into(),
             holder: Holder { member: "one".into(), session: 1 },
             items: vec![ShareItem { partition, acknowledged: Vec::new(), is_fetched: true, is_new: false }],
-            wish: Some(wish),
+            wish: Some(fetch_params),
         };
-        let Reply::Share(rows) = rig.answer(Request::Share(Box::new(ShareRequest::Serve(slice)))) else {
+        let Reply::Share(rows) = rig.call(Request::Share(Box::new(ShareRequest::Serve(slice)))) else {
             panic!("expected a reply to a share fetch")
         };
         let delivered = offsets_in(&rows[0].records.0);
@@ -287,7 +287,7 @@ fn a_share_group_starts_at_a_tiered_record() {
 #[test]
 fn upload_lag_is_above_zero_from_the_acknowledgement_until_the_upload() {
     let (mut rig, group) = tiered();
-    let lag = |rig: &Rig| rig.shard.tiering.figures(&rig.shard.context).expect("a store").lag_bytes;
+    let lag = |rig: &Rig| rig.shard.tiering.stats(&rig.shard.context).expect("a store").lag_bytes;
     assert_eq!(lag(&rig), 0);
     rig.produce(group, records_of(&[b"small"], WALL_MS));
     for _ in 0..100 {
@@ -307,7 +307,7 @@ fn uploads_resume_soon_after_a_false_report_of_a_take_over() {
         rig.advance(6_000);
         rig.fill(group, 1, 10);
         rig.advance(10_000);
-        let problem = rig.shard.tiering.figures(&rig.shard.context).unwrap().problem.unwrap();
+        let problem = rig.shard.tiering.stats(&rig.shard.context).unwrap().problem.unwrap();
         assert_eq!(problem.contains("stop this cluster"), is_plausible, "{problem}");
         assert_eq!(offsets(&mut rig, group)[3], RECORDS, "nothing is uploaded while in doubt");
         rig.store.objects.remove(&path);
@@ -378,7 +378,7 @@ fn a_thousand_slow_partitions_upload_within_the_interval_plus_five_seconds() {
     let before = rig.store.records().count();
     // One WAL write, so that no WAL recycling writes the files early.
     let batches = (0..1_000).map(|index| (rig.group("wide", index), records_of(&[b"slow"], WALL_MS)));
-    rig.answer(Request::Produce(slice(batches.collect(), Acks::All)));
+    rig.call(Request::Produce(slice(batches.collect(), Acks::All)));
     rig.advance(7_000);
     assert_eq!(rig.store.records().count() - before, 1_000);
 }

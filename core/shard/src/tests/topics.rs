@@ -50,23 +50,23 @@ fn what_waits_for_a_deleted_partition_is_answered() {
     let mut rig = Rig::new();
     let group = rig.topic(TOPIC, 1, &[]);
     rig.fill(group, 2, 10);
-    rig.hold_turns = true;
-    let produce = rig.ask(Request::Produce(slice(vec![(group, value())], Acks::All)));
+    rig.hold_wal_writes = true;
+    let produce = rig.send(Request::Produce(slice(vec![(group, value())], Acks::All)));
     let items = vec![DeleteItem { group, before: KafkaOffset(1) }];
-    let deletion = rig.ask(Request::DeleteRecords { items, timeout_ms: 60_000 });
-    rig.settle();
+    let deletion = rig.send(Request::DeleteRecords { items, timeout_ms: 60_000 });
+    rig.run_until_idle();
     assert!(rig.replies.is_empty());
     // The topic is deleted before the WAL write of these requests completes.
     let change = Change::TopicDeleted(rig.state_topic(TOPIC));
     let snapshot = rig.shard.context.snapshot.clone();
     rig.handle(Event::Metadata(snapshot, vec![change].into()));
-    rig.settle();
+    rig.run_until_idle();
     assert!(
         matches!(rig.take(produce), Some(Reply::Produce(outcomes)) if outcomes[0].error != ErrorCode::None)
     );
     assert!(matches!(rig.take(deletion), Some(Reply::Deleted(outcomes)) if outcomes[0].is_err()));
-    rig.hold_turns = false;
-    rig.write_turn();
+    rig.hold_wal_writes = false;
+    rig.complete_wal_write();
     rig.advance(1_000);
     assert!(rig.shard.clients.is_empty());
 }
@@ -81,12 +81,12 @@ fn pending_file_deletion_of_a_deleted_partition_is_dropped() {
     rig.fill(group, 1, 100);
     rig.advance(600);
     assert!(rig.delete_records(group, 15).is_ok());
-    rig.settle();
+    rig.run_until_idle();
     assert!(rig.shard.storage.is_deletion_due(group), "the deletion waits for the running write");
     delete(&mut rig);
     rig.hold_jobs = false;
     rig.run_jobs();
-    rig.settle();
+    rig.run_until_idle();
     assert!(!rig.shard.storage.is_deletion_due(group));
     rig.stop();
 }
@@ -111,10 +111,10 @@ fn the_files_of_a_damaged_partition_go_with_its_topic() {
         .expect("the value is in the WAL segment");
     rig.disk.flip_bit(&path, at as u64, 1);
     let mut rig = rig.crash();
-    assert!(rig.shard.context.damaged.contains_key(&old));
+    assert!(rig.shard.context.corrupt.contains_key(&old));
     assert_eq!(rig.files(TOPIC, 0, ".log").len(), 1);
     delete(&mut rig);
-    rig.settle();
+    rig.run_until_idle();
     assert!(rig.files(TOPIC, 0, "").is_empty(), "{:?}", rig.files(TOPIC, 0, ""));
     let group = rig.topic(TOPIC, 1, &[]);
     assert_eq!(rig.produce(group, value()).base_offset.0, 0);

@@ -19,11 +19,11 @@ fn try_large(cluster: &mut Cluster, name: &str) -> i16 {
 
 fn try_topic(cluster: &mut Cluster, name: &str, configs: &[(&str, &str)]) -> i16 {
     let controller = cluster.leader(RaftGroupId::METADATA);
-    let Reply::Controller(reply) = cluster.answer(controller, creation_of(name, 1, 3, configs)) else {
+    let Reply::Controller(reply) = cluster.call(controller, creation_of(name, 1, 3, configs)) else {
         panic!("expected a controller reply")
     };
-    let ControllerReply::CreateTopics(made) = *reply else { panic!("expected a reply to CreateTopics") };
-    made.topics[0].error_code
+    let ControllerReply::CreateTopics(created) = *reply else { panic!("expected a reply to CreateTopics") };
+    created.topics[0].error_code
 }
 
 /// Asks this node to expire a delegation token that does not exist, and returns the error.
@@ -31,7 +31,7 @@ fn try_security(cluster: &mut Cluster, node: i32) -> ResponseError {
     let change =
         TokenChange::End { fingerprint: String::new(), user: String::new(), now_ms: 0, after_ms: None };
     let request = Box::new(ControllerRequest::AlterToken(change));
-    let Reply::Controller(reply) = cluster.answer(node, Request::Controller { request, timeout_ms: 10_000 })
+    let Reply::Controller(reply) = cluster.call(node, Request::Controller { request, timeout_ms: 10_000 })
     else {
         panic!("expected a controller reply")
     };
@@ -119,7 +119,7 @@ fn node_without_new_group_protocols_blocks_only_those_features() {
     let use_groups = |cluster: &mut Cluster| {
         cluster.advance(1_000);
         let (node, request) = (cluster.leader(RaftGroupId::METADATA), Box::new(ControllerRequest::UseGroups));
-        cluster.answer(node, Request::Controller { request, timeout_ms: 10_000 });
+        cluster.call(node, Request::Controller { request, timeout_ms: 10_000 });
         let snapshot = &cluster[node].shard.context.snapshot;
         (snapshot.has_groups, snapshot.features.group_versions, snapshot.features.transaction_version)
     };
@@ -173,7 +173,7 @@ fn features_of_kafka_4_4_wait_for_every_node() {
     cluster.advance(1_000);
     assert_eq!(levels(&cluster), ([1, 1, 1], 0));
     let request = Box::new(ControllerRequest::UseKafka44);
-    cluster.answer(leader, Request::Controller { request, timeout_ms: 10_000 });
+    cluster.call(leader, Request::Controller { request, timeout_ms: 10_000 });
     assert_eq!(levels(&cluster).1, 0, "a feature that is not available cannot be marked as used");
     assert_eq!(try_topic(&mut cluster, "dlq.jobs", ENABLE), INVALID_CONFIG);
     cluster.kill(older, true);

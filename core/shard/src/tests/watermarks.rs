@@ -15,10 +15,10 @@ use crate::message::*;
 const PARTITIONS: i32 = 240;
 
 /// A partition, its leader and its high watermark.
-type Led = ((Uuid, i32), i32, i64);
+type LeaderView = ((Uuid, i32), i32, i64);
 
 /// Creates single-replica partitions, and returns those that node 1 does not lead.
-fn spread() -> (Cluster, Vec<Led>) {
+fn spread() -> (Cluster, Vec<LeaderView>) {
     let mut cluster = Cluster::new();
     cluster.topic_of(TOPIC, PARTITIONS, 1, &[]);
     let id = cluster[1].shard.context.snapshot.topic(TOPIC).expect("the topic exists").id;
@@ -37,11 +37,11 @@ fn spread() -> (Cluster, Vec<Led>) {
 }
 
 /// Queries high watermarks through node 1. Returns the results and the elapsed time.
-fn ask(cluster: &mut Cluster, partitions: impl Iterator<Item = (Uuid, i32)>) -> (Vec<Option<i64>>, u64) {
-    let begun_ms = cluster.now.mono_ms;
-    match cluster.answer(1, Request::Watermarks(partitions.collect())) {
+fn send(cluster: &mut Cluster, partitions: impl Iterator<Item = (Uuid, i32)>) -> (Vec<Option<i64>>, u64) {
+    let started_ms = cluster.now.mono_ms;
+    match cluster.call(1, Request::Watermarks(partitions.collect())) {
         Reply::Watermarks(found) => {
-            (found.into_iter().map(|end| Some(end?.0)).collect(), cluster.now.mono_ms - begun_ms)
+            (found.into_iter().map(|end| Some(end?.0)).collect(), cluster.now.mono_ms - started_ms)
         }
         other => panic!("expected high watermarks, got {other:?}"),
     }
@@ -53,9 +53,9 @@ fn each_leader_reports_its_watermarks_and_a_silent_one_delays_no_other() {
     let partitions = || all.iter().map(|(partition, ..)| *partition);
     let without =
         |node| all.iter().map(|(_, leader, end)| (*leader != node).then_some(*end)).collect::<Vec<_>>();
-    assert_eq!(ask(&mut cluster, partitions()), (without(0), 0));
+    assert_eq!(send(&mut cluster, partitions()), (without(0), 0));
     let unknown = [(Uuid::from_u128(7), 0), (all[0].0.0, PARTITIONS), (all[0].0.0, -1)];
-    assert_eq!(ask(&mut cluster, unknown.into_iter()), (vec![None; 3], 0));
+    assert_eq!(send(&mut cluster, unknown.into_iter()), (vec![None; 3], 0));
 
     let lost = Rc::new(Cell::new(0));
     let count = lost.clone();
@@ -64,16 +64,16 @@ fn each_leader_reports_its_watermarks_and_a_silent_one_delays_no_other() {
         count.set(count.get() + usize::from(is_lost));
         is_lost
     }));
-    assert_eq!(ask(&mut cluster, partitions()), (without(3), 500));
+    assert_eq!(send(&mut cluster, partitions()), (without(3), 500));
     assert!(all.iter().filter(|(_, leader, _)| *leader == 3).count() > 64);
     assert_eq!(lost.take(), 64, "the peer connection is not flooded");
 
     cluster[1].handle(Event::OlderNode(NodeId(3), GROUPS_FROM - 1));
     assert_eq!(
-        (ask(&mut cluster, partitions()), lost.get()),
+        (send(&mut cluster, partitions()), lost.get()),
         ((without(3), 0), 0),
         "no request is sent to a node that is too old to decode it"
     );
     cluster.kill(2, true);
-    assert_eq!(ask(&mut cluster, partitions()), (vec![None; all.len()], 0));
+    assert_eq!(send(&mut cluster, partitions()), (vec![None; all.len()], 0));
 }

@@ -21,7 +21,7 @@ fn small_amounts_are_written_by_age_and_large_ones_at_once() {
     assert_eq!(rig.files(TOPIC, 0, ".log").len(), 1);
     assert_eq!(rig.shard.context.partitions[&group].unwritten_bytes, 0);
     rig.fill(group, 2, 600 << 10);
-    rig.settle();
+    rig.run_until_idle();
     let partition = &rig.shard.context.partitions[&group];
     assert_eq!((partition.files.written().next_offset.0, partition.unwritten_bytes), (3, 0));
 }

@@ -58,7 +58,7 @@ impl Backups {
         for (group, log) in &mut self.0 {
             if log.stored > Some(KafkaOffset(0)) && !log.is_sending && log.find_at_ms <= context.now.mono_ms {
                 log.find_at_ms = context.now.mono_ms.saturating_add(scrub::interval_ms(context));
-                context.ask_store(
+                context.send_to_store(
                     StoreOwner::Task(*group, Task::FindBackup),
                     StoreRequest::Head(log.object.0.clone()),
                 );
@@ -92,12 +92,12 @@ impl Tiering {
     /// Returns the logs for which the caller should now call [`Self::back_up`].
     pub(crate) fn backups_due(&mut self, context: &ShardContext) -> Vec<RaftGroupId> {
         let (logs, now_ms) = (&mut self.backups.0, context.now.mono_ms);
-        logs.retain(|group, log| context.led(*group).is_ok_and(|(_, term)| term == log.term));
+        logs.retain(|group, log| context.leader_partition(*group).is_ok_and(|(_, term)| term == log.term));
         let mut due = Vec::new();
         let offsets =
             context.snapshot.topic(CONSUMER_OFFSETS).into_iter().flat_map(|topic| &topic.partitions);
         for group in [RaftGroupId::METADATA].into_iter().chain(offsets.map(|partition| partition.group)) {
-            let Ok((partition, term)) = context.led(group) else { continue };
+            let Ok((partition, term)) = context.leader_partition(group) else { continue };
             let log = logs.entry(group).or_insert_with(|| Log { term, ..Log::default() });
             let is_behind = Some(partition.high_watermark) > log.stored
                 || log.generation != context.remote.ownership.generation;
@@ -108,8 +108,8 @@ impl Tiering {
         }
         let is_empty = |group: &RaftGroupId| context.partitions[group].high_watermark == KafkaOffset(0);
         due.sort_by_key(|group| (*group != RaftGroupId::METADATA, is_empty(group), logs[group].next_at_ms));
-        let room = IN_FLIGHT_MAX.saturating_sub(logs.values().filter(|log| log.is_sending).count());
-        due.truncate(if self.identity.may_write() && context.serves() { room } else { 0 });
+        let capacity = IN_FLIGHT_MAX.saturating_sub(logs.values().filter(|log| log.is_sending).count());
+        due.truncate(if self.identity.may_write() && context.serves() { capacity } else { 0 });
         due
     }
 
@@ -134,14 +134,14 @@ impl Tiering {
         };
         (log.is_sending, log.next_at_ms) = (true, context.now.mono_ms + pause_ms);
         if group == RaftGroupId::METADATA {
-            self.deleted.backup_begun(context);
+            self.deleted.on_backup_started(context);
         }
         let path = format!("{directory}/{}", layout::backup(context.next_object_id(group, log.term)));
         (log.stored, log.generation, log.object) =
             (None, context.remote.ownership.generation, (path.clone(), body.len() as u64));
         log.find_at_ms = context.now.mono_ms.saturating_add(scrub::interval_ms(context));
         let task = Task::Backup(log.term, context.partitions[&group].high_watermark);
-        context.ask_store(StoreOwner::Task(group, task), StoreRequest::Put(path, vec![body]));
+        context.send_to_store(StoreOwner::Task(group, task), StoreRequest::Put(path, vec![body]));
     }
 
     /// Handles the result of the upload of a backup, which has the state as of `high_watermark`.

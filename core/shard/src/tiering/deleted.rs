@@ -37,14 +37,14 @@ pub(super) struct DeletedTopics {
     sent: StoreState,
     stored: StoreState,
     /// The sweeps that have begun and not failed, by topic and whether it is the second.
-    begun: BTreeSet<(Uuid, bool)>,
+    started: BTreeSet<(Uuid, bool)>,
     in_flight: usize,
     /// The results that the controller has not taken yet.
     pub(super) changes: Vec<StoreChange>,
 }
 
 impl DeletedTopics {
-    pub(super) fn backup_begun(&mut self, context: &ShardContext) {
+    pub(super) fn on_backup_started(&mut self, context: &ShardContext) {
         self.sent = context.snapshot.store.clone();
     }
 
@@ -54,12 +54,13 @@ impl DeletedTopics {
 
     /// Begins the sweeps that are due. Called every second.
     pub(super) fn proceed(&mut self, context: &mut ShardContext) {
-        let Some(limits) = context.limits.tiering.filter(|_| context.led(RaftGroupId::METADATA).is_ok())
+        let Some(limits) =
+            context.limits.tiering.filter(|_| context.leader_partition(RaftGroupId::METADATA).is_ok())
         else {
-            return self.begun.clear();
+            return self.started.clear();
         };
         let snapshot = context.snapshot.clone();
-        self.begun.retain(|(id, _)| snapshot.store.deleted.contains_key(id));
+        self.started.retain(|(id, _)| snapshot.store.deleted.contains_key(id));
         for (id, tombstone) in snapshot.store.deleted.iter() {
             if self.in_flight >= SWEEPS_MAX {
                 return;
@@ -78,7 +79,7 @@ impl DeletedTopics {
                     .chain([&context.own_path("")])
                     .any(|directory| context.is_in_grace_period(directory))
             };
-            if is_due && !is_kept() && self.begun.insert((*id, is_second)) {
+            if is_due && !is_kept() && self.started.insert((*id, is_second)) {
                 let topic = layout::topic(*id.as_bytes());
                 let others = tombstone.clusters.iter().map(|cluster| format!("{cluster}/{topic}"));
                 let directories = others.chain([context.own_path(&topic)]).collect();
@@ -90,7 +91,7 @@ impl DeletedTopics {
 
     /// Ends a sweep that has failed, so that it begins again.
     pub(super) fn retry(&mut self, purge: &Purge) {
-        self.begun.remove(&(purge.id, purge.is_second));
+        self.started.remove(&(purge.id, purge.is_second));
         self.in_flight -= 1;
     }
 

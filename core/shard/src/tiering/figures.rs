@@ -59,10 +59,10 @@ impl TieringFigures {
             shards.iter().filter_map(|shard| shard.longest_lag.as_ref()).max_by_key(|(lag_ms, _)| *lag_ms);
         if let Some((lag_ms, name)) = longest.filter(|(lag_ms, _)| *lag_ms >= late_ms) {
             let bytes: u64 = shards.iter().map(|shard| shard.lag_bytes).sum();
-            let place =
+            let index =
                 if shows_details { format!(", in {}-{},", name.topic, name.index) } else { String::new() };
             warnings.push(format!(
-                "{bytes} bytes are not uploaded to the object store yet; the oldest{place} have waited {} s",
+                "{bytes} bytes are not uploaded to the object store yet; the oldest{index} have waited {} s",
                 lag_ms / 1_000
             ));
         }
@@ -97,14 +97,17 @@ pub struct PartitionObjects {
 
 impl Tiering {
     /// Returns the figures, or `None` without a store.
-    pub(crate) fn figures(&self, context: &ShardContext) -> Option<TieringFigures> {
+    pub(crate) fn stats(&self, context: &ShardContext) -> Option<TieringFigures> {
         let (remote, now_ms) = (&context.remote, context.now.mono_ms);
         let failure = remote.last_failure.as_ref().filter(|(at_ms, _)| now_ms < at_ms + FAILURE_SHOWN_MS);
         let waited_ms = remote.requests.values().next().map_or(0, |request| now_ms - request.sent_at_ms);
         let slow = || format!("a request has had no response for {} s", waited_ms / 1_000);
-        let problem =
-            self.identity.obstacle.map(str::to_owned).or_else(|| failure.map(|(_, why)| why.clone()));
-        let mut figures = TieringFigures {
+        let problem = self
+            .identity
+            .blocked_reason
+            .map(str::to_owned)
+            .or_else(|| failure.map(|(_, reason)| reason.clone()));
+        let mut stats = TieringFigures {
             upload_interval_ms: context.limits.tiering?.upload_interval_ms,
             counters: StoreCounters { unused_bytes: remote.cache.unused_bytes(), ..remote.counters },
             cache_bytes: remote.cache.usage().0,
@@ -114,20 +117,20 @@ impl Tiering {
         };
         for (group, led) in &self.led {
             let Some(partition) = context.partitions.get(group) else { continue };
-            figures.remote_bytes += led.retention.remote_bytes(partition);
-            figures.restoring += usize::from(partition.is_being_restored());
+            stats.remote_bytes += led.retention.remote_bytes(partition);
+            stats.restoring += usize::from(partition.is_being_restored());
             let Some((bytes, waited_ms)) = led.uploads.lag(context, partition) else { continue };
-            figures.lag_bytes += bytes;
-            if figures.longest_lag.as_ref().is_none_or(|(lag_ms, _)| *lag_ms < waited_ms) {
-                figures.longest_lag = Some((waited_ms, partition.name.clone()));
+            stats.lag_bytes += bytes;
+            if stats.longest_lag.as_ref().is_none_or(|(lag_ms, _)| *lag_ms < waited_ms) {
+                stats.longest_lag = Some((waited_ms, partition.name.clone()));
             }
         }
-        Some(figures)
+        Some(stats)
     }
 
     /// Returns the objects of each partition that this shard leads and serves.
     pub(crate) fn objects(&self, context: &ShardContext) -> Vec<PartitionObjects> {
-        let led = context.partitions.keys().filter_map(|group| context.led(*group).ok());
+        let led = context.partitions.keys().filter_map(|group| context.leader_partition(*group).ok());
         led.map(|(partition, _)| PartitionObjects {
             group: partition.group,
             log_start: partition.log_start,

@@ -65,7 +65,7 @@ pub(crate) enum Step {
 pub(super) struct Identity {
     is_owner: bool,
     /// Why this shard must not write, if that is known.
-    pub(super) obstacle: Option<&'static str>,
+    pub(super) blocked_reason: Option<&'static str>,
     /// Whether this shard has written the identity object.
     pub(super) is_written: bool,
     is_checking: bool,
@@ -74,7 +74,7 @@ pub(super) struct Identity {
     /// The deletions that the running check is for.
     deletions: Vec<Deletion>,
     /// The deletions that were not sent, and must be requested again.
-    pub(super) refused: Vec<Deletion>,
+    pub(super) rejected: Vec<Deletion>,
     /// The claim that the running check has read or written.
     claim: Claim,
     /// The generation that the controller must propose, and the time until which `claim` waits for its commit.
@@ -96,7 +96,7 @@ fn own_incarnation(context: &ShardContext) -> Option<Uuid> {
 }
 
 fn is_controller(context: &ShardContext) -> bool {
-    context.led(RaftGroupId::METADATA).is_ok()
+    context.leader_partition(RaftGroupId::METADATA).is_ok()
 }
 
 impl Identity {
@@ -153,7 +153,7 @@ impl Identity {
         }
         self.deletions.append(&mut context.remote.ownership.waiting);
         match context.snapshot.tiering_level {
-            _ if self.metadata.2 => self.refuse(context, IS_READ_ONLY, CHECK_EVERY_MS),
+            _ if self.metadata.2 => self.reject(context, IS_READ_ONLY, CHECK_EVERY_MS),
             TIERING_IDENTIFIED.. => self.send(context, Step::FindTakeOver),
             // ORDER: the claim precedes the identity object, so that every object of a new cluster has a generation.
             _ if !self.is_written && is_controller(context) => self.claim_read(context, None),
@@ -192,7 +192,7 @@ impl Identity {
             Step::ReadRestore => StoreRequest::Get(context.own_path(layout::RESTORED), 0..OBJECT_BYTES_MAX),
         };
         self.is_checking = true;
-        context.ask_store(StoreOwner::Task(RaftGroupId::METADATA, Task::Identity(step)), request);
+        context.send_to_store(StoreOwner::Task(RaftGroupId::METADATA, Task::Identity(step)), request);
     }
 
     pub(super) fn request_done(
@@ -209,13 +209,13 @@ impl Identity {
             (Step::FindTakeOver, Ok(StoreResponse::Size(bytes))) if bytes > TAKE_OVER_BYTES_MAX => {
                 self.is_owner = false;
                 let path = context.own_path(layout::TAKEN_OVER);
-                let why = format!(
+                let reason = format!(
                     "{path} has {bytes} bytes, too many for a cluster id; check the store's endpoint"
                 );
-                self.fail(context, step, &StoreError::Failed(why));
+                self.fail(context, step, &StoreError::Failed(reason));
             }
-            (Step::FindTakeOver, Ok(_)) => self.refuse(context, TAKEN_OVER, CLAIM_EVERY_MS),
-            (Step::FindIdentity, Err(StoreError::NotFound)) => self.refuse(context, NO_IDENTITY, RETRY_MS),
+            (Step::FindTakeOver, Ok(_)) => self.reject(context, TAKEN_OVER, CLAIM_EVERY_MS),
+            (Step::FindIdentity, Err(StoreError::NotFound)) => self.reject(context, NO_IDENTITY, RETRY_MS),
             (Step::FindIdentity, Ok(_)) => self.send(context, Step::ReadClaim),
             (Step::ReadClaim, Err(StoreError::NotFound)) => self.claim_read(context, None),
             (Step::ReadClaim, Ok(StoreResponse::Data(data))) => match Claim::decode(&data) {
@@ -268,7 +268,7 @@ impl Identity {
         // In a copy of running nodes, the others look like the owner until they have registered.
         let is_unsure = !is_own && cluster.generation == 0 && self.claim.belongs_to(&cluster);
         match self.claim.renewed(&cluster) {
-            None => self.refuse(context, OTHER_OWNER, CLAIM_EVERY_MS),
+            None => self.reject(context, OTHER_OWNER, CLAIM_EVERY_MS),
             Some(_) if is_unsure && foreign_ms < REGISTRATION_MS => self.retry(context, RETRY_MS),
             Some(claim) if is_controller(context) && claim != self.claim => {
                 self.is_owner &= is_own;
@@ -278,7 +278,7 @@ impl Identity {
                 (self.claim, self.recording_until_ms) = (claim, Some(now_ms + REFRESH_MS));
             }
             Some(_) if is_own || self.claim.belongs_to(&cluster) => self.claim_holds(context),
-            Some(_) if foreign_ms > FOREIGN_MS => self.refuse(context, OTHER_OWNER, REFRESH_MS),
+            Some(_) if foreign_ms > FOREIGN_MS => self.reject(context, OTHER_OWNER, REFRESH_MS),
             Some(_) => {
                 self.is_owner = false;
                 self.retry(context, RETRY_MS);
@@ -308,17 +308,18 @@ impl Identity {
     }
 
     fn succeed(&mut self, context: &mut ShardContext) {
-        (self.is_owner, self.has_failed, self.obstacle, self.foreign_since_ms) = (true, false, None, None);
+        (self.is_owner, self.has_failed, self.blocked_reason, self.foreign_since_ms) =
+            (true, false, None, None);
         context.remote.ownership.is_lost = false;
         let is_restoring = context.remote.ownership.restored_ms == Some(i64::MAX);
         self.next_at_ms = context.now.mono_ms
             + if context.id.0 == 0 || is_restoring { CLAIM_EVERY_MS } else { CHECK_EVERY_MS };
-        self.refused.extend(self.deletions.drain(..).filter_map(|deletion| context.send_deletion(deletion)));
+        self.rejected.extend(self.deletions.drain(..).filter_map(|deletion| context.send_deletion(deletion)));
     }
 
     fn retry(&mut self, context: &ShardContext, after_ms: u64) {
         (self.has_failed, self.next_at_ms) = (true, context.now.mono_ms + after_ms);
-        self.refused.append(&mut self.deletions);
+        self.rejected.append(&mut self.deletions);
     }
 
     fn fail(&mut self, context: &mut ShardContext, step: Step, error: &StoreError) {
@@ -332,10 +333,10 @@ impl Identity {
         self.retry(context, RETRY_MS);
     }
 
-    fn refuse(&mut self, context: &mut ShardContext, why: &'static str, again_after_ms: u64) {
-        (self.is_owner, self.obstacle) = (false, Some(why));
-        context.remote.ownership.is_lost = why != NO_IDENTITY;
-        context.store_failed(RaftGroupId::METADATA, "upload", &StoreError::Failed(why.to_owned()));
+    fn reject(&mut self, context: &mut ShardContext, reason: &'static str, again_after_ms: u64) {
+        (self.is_owner, self.blocked_reason) = (false, Some(reason));
+        context.remote.ownership.is_lost = reason != NO_IDENTITY;
+        context.store_failed(RaftGroupId::METADATA, "upload", &StoreError::Failed(reason.to_owned()));
         // The obstacle itself is reported, for exactly as long as it lasts.
         context.remote.last_failure = None;
         self.retry(context, again_after_ms);

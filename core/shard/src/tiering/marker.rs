@@ -46,14 +46,16 @@ impl Marker {
                 ),
             };
             (self.path, self.next_at_ms) = (context.own_path(path), u64::MAX);
-            context.ask_store(
+            context.send_to_store(
                 StoreOwner::Task(group, Task::Marker(term, wanted)),
                 StoreRequest::Put(self.path.clone(), Vec::new()),
             );
         } else if self.next_at_ms == 0 && !self.path.is_empty() && self.find_at_ms <= context.now.mono_ms {
             self.find_at_ms = context.now.mono_ms.saturating_add(scrub::interval_ms(context));
-            context
-                .ask_store(StoreOwner::Task(group, Task::FindMarker), StoreRequest::Head(self.path.clone()));
+            context.send_to_store(
+                StoreOwner::Task(group, Task::FindMarker),
+                StoreRequest::Head(self.path.clone()),
+            );
         }
         self.is_stored_for(generation)
     }

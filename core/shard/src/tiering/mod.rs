@@ -84,7 +84,7 @@ pub(crate) enum Task {
 
 /// The state of a partition that this shard leads. It lasts for one term.
 #[derive(Debug, Default)]
-struct Led {
+struct LeaderState {
     term: Term,
     uploads: Uploads,
     retention: Retention,
@@ -99,7 +99,7 @@ struct Led {
 pub(super) struct Tiering {
     /// Partitions to examine in this step.
     changed: BTreeSet<RaftGroupId>,
-    led: BTreeMap<RaftGroupId, Led>,
+    led: BTreeMap<RaftGroupId, LeaderState>,
     /// Partitions for which an object is due, with the time since which its records have been waiting.
     due: BTreeMap<RaftGroupId, u64>,
     /// The object that is being built. Only one is built at a time, so that uploads occupy at most one helper
@@ -172,7 +172,7 @@ impl Tiering {
         self.proceed_cut(context);
         self.scrub(context);
         self.identity.proceed(context);
-        for deletion in std::mem::take(&mut self.identity.refused) {
+        for deletion in std::mem::take(&mut self.identity.rejected) {
             match (deletion.task, self.led.get_mut(&deletion.group)) {
                 (Task::Sweep(term, garbage, _), Some(led)) if led.term == term => {
                     led.sweeper.retry(context, garbage)
@@ -200,10 +200,10 @@ impl Tiering {
             self.scrubs_due.retain(|due| *due != group);
         }
         let Some(term) = term else { return };
-        let led = self.led.entry(group).or_insert_with(|| Led {
+        let led = self.led.entry(group).or_insert_with(|| LeaderState {
             term,
             uploads: Uploads::inherit(context, group),
-            ..Led::default()
+            ..LeaderState::default()
         });
         if context.partitions[&group].is_being_restored() {
             return replay::proceed(context, group, term);

@@ -27,9 +27,9 @@ pub(super) fn proceed(context: &mut ShardContext, group: RaftGroupId, term: Term
     }
     let Ok(read) = context.read_remote(group, from, end, usize::MAX, true) else { return };
     let bytes = read.data.len();
-    let has_room =
-        context.has_room(bytes as u64) || (context.wal.is_ready_for(bytes) && context.has_room(bytes as u64));
-    if !has_room || !context.has_space_to_produce() || context.lacks_space_for(group) {
+    let has_capacity = context.has_capacity(bytes as u64)
+        || (context.wal.is_ready_for(bytes) && context.has_capacity(bytes as u64));
+    if !has_capacity || !context.has_space_to_produce() || context.lacks_space_for(group) {
         return;
     }
     let batches = match batches_to_replay(&read.data, from..read.next, &read.aborted, term.leader_epoch()) {

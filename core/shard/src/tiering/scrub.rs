@@ -70,7 +70,7 @@ impl Pass {
     /// Takes the next step. Returns `None` at the end of the pass.
     fn proceed(&mut self, context: &mut ShardContext) -> Option<()> {
         let (group, (row, run_length)) = (self.group, *self.rows.last()?);
-        let (partition, _) = context.led(group).ok().filter(|(_, term)| *term == self.term)?;
+        let (partition, _) = context.leader_partition(group).ok().filter(|(_, term)| *term == self.term)?;
         let is_listed = row.next() > partition.log_start && row.key.id > partition.objects()?.cleared();
         if !is_listed
             || row.from < partition.files.start().base_offset
@@ -83,14 +83,14 @@ impl Pass {
         let read_to =
             self.blocks.as_ref().map(|blocks| blocks.last().map_or(row.from, |(block, _)| block.next));
         match read_to {
-            None => context.ask_store(owner, StoreRequest::Head(path)),
+            None => context.send_to_store(owner, StoreRequest::Head(path)),
             Some(from) if from < row.next() => {
                 let job =
                     partition.files.read(from, row.next(), context.limits.tiering?.block_bytes, true)?;
                 context.start_job(JobOwner::Scrub, Job::Block(BlockJob(job)));
             }
             Some(_) => match self.rebuild(context, row, run_length) {
-                Ok(body) => context.ask_store(owner, StoreRequest::Put(path, body)),
+                Ok(body) => context.send_to_store(owner, StoreRequest::Put(path, body)),
                 Err(Unavailable::Loading) => return Some(()),
                 Err(Unavailable::Failed) => {
                     let error = StoreError::Failed(format!(

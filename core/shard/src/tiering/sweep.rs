@@ -74,7 +74,7 @@ impl Sweeper {
         }
         let request =
             StoreRequest::Put(context.own_path(directory.start_marker(garbage.log_start)), Vec::new());
-        context.ask_store(StoreOwner::Task(group, Task::Sweep(term, garbage, directories)), request);
+        context.send_to_store(StoreOwner::Task(group, Task::Sweep(term, garbage, directories)), request);
     }
 
     /// Handles the result of a request, and continues with the next of `directories`.

@@ -251,7 +251,7 @@ impl Uploads {
                     upload.stage = Stage::Sending;
                     *sending_bytes += upload.row.object_bytes();
                     let owner = StoreOwner::Task(group, Task::Upload(upload.row, upload.path.clone()));
-                    context.ask_store(owner, StoreRequest::Put(upload.path.clone(), upload.body.clone()));
+                    context.send_to_store(owner, StoreRequest::Put(upload.path.clone(), upload.body.clone()));
                 }
                 Stage::Stored if is_next => {
                     upload.stage =
@@ -349,7 +349,8 @@ impl Tiering {
         result: Result<ReadBlock, FilesError>,
     ) -> Option<RaftGroupId> {
         let (mut cut, limits) = (self.cut.take()?, context.limits.tiering?);
-        let is_led = context.serves() && context.led(cut.group).is_ok_and(|(_, term)| term == cut.term);
+        let is_led =
+            context.serves() && context.leader_partition(cut.group).is_ok_and(|(_, term)| term == cut.term);
         let led = self.led.get_mut(&cut.group).filter(|led| is_led && led.term == cut.term)?;
         let (group, uploads) = (cut.group, &mut led.uploads);
         self.changed.insert(group);

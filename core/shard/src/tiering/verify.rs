@@ -28,7 +28,7 @@ impl Tiering {
         {
             self.verifying.insert(group, u64::MAX);
             let request = StoreRequest::Head(context.object_path(group, &row.key));
-            context.ask_store(StoreOwner::Task(group, Task::Verify(row, below.min(row.next()))), request);
+            context.send_to_store(StoreOwner::Task(group, Task::Verify(row, below.min(row.next()))), request);
         }
     }
 
@@ -42,7 +42,7 @@ impl Tiering {
         result: Result<StoreResponse, StoreError>,
     ) {
         let expected = row.object_bytes();
-        let why = match result {
+        let reason = match result {
             Ok(StoreResponse::Size(bytes)) if bytes == expected => {
                 self.verifying.remove(&group);
                 return mark_verified(context, group, below);
@@ -54,7 +54,7 @@ impl Tiering {
         if let Some(led) = self.led.get_mut(&group).filter(|led| led.scrub_at_ms < u64::MAX) {
             led.scrub_at_ms = led.scrub_at_ms.min(context.now.mono_ms + super::scrub::PAUSE_MS);
         }
-        let error = StoreError::Failed(format!("{}: {why}", row.key));
+        let error = StoreError::Failed(format!("{}: {reason}", row.key));
         context.store_failed(group, "verify an object before deleting its local segments", &error);
         self.verifying.insert(group, context.now.mono_ms + RETRY_MS);
     }

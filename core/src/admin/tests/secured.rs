@@ -28,17 +28,17 @@ use crate::security::{Gate, NodeSecurity};
 const PASSWORD: &str = "never-to-be-shown";
 
 /// A CA, and a directory for the certificates that it signs.
-struct Place {
+struct Fixture {
     folder: tempfile::TempDir,
     authority: Authority,
 }
 
-impl Place {
+impl Fixture {
     fn new() -> Self {
         let folder = tempfile::tempdir().unwrap();
-        let place = Self { folder, authority: Authority::new("Test CA", 100).unwrap() };
-        place.write("ca.pem", &place.authority.certificate_pem());
-        place
+        let directory = Self { folder, authority: Authority::new("Test CA", 100).unwrap() };
+        directory.write("ca.pem", &directory.authority.certificate_pem());
+        directory
     }
 
     fn write(&self, name: &str, text: &str) -> PathBuf {
@@ -124,9 +124,9 @@ impl Site {
     fn plain(&self, request: &[u8]) -> (u16, String) {
         let mut socket = self.connect();
         socket.write_all(request).unwrap();
-        let mut answer = String::new();
-        socket.read_to_string(&mut answer).unwrap();
-        (status(&answer), answer)
+        let mut response = String::new();
+        socket.read_to_string(&mut response).unwrap();
+        (status(&response), response)
     }
 
     /// Sends a GET over HTTPS. Returns the status and the whole response.
@@ -140,15 +140,19 @@ impl Site {
         let mut stream =
             StreamOwned::new(ClientConnection::new(client.clone(), name).unwrap(), self.connect());
         stream.write_all(get(path, header).as_bytes())?;
-        let mut answer = String::new();
+        let mut response = String::new();
         // Fails if the connection ends without a TLS close_notify.
-        stream.read_to_string(&mut answer)?;
-        Ok((status(&answer), answer))
+        stream.read_to_string(&mut response)?;
+        Ok((status(&response), response))
     }
 }
 
-fn status(answer: &str) -> u16 {
-    answer.split(' ').nth(1).and_then(|status| status.parse().ok()).unwrap_or_else(|| panic!("{answer:?}"))
+fn status(response: &str) -> u16 {
+    response
+        .split(' ')
+        .nth(1)
+        .and_then(|status| status.parse().ok())
+        .unwrap_or_else(|| panic!("{response:?}"))
 }
 
 fn get(path: &str, header: &str) -> String {
@@ -184,14 +188,14 @@ fn plain_endpoint_without_acls_is_open_to_everyone() {
     }
     let mut long = b"GET / HTTP/1.1\r\nX: ".to_vec();
     long.resize(9_000, b'x');
-    let refused: [(&[u8], u16); 5] = [
+    let rejected: [(&[u8], u16); 5] = [
         (b"POST /metrics HTTP/1.1\r\nContent-Length: 3\r\n\r\nabc", 405),
         (b"GET /nothing HTTP/1.1\r\n\r\n", 404),
         (b"\x16\x03\x01\x02\x00\x01\x00\x01", 400),
         (b"BREW / COFFEE\r\n\r\n", 400),
         (&long, 431),
     ];
-    for (request, expected) in refused {
+    for (request, expected) in rejected {
         assert_eq!(site.plain(request).0, expected);
     }
     let (_, head) = site.plain(b"HEAD /metrics HTTP/1.1\r\n\r\n");
@@ -202,9 +206,9 @@ fn plain_endpoint_without_acls_is_open_to_everyone() {
 
 #[test]
 fn https_authenticates_clients_by_certificate() {
-    let place = Place::new();
-    let site = Site::new(https(place.identity(50), None));
-    let anonymous = place.client(None);
+    let directory = Fixture::new();
+    let site = Site::new(https(directory.identity(50), None));
+    let anonymous = directory.client(None);
     assert_eq!(
         site.secured(&anonymous, "/health/live", "").unwrap().0,
         200,
@@ -214,26 +218,26 @@ fn https_authenticates_clients_by_certificate() {
     for path in
         ["/", "/metrics", "/v1/status", "/v1/cluster", "/v1/partitions", "/v1/groups", "/v1/transactions"]
     {
-        let (status, answer) = site.secured(&anonymous, path, "").unwrap();
+        let (status, response) = site.secured(&anonymous, path, "").unwrap();
         assert_eq!(status, 401, "{path}");
-        assert!(answer.to_lowercase().contains("\r\nwww-authenticate: basic realm="), "{answer}");
+        assert!(response.to_lowercase().contains("\r\nwww-authenticate: basic realm="), "{response}");
     }
-    let known = place.client(Some(&place.authority.client("anybody", 5).unwrap()));
+    let known = directory.client(Some(&directory.authority.client("anybody", 5).unwrap()));
     assert_eq!(site.secured(&known, "/metrics", "").unwrap().0, 200);
     let (_, index) = site.secured(&known, "/", "").unwrap();
     assert!(index.contains("/v1/transactions"), "{index}");
 
-    let other = Place::new();
+    let other = Fixture::new();
     let forged = other.authority.client("anybody", 5).unwrap();
     let (certificate, key) =
         (other.write("c.pem", &forged.certificate_pem), other.write("c.key", &forged.key_pem));
-    let trusted = Some(place.folder.path().join("ca.pem"));
+    let trusted = Some(directory.folder.path().join("ca.pem"));
     let forger =
         client(&ClientSettings { trusted, identity: Some((certificate, key)), verify_host: true }).unwrap();
     assert!(site.secured(&forger, "/health/live", "").is_err(), "a presented certificate must be valid");
 
-    let (status, answer) = site.plain(get("/metrics", "").as_bytes());
-    assert!(status == 400 && answer.contains("https://"), "{answer}");
+    let (status, response) = site.plain(get("/metrics", "").as_bytes());
+    assert!(status == 400 && response.contains("https://"), "{response}");
     let (_, metrics) = site.secured(&known, "/metrics", "").unwrap();
     assert!(
         metrics.contains("\nchronik_tls_handshakes_total{place=\"admin\",outcome=\"failed\"} 2\n"),
@@ -244,15 +248,15 @@ fn https_authenticates_clients_by_certificate() {
 #[test]
 fn the_console_accepts_no_certificate_that_a_listener_would_rename() {
     use rustls::pki_types::pem::PemObject as _;
-    let issued = Place::new().authority.client("alice", 5).unwrap();
+    let issued = Fixture::new().authority.client("alice", 5).unwrap();
     let certificate =
         rustls::pki_types::CertificateDer::from_pem_slice(issued.certificate_pem.as_bytes()).unwrap();
-    let visitor = Visitor { certificates: Some(vec![certificate]), ..nobody() };
+    let client = ClientInfo { certificates: Some(vec![certificate]), ..nobody() };
     let principal = |rules: &str| {
         let mapping = chronik_security::tls::MappingRules::parse(rules).unwrap();
         let gate = Arc::new(Gate { protocol: Protocol::Ssl, mapping, ..Gate::default() });
         let security = NodeSecurity::new(BTreeMap::from([("TLS".to_owned(), gate)]), None, None);
-        let identity = Protection::new(Arc::new(security), None, None).certified_as_for_kafka(&visitor);
+        let identity = Protection::new(Arc::new(security), None, None).certified_as_for_kafka(&client);
         identity.map(|identity| identity.principal.to_string())
     };
     assert_eq!(principal("DEFAULT").as_deref(), Some("User:CN=alice"));
@@ -261,55 +265,58 @@ fn the_console_accepts_no_certificate_that_a_listener_would_rename() {
 
 #[test]
 fn reloaded_certificate_applies_to_new_connections() {
-    let place = Place::new();
-    let site = Site::new(https(place.identity(50), None));
+    let directory = Fixture::new();
+    let site = Site::new(https(directory.identity(50), None));
     let current = site.world.state.protection.identity.clone().unwrap();
-    let client = place.client(None);
+    let client = directory.client(None);
     let health = |expected: &str| {
-        let (status, answer) = site.secured(&client, "/health/ready", "").unwrap();
-        assert!(status == 200 && answer.contains(expected), "{answer}");
+        let (status, response) = site.secured(&client, "/health/ready", "").unwrap();
+        assert!(status == 200 && response.contains(expected), "{response}");
     };
     health("\"warnings\": []");
-    current.store(Arc::new(place.identity(9)));
+    current.store(Arc::new(directory.identity(9)));
     health("the certificate for admin expires in ");
 }
 
 #[test]
 fn users_are_authenticated_and_authorized() {
-    let place = Place::new();
-    let site = Site::new(https(place.identity(50), authorization(true)));
-    let anonymous = place.client(None);
-    let ask = |header: &str| site.secured(&anonymous, "/v1/cluster", header).unwrap();
-    assert_eq!(ask(&basic("alice", PASSWORD)).0, 200);
-    let (status, answer) = ask(&basic("bob", PASSWORD));
+    let directory = Fixture::new();
+    let site = Site::new(https(directory.identity(50), authorization(true)));
+    let anonymous = directory.client(None);
+    let send = |header: &str| site.secured(&anonymous, "/v1/cluster", header).unwrap();
+    assert_eq!(send(&basic("alice", PASSWORD)).0, 200);
+    let (status, reply) = send(&basic("bob", PASSWORD));
     assert!(
-        status == 403 && answer.contains("User:bob does not have DESCRIBE permission on the cluster"),
-        "{answer}"
+        status == 403 && reply.contains("User:bob does not have DESCRIBE permission on the cluster"),
+        "{reply}"
     );
-    let refused =
+    let rejected =
         [basic("alice", "wrong"), basic("nobody", PASSWORD), "Authorization: Basic ~\r\n".to_owned()];
-    let answers = refused.map(|header| {
-        let begun = Instant::now();
-        let (status, response) = ask(&header);
-        assert!(begun.elapsed() >= Duration::from_millis(100), "a failed authentication must be delayed");
+    let responses = rejected.map(|header| {
+        let started_at = Instant::now();
+        let (status, response) = send(&header);
+        assert!(
+            started_at.elapsed() >= Duration::from_millis(100),
+            "a failed authentication must be delayed"
+        );
         let without_date = response.lines().filter(|line| !line.to_lowercase().starts_with("date:"));
         (status, without_date.collect::<String>())
     });
-    assert_eq!(answers[0].0, 401);
-    assert!(answers.iter().all(|answer| *answer == answers[0]), "the cause is revealed: {answers:?}");
+    assert_eq!(responses[0].0, 401);
+    assert!(responses.iter().all(|reply| *reply == responses[0]), "the cause is revealed: {responses:?}");
     let long = "x".repeat(100_000);
     assert_eq!(
-        ask(&format!("Authorization: Bearer {long}\r\n")).0,
+        send(&format!("Authorization: Bearer {long}\r\n")).0,
         401,
         "a long token must fit in the request head"
     );
     assert_eq!(
-        ask(&format!("X: {long}{long}\r\n")).0,
+        send(&format!("X: {long}{long}\r\n")).0,
         431,
         "a request head above the limit must be rejected"
     );
 
-    let client = |name: &str| place.client(Some(&place.authority.client(name, 5).unwrap()));
+    let client = |name: &str| directory.client(Some(&directory.authority.client(name, 5).unwrap()));
     assert_eq!(site.secured(&client("root"), "/metrics", "").unwrap().0, 200, "a super user must be allowed");
     assert_eq!(site.secured(&client("anybody"), "/metrics", "").unwrap().0, 403);
     let (_, metrics) = site.secured(&anonymous, "/metrics", &basic("alice", PASSWORD)).unwrap();
@@ -328,24 +335,24 @@ fn users_are_authenticated_and_authorized() {
 #[test]
 fn plain_endpoint_treats_unauthenticated_clients_as_anonymous() {
     let header = basic("alice", PASSWORD);
-    let asked = |site: &Site, header: &str| site.plain(get("/metrics", header).as_bytes()).0;
+    let requested = |site: &Site, header: &str| site.plain(get("/metrics", header).as_bytes()).0;
     let site = Site::new(http(authorization(true)));
-    assert_eq!([asked(&site, ""), asked(&site, &header)], [401, 200]);
+    assert_eq!([requested(&site, ""), requested(&site, &header)], [401, 200]);
     assert_eq!(site.plain(get("/health/ready", "").as_bytes()).0, 200);
     let view = site.world.state.view.get().unwrap();
     let mut snapshot = (**view.snapshot.load()).clone();
     Arc::make_mut(&mut snapshot.security).change_acls(&[], &[may_describe("User:ANONYMOUS")]);
     view.snapshot.store(Arc::new(snapshot));
-    assert_eq!(asked(&site, ""), 200);
+    assert_eq!(requested(&site, ""), 200);
     let site = Site::new(http(authorization(false)));
-    assert_eq!(asked(&site, ""), 200, "unenforced ACLs reject nobody");
+    assert_eq!(requested(&site, ""), 200, "unenforced ACLs reject nobody");
     assert_eq!(site.world.state.protection.security.audit.counts.let_through.get(), 1);
 }
 
 #[test]
 fn a_silent_client_is_disconnected_at_the_deadline() {
-    let place = Place::new();
-    let (secured, plain) = (Site::new(https(place.identity(50), None)), Site::new(Protection::default()));
+    let directory = Fixture::new();
+    let (secured, plain) = (Site::new(https(directory.identity(50), None)), Site::new(Protection::default()));
     let clients = [
         (&secured, &b""[..], ""),
         (&secured, b"\x16", ""),
@@ -366,10 +373,10 @@ fn a_silent_client_is_disconnected_at_the_deadline() {
 
 #[test]
 fn metrics_cover_listeners_and_quotas() {
-    let place = Place::new();
+    let directory = Fixture::new();
     let gate = Gate {
         protocol: Protocol::SaslSsl,
-        identity: Some(Arc::new(ArcSwap::from_pointee(place.identity(3)))),
+        identity: Some(Arc::new(ArcSwap::from_pointee(directory.identity(3)))),
         ..Gate::default()
     };
     let security = NodeSecurity::new(BTreeMap::from([("CLIENTS".to_owned(), Arc::new(gate))]), None, None);
@@ -421,29 +428,29 @@ fn no_response_contains_a_secret() {
     let secrets = [PASSWORD, credentials.trim_end().rsplit(' ').next().unwrap()]
         .into_iter()
         .chain(["salt", "stored_key", "server_key"].map(|key| stored[key].as_str().unwrap()));
-    let mut told = format!("{:?}", request::parse(get("/", &credentials).as_bytes()).unwrap());
+    let mut reported = format!("{:?}", request::parse(get("/", &credentials).as_bytes()).unwrap());
     for path in ["/", "/metrics", "/health", "/v1/status", "/v1/cluster", "/v1/partitions", "/v1/groups"] {
-        told.push_str(&site.plain(get(path, &credentials).as_bytes()).1);
+        reported.push_str(&site.plain(get(path, &credentials).as_bytes()).1);
     }
-    told.push_str(&site.plain(get("/", &basic("alice", "also-secret")).as_bytes()).1);
+    reported.push_str(&site.plain(get("/", &basic("alice", "also-secret")).as_bytes()).1);
     for secret in secrets.chain(["also-secret"]) {
-        assert!(!told.contains(secret), "{secret}");
+        assert!(!reported.contains(secret), "{secret}");
     }
 }
 
 #[test]
 fn node_with_stale_acls_is_not_ready() {
     for enforce in [true, false] {
-        let (mut security, recency) = (
+        let (mut security, freshness) = (
             NodeSecurity::new(BTreeMap::new(), authorization(enforce), None),
             Arc::new(Freshness::new(true)),
         );
-        security.recency = recency.clone();
+        security.recency = freshness.clone();
         let world = World::protected(vec![healthy(0)], true, Protection::new(Arc::new(security), None, None));
         let (status, body) = world.get("/health/ready");
         assert_eq!((status == 503, body.contains("only super users")), (enforce, enforce), "{body}");
         assert_eq!(world.get("/health/live").0, 200);
-        recency.mark_always_fresh();
+        freshness.mark_always_fresh();
         assert_eq!(world.get("/health/ready").0, 200);
     }
 }

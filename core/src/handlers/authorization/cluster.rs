@@ -22,7 +22,7 @@ use chronik_net::codec::{Request, Response, WriteTxnMarkersRequest};
 use chronik_security::acl::Operation;
 use kafka_protocol::ResponseError;
 
-use super::{AuthorizationResult, Judge, message, sentence};
+use super::{AuthorizationResult, RequestAuthorizer, message, sentence};
 use crate::handlers::users;
 use crate::handlers::users::{acls, client_quotas};
 
@@ -31,18 +31,18 @@ const DENIED: ResponseError = ResponseError::ClusterAuthorizationFailed;
 /// First ElectLeaders version whose response has a top-level error.
 const ELECTION_ERROR_FROM: i16 = 1;
 
-impl Judge<'_> {
+impl RequestAuthorizer<'_> {
     /// Authorizes a request that needs `operation` on the cluster.
     pub(super) fn on_cluster(&self, operation: Operation, request: Request) -> AuthorizationResult {
         match self.access.may_on_cluster(operation) {
             true => AuthorizationResult::Allowed(request),
-            false => AuthorizationResult::Refused(refused(&request, self.version)),
+            false => AuthorizationResult::Denied(rejected(&request, self.version)),
         }
     }
 }
 
 /// Builds the CLUSTER_AUTHORIZATION_FAILED response. Returns `None` for APIs that are not authorized here.
-fn refused(request: &Request, version: i16) -> Option<Response> {
+fn rejected(request: &Request, version: i16) -> Option<Response> {
     use Response as R;
     /// Builds a response or row with the error code and message set.
     macro_rules! whole {
@@ -50,11 +50,11 @@ fn refused(request: &Request, version: i16) -> Option<Response> {
             <$response>::default().with_error_code(DENIED.code()).with_error_message(message(DENIED))
         };
     }
-    let why = sentence(DENIED);
+    let reason = sentence(DENIED);
     Some(match request {
-        Request::DescribeAcls(_) => R::DescribeAcls(acls::refused_listing(DENIED, why)),
-        Request::CreateAcls(request) => R::CreateAcls(acls::refused_creation(request, DENIED, why)),
-        Request::DeleteAcls(request) => R::DeleteAcls(acls::refused_deletion(request, DENIED, why)),
+        Request::DescribeAcls(_) => R::DescribeAcls(acls::describe_error(DENIED, reason)),
+        Request::CreateAcls(request) => R::CreateAcls(acls::create_error(request, DENIED, reason)),
+        Request::DeleteAcls(request) => R::DeleteAcls(acls::delete_error(request, DENIED, reason)),
         Request::DescribeUserScramCredentials(request) => {
             let rows = request
                 .users
@@ -66,13 +66,13 @@ fn refused(request: &Request, version: i16) -> Option<Response> {
             )
         }
         Request::AlterUserScramCredentials(request) => {
-            R::AlterUserScramCredentials(users::refused(request, DENIED, why))
+            R::AlterUserScramCredentials(users::rejected(request, DENIED, reason))
         }
         Request::DescribeClientQuotas(_) => {
-            R::DescribeClientQuotas(client_quotas::refused_listing(DENIED, why))
+            R::DescribeClientQuotas(client_quotas::describe_error(DENIED, reason))
         }
         Request::AlterClientQuotas(request) => {
-            R::AlterClientQuotas(client_quotas::refused_change(request, DENIED, why))
+            R::AlterClientQuotas(client_quotas::alter_error(request, DENIED, reason))
         }
         Request::DescribeLogDirs(_) => {
             R::DescribeLogDirs(DescribeLogDirsResponse::default().with_error_code(DENIED.code()))

@@ -12,13 +12,13 @@ use chronik_net::codec::{Request, Response, StrBytes};
 use chronik_security::acl::Operation;
 use kafka_protocol::ResponseError;
 
-use super::{AuthorizationResult, Judge, message, take_denied};
+use super::{AuthorizationResult, RequestAuthorizer, message, take_denied};
 use crate::handlers::cluster::configs::RESOURCE_BROKER_LOGGER;
 use crate::metadata::controller::configs::{
     RESOURCE_BROKER, RESOURCE_CLIENT_METRICS, RESOURCE_GROUP, RESOURCE_TOPIC,
 };
 
-impl Judge<'_> {
+impl RequestAuthorizer<'_> {
     /// Returns whether the client may perform `operation` on the configs of a resource.
     fn may_configure(&self, operation: Operation, kind: i8, name: &str) -> bool {
         match kind {
@@ -37,17 +37,17 @@ impl Judge<'_> {
             self.may_configure(Operation::DescribeConfigs, resource.resource_type, &resource.resource_name)
         });
         let rows = denied.iter().map(|resource| {
-            let (code, message) = refusal(resource.resource_type);
+            let (code, message) = rejection(resource.resource_type);
             DescribeConfigsResult::default()
                 .with_resource_type(resource.resource_type)
                 .with_resource_name(resource.resource_name.clone())
                 .with_error_code(code)
                 .with_error_message(message)
         });
-        let refused = DescribeConfigsResponse::default().with_results(rows.collect());
+        let rejected = DescribeConfigsResponse::default().with_results(rows.collect());
         AuthorizationResult::in_parts(
             (request.resources.len(), Request::DescribeConfigs(request)),
-            (denied.len(), Response::DescribeConfigs(refused)),
+            (denied.len(), Response::DescribeConfigs(rejected)),
         )
     }
 
@@ -56,17 +56,17 @@ impl Judge<'_> {
             self.may_configure(Operation::AlterConfigs, resource.resource_type, &resource.resource_name)
         });
         let rows = denied.iter().map(|resource| {
-            let (code, message) = refusal(resource.resource_type);
+            let (code, message) = rejection(resource.resource_type);
             AlterConfigsResourceResponse::default()
                 .with_resource_type(resource.resource_type)
                 .with_resource_name(resource.resource_name.clone())
                 .with_error_code(code)
                 .with_error_message(message)
         });
-        let refused = AlterConfigsResponse::default().with_responses(rows.collect());
+        let rejected = AlterConfigsResponse::default().with_responses(rows.collect());
         AuthorizationResult::in_parts(
             (request.resources.len(), Request::AlterConfigs(request)),
-            (denied.len(), Response::AlterConfigs(refused)),
+            (denied.len(), Response::AlterConfigs(rejected)),
         )
     }
 
@@ -78,22 +78,22 @@ impl Judge<'_> {
             self.may_configure(Operation::AlterConfigs, resource.resource_type, &resource.resource_name)
         });
         let rows = denied.iter().map(|resource| {
-            let (code, message) = refusal(resource.resource_type);
+            let (code, message) = rejection(resource.resource_type);
             IncrementalRow::default()
                 .with_resource_type(resource.resource_type)
                 .with_resource_name(resource.resource_name.clone())
                 .with_error_code(code)
                 .with_error_message(message)
         });
-        let refused = IncrementalAlterConfigsResponse::default().with_responses(rows.collect());
+        let rejected = IncrementalAlterConfigsResponse::default().with_responses(rows.collect());
         AuthorizationResult::in_parts(
             (request.resources.len(), Request::IncrementalAlterConfigs(request)),
-            (denied.len(), Response::IncrementalAlterConfigs(refused)),
+            (denied.len(), Response::IncrementalAlterConfigs(rejected)),
         )
     }
 }
 
-fn refusal(kind: i8) -> (i16, Option<StrBytes>) {
+fn rejection(kind: i8) -> (i16, Option<StrBytes>) {
     let code = match kind {
         RESOURCE_TOPIC => ResponseError::TopicAuthorizationFailed,
         RESOURCE_GROUP => ResponseError::GroupAuthorizationFailed,

@@ -10,7 +10,7 @@ use chronik_net::codec::{Request, Response};
 use chronik_security::acl::{Operation, ResourceType};
 use kafka_protocol::ResponseError;
 
-use super::{AuthorizationResult, Judge, message, take_denied};
+use super::{AuthorizationResult, RequestAuthorizer, message, take_denied};
 use crate::coordinator::RequestKind;
 use crate::handlers::groups;
 use crate::security::access::Access;
@@ -20,7 +20,7 @@ pub(super) const DENIED: ResponseError = ResponseError::GroupAuthorizationFailed
 /// First FindCoordinator version that names several keys.
 const KEYS_FROM: i16 = 4;
 
-impl Judge<'_> {
+impl RequestAuthorizer<'_> {
     pub(super) fn join(&self, request: JoinGroupRequest) -> AuthorizationResult {
         self.member(request, |request| &request.group_id, Request::JoinGroup, RequestKind::JoinGroup)
     }
@@ -43,36 +43,36 @@ impl Judge<'_> {
         request: R,
         group: fn(&R) -> &GroupId,
         allowed: fn(R) -> Request,
-        refused: fn(R) -> RequestKind,
+        rejected: fn(R) -> RequestKind,
     ) -> AuthorizationResult {
         match self.may_group(Operation::Read, group(&request)) {
             true => AuthorizationResult::Allowed(allowed(request)),
-            false => self.refuse_kind(refused(request), DENIED),
+            false => self.deny_kind(rejected(request), DENIED),
         }
     }
 
     /// Denies a coordinator request as a whole.
-    pub(super) fn refuse_kind(&self, kind: RequestKind, code: ResponseError) -> AuthorizationResult {
-        AuthorizationResult::Refused(Some(groups::refused(self.version, kind, code)))
+    pub(super) fn deny_kind(&self, kind: RequestKind, code: ResponseError) -> AuthorizationResult {
+        AuthorizationResult::Denied(Some(groups::rejected(self.version, kind, code)))
     }
 
     pub(super) fn describe_groups(&self, mut request: DescribeGroupsRequest) -> AuthorizationResult {
         let denied = take_denied(&mut request.groups, |group| self.may_group(Operation::Describe, group));
         let count = denied.len();
-        let refused = RequestKind::DescribeGroups(DescribeGroupsRequest::default().with_groups(denied));
+        let rejected = RequestKind::DescribeGroups(DescribeGroupsRequest::default().with_groups(denied));
         AuthorizationResult::in_parts(
             (request.groups.len(), Request::DescribeGroups(request)),
-            (count, groups::refused(self.version, refused, DENIED)),
+            (count, groups::rejected(self.version, rejected, DENIED)),
         )
     }
 
     pub(super) fn delete_groups(&self, mut request: DeleteGroupsRequest) -> AuthorizationResult {
         let denied = take_denied(&mut request.groups_names, |group| self.may_group(Operation::Delete, group));
         let count = denied.len();
-        let refused = RequestKind::DeleteGroups(DeleteGroupsRequest::default().with_groups_names(denied));
+        let rejected = RequestKind::DeleteGroups(DeleteGroupsRequest::default().with_groups_names(denied));
         AuthorizationResult::in_parts(
             (request.groups_names.len(), Request::DeleteGroups(request)),
-            (count, groups::refused(self.version, refused, DENIED)),
+            (count, groups::rejected(self.version, rejected, DENIED)),
         )
     }
 
@@ -100,7 +100,7 @@ impl Judge<'_> {
                         .with_error_message(message(code))
                         .with_node_id(BrokerId(-1))
                         .with_port(-1);
-                    AuthorizationResult::Refused(Some(Response::FindCoordinator(response)))
+                    AuthorizationResult::Denied(Some(Response::FindCoordinator(response)))
                 }
             };
         }
@@ -120,10 +120,10 @@ impl Judge<'_> {
             may
         });
         let denied = rows.len();
-        let refused = Response::FindCoordinator(FindCoordinatorResponse::default().with_coordinators(rows));
+        let rejected = Response::FindCoordinator(FindCoordinatorResponse::default().with_coordinators(rows));
         AuthorizationResult::in_parts(
             (request.coordinator_keys.len(), Request::FindCoordinator(request)),
-            (denied, refused),
+            (denied, rejected),
         )
     }
 }

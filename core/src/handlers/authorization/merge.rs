@@ -6,90 +6,96 @@ use chronik_net::codec::Response;
 use super::{groups, offsets, topics, transactions};
 use crate::security::access::Access;
 
-/// Completes a handler's response. `refused` is the response to the denied part of the request.
-pub(crate) fn finish(access: &Access, mut answer: Response, refused: Option<Response>) -> Response {
+/// Completes a handler's response. `rejected` is the response to the denied part of the request.
+pub(crate) fn finish(access: &Access, mut response: Response, rejected: Option<Response>) -> Response {
     if access.is_limited() {
-        hide(access, &mut answer);
+        hide(access, &mut response);
     }
-    if let Some(refused) = refused {
-        add(&mut answer, refused);
+    if let Some(rejected) = rejected {
+        add(&mut response, rejected);
     }
-    answer
+    response
 }
 
 /// Removes entries that the client did not request by name and may not see.
-fn hide(access: &Access, answer: &mut Response) {
-    match answer {
-        Response::ListGroups(answer) => groups::hide_groups(access, answer),
-        Response::OffsetFetch(answer) => offsets::hide_topics(access, answer),
-        Response::ListTransactions(answer) => transactions::hide_transactions(access, answer),
-        Response::DescribeTransactions(answer) => transactions::hide_topics(access, answer),
-        Response::CreateTopics(answer) => topics::hide_configs(access, answer),
+fn hide(access: &Access, response: &mut Response) {
+    match response {
+        Response::ListGroups(response) => groups::hide_groups(access, response),
+        Response::OffsetFetch(response) => offsets::hide_topics(access, response),
+        Response::ListTransactions(response) => transactions::hide_transactions(access, response),
+        Response::DescribeTransactions(response) => transactions::hide_topics(access, response),
+        Response::CreateTopics(response) => topics::hide_configs(access, response),
         _ => {}
     }
 }
 
 /// Appends the denied rows after the others, so that their position reveals nothing.
-fn add(answer: &mut Response, refused: Response) {
-    match (answer, refused) {
-        (Response::ListOffsets(answer), Response::ListOffsets(refused)) => {
-            answer.topics.extend(refused.topics)
+fn add(response: &mut Response, rejected: Response) {
+    match (response, rejected) {
+        (Response::ListOffsets(response), Response::ListOffsets(rejected)) => {
+            response.topics.extend(rejected.topics)
         }
-        (Response::OffsetForLeaderEpoch(answer), Response::OffsetForLeaderEpoch(refused)) => {
-            answer.topics.extend(refused.topics);
+        (Response::OffsetForLeaderEpoch(response), Response::OffsetForLeaderEpoch(rejected)) => {
+            response.topics.extend(rejected.topics);
         }
-        (Response::DeleteRecords(answer), Response::DeleteRecords(refused)) => {
-            answer.topics.extend(refused.topics);
+        (Response::DeleteRecords(response), Response::DeleteRecords(rejected)) => {
+            response.topics.extend(rejected.topics);
         }
-        (Response::DescribeProducers(answer), Response::DescribeProducers(refused)) => {
-            answer.topics.extend(refused.topics);
+        (Response::DescribeProducers(response), Response::DescribeProducers(rejected)) => {
+            response.topics.extend(rejected.topics);
         }
-        (Response::CreateTopics(answer), Response::CreateTopics(refused)) => {
-            answer.topics.extend(refused.topics);
+        (Response::CreateTopics(response), Response::CreateTopics(rejected)) => {
+            response.topics.extend(rejected.topics);
         }
-        (Response::CreatePartitions(answer), Response::CreatePartitions(refused)) => {
-            answer.results.extend(refused.results);
+        (Response::CreatePartitions(response), Response::CreatePartitions(rejected)) => {
+            response.results.extend(rejected.results);
         }
-        (Response::DeleteTopics(answer), Response::DeleteTopics(refused)) => {
-            answer.responses.extend(refused.responses);
+        (Response::DeleteTopics(response), Response::DeleteTopics(rejected)) => {
+            response.responses.extend(rejected.responses);
         }
-        (Response::DescribeConfigs(answer), Response::DescribeConfigs(refused)) => {
-            answer.results.extend(refused.results);
+        (Response::DescribeConfigs(response), Response::DescribeConfigs(rejected)) => {
+            response.results.extend(rejected.results);
         }
-        (Response::AlterConfigs(answer), Response::AlterConfigs(refused)) => {
-            answer.responses.extend(refused.responses);
+        (Response::AlterConfigs(response), Response::AlterConfigs(rejected)) => {
+            response.responses.extend(rejected.responses);
         }
-        (Response::IncrementalAlterConfigs(answer), Response::IncrementalAlterConfigs(refused)) => {
-            answer.responses.extend(refused.responses);
+        (Response::IncrementalAlterConfigs(response), Response::IncrementalAlterConfigs(rejected)) => {
+            response.responses.extend(rejected.responses);
         }
-        (Response::FindCoordinator(answer), Response::FindCoordinator(refused)) => {
-            answer.coordinators.extend(refused.coordinators);
+        (Response::FindCoordinator(response), Response::FindCoordinator(rejected)) => {
+            response.coordinators.extend(rejected.coordinators);
         }
-        (Response::DescribeGroups(answer), Response::DescribeGroups(refused)) => {
-            answer.groups.extend(refused.groups);
+        (Response::DescribeGroups(response), Response::DescribeGroups(rejected)) => {
+            response.groups.extend(rejected.groups);
         }
-        (Response::DeleteGroups(answer), Response::DeleteGroups(refused)) => {
-            answer.results.extend(refused.results);
+        (Response::DeleteGroups(response), Response::DeleteGroups(rejected)) => {
+            response.results.extend(rejected.results);
         }
-        (Response::OffsetCommit(answer), Response::OffsetCommit(refused)) => {
-            answer.topics.extend(refused.topics);
+        (Response::OffsetCommit(response), Response::OffsetCommit(rejected)) => {
+            response.topics.extend(rejected.topics);
         }
-        (Response::TxnOffsetCommit(answer), Response::TxnOffsetCommit(refused)) => {
-            answer.topics.extend(refused.topics);
+        (Response::TxnOffsetCommit(response), Response::TxnOffsetCommit(rejected)) => {
+            response.topics.extend(rejected.topics);
         }
-        (Response::OffsetFetch(answer), Response::OffsetFetch(refused)) => offsets::add(answer, refused),
+        (Response::OffsetFetch(response), Response::OffsetFetch(rejected)) => {
+            offsets::add(response, rejected)
+        }
         // A response with a group-level error has no topic rows.
-        (Response::OffsetDelete(answer), Response::OffsetDelete(refused)) if answer.error_code == 0 => {
-            answer.topics.extend(refused.topics);
+        (Response::OffsetDelete(response), Response::OffsetDelete(rejected)) if response.error_code == 0 => {
+            response.topics.extend(rejected.topics);
         }
         (Response::OffsetDelete(_), Response::OffsetDelete(_)) => {}
-        (Response::DescribeTransactions(answer), Response::DescribeTransactions(refused)) => {
-            answer.transaction_states.extend(refused.transaction_states);
+        (Response::DescribeTransactions(response), Response::DescribeTransactions(rejected)) => {
+            response.transaction_states.extend(rejected.transaction_states);
         }
-        (answer, refused) => {
-            let (answer, refused) = (answer.api().name(), refused.api().name());
-            tracing::error!(answer, refused, "cannot merge authorization errors into the response");
-            debug_assert!(false, "cannot merge {refused} into {answer}");
+        (response, rejected) => {
+            let (response, rejected) = (response.api().name(), rejected.api().name());
+            tracing::error!(
+                answer = response,
+                refused = rejected,
+                "cannot merge authorization errors into the response"
+            );
+            debug_assert!(false, "cannot merge {rejected} into {response}");
         }
     }
 }

@@ -14,7 +14,7 @@
 //! - `merge`: assembles the response.
 //!
 //! # Invariants
-//! - Every API has a match arm in [`judge`], so a new API without a rule does not compile.
+//! - Every API has a match arm in [`authorize_request`], so a new API without a rule does not compile.
 //! - A topic is authorized by name, whether or not it exists. A topic id is resolved to its name first.
 //! - The handler acts on exactly the resources that were authorized here; it never resolves them to other
 //!   names.
@@ -50,11 +50,11 @@ pub(crate) enum AuthorizationResult {
     Partly(Request, Response),
     /// The whole request is denied, and the client gets this response. If there is no response (`None`), the
     /// connection is closed.
-    Refused(Option<Response>),
+    Denied(Option<Response>),
 }
 
 /// The client's permissions and the cluster metadata for authorizing one request.
-struct Judge<'a> {
+struct RequestAuthorizer<'a> {
     access: &'a Access,
     snapshot: &'a Snapshot,
     /// API version of the request.
@@ -62,7 +62,7 @@ struct Judge<'a> {
 }
 
 /// Authorizes a request. If ACLs are disabled, everything is allowed at the cost of a single check.
-pub(crate) fn judge(
+pub(crate) fn authorize_request(
     access: &Access,
     snapshot: &Snapshot,
     version: i16,
@@ -71,7 +71,7 @@ pub(crate) fn judge(
     if !access.is_limited() {
         return AuthorizationResult::Allowed(request);
     }
-    let judge = Judge { access, snapshot, version };
+    let authorizer = RequestAuthorizer { access, snapshot, version };
     match request {
         // Version discovery and authentication are open to every client.
         Request::ApiVersions(_) | Request::SaslHandshake(_) | Request::SaslAuthenticate(_) => {
@@ -100,7 +100,7 @@ pub(crate) fn judge(
         | Request::DescribeLogDirs(_)
         | Request::DescribeQuorum(_)
         | Request::DescribeUserScramCredentials(_)
-        | Request::ListPartitionReassignments(_) => judge.on_cluster(Operation::Describe, request),
+        | Request::ListPartitionReassignments(_) => authorizer.on_cluster(Operation::Describe, request),
         Request::CreateAcls(_)
         | Request::DeleteAcls(_)
         | Request::AlterReplicaLogDirs(_)
@@ -111,53 +111,53 @@ pub(crate) fn judge(
         | Request::UnregisterBroker(_)
         | Request::UnregisterController(_)
         | Request::AddRaftVoter(_)
-        | Request::RemoveRaftVoter(_) => judge.on_cluster(Operation::Alter, request),
+        | Request::RemoveRaftVoter(_) => authorizer.on_cluster(Operation::Alter, request),
         Request::DescribeClientQuotas(_) | Request::ListConfigResources(_) => {
-            judge.on_cluster(Operation::DescribeConfigs, request)
+            authorizer.on_cluster(Operation::DescribeConfigs, request)
         }
-        Request::AlterClientQuotas(_) => judge.on_cluster(Operation::AlterConfigs, request),
+        Request::AlterClientQuotas(_) => authorizer.on_cluster(Operation::AlterConfigs, request),
         // An administrator may end a hanging transaction. In Kafka, all other markers come from brokers.
         Request::WriteTxnMarkers(_) if access.has_on_cluster(Operation::Alter) => {
             AuthorizationResult::Allowed(request)
         }
-        Request::WriteTxnMarkers(_) => judge.on_cluster(Operation::ClusterAction, request),
+        Request::WriteTxnMarkers(_) => authorizer.on_cluster(Operation::ClusterAction, request),
 
-        Request::ListOffsets(request) => judge.list_offsets(request),
-        Request::OffsetForLeaderEpoch(request) => judge.epoch_ends(request),
-        Request::DeleteRecords(request) => judge.delete_records(request),
-        Request::DescribeProducers(request) => judge.describe_producers(request),
-        Request::CreateTopics(request) => judge.create_topics(request),
-        Request::CreatePartitions(request) => judge.create_partitions(request),
-        Request::DeleteTopics(request) => judge.delete_topics(request),
+        Request::ListOffsets(request) => authorizer.list_offsets(request),
+        Request::OffsetForLeaderEpoch(request) => authorizer.epoch_ends(request),
+        Request::DeleteRecords(request) => authorizer.delete_records(request),
+        Request::DescribeProducers(request) => authorizer.describe_producers(request),
+        Request::CreateTopics(request) => authorizer.create_topics(request),
+        Request::CreatePartitions(request) => authorizer.create_partitions(request),
+        Request::DeleteTopics(request) => authorizer.delete_topics(request),
 
-        Request::DescribeConfigs(request) => judge.describe_configs(request),
-        Request::AlterConfigs(request) => judge.alter_configs(request),
-        Request::IncrementalAlterConfigs(request) => judge.alter_configs_incrementally(request),
+        Request::DescribeConfigs(request) => authorizer.describe_configs(request),
+        Request::AlterConfigs(request) => authorizer.alter_configs(request),
+        Request::IncrementalAlterConfigs(request) => authorizer.alter_configs_incrementally(request),
 
-        Request::FindCoordinator(request) => judge.find_coordinator(request),
-        Request::JoinGroup(request) => judge.join(request),
-        Request::SyncGroup(request) => judge.sync(request),
-        Request::Heartbeat(request) => judge.heartbeat(request),
-        Request::LeaveGroup(request) => judge.leave(request),
-        Request::DescribeGroups(request) => judge.describe_groups(request),
-        Request::DeleteGroups(request) => judge.delete_groups(request),
-        Request::OffsetCommit(request) => judge.commit_offsets(request),
-        Request::TxnOffsetCommit(request) => judge.commit_offsets_in_transaction(request),
-        Request::OffsetFetch(request) => judge.fetch_offsets(request),
-        Request::OffsetDelete(request) => judge.delete_offsets(request),
+        Request::FindCoordinator(request) => authorizer.find_coordinator(request),
+        Request::JoinGroup(request) => authorizer.join(request),
+        Request::SyncGroup(request) => authorizer.sync(request),
+        Request::Heartbeat(request) => authorizer.heartbeat(request),
+        Request::LeaveGroup(request) => authorizer.leave(request),
+        Request::DescribeGroups(request) => authorizer.describe_groups(request),
+        Request::DeleteGroups(request) => authorizer.delete_groups(request),
+        Request::OffsetCommit(request) => authorizer.commit_offsets(request),
+        Request::TxnOffsetCommit(request) => authorizer.commit_offsets_in_transaction(request),
+        Request::OffsetFetch(request) => authorizer.fetch_offsets(request),
+        Request::OffsetDelete(request) => authorizer.delete_offsets(request),
 
-        Request::InitProducerId(request) => judge.init_producer(request),
-        Request::AddPartitionsToTxn(request) => judge.add_partitions(request),
-        Request::AddOffsetsToTxn(request) => judge.add_offsets(request),
-        Request::EndTxn(request) => judge.end_transaction(request),
-        Request::DescribeTransactions(request) => judge.describe_transactions(request),
+        Request::InitProducerId(request) => authorizer.init_producer(request),
+        Request::AddPartitionsToTxn(request) => authorizer.add_partitions(request),
+        Request::AddOffsetsToTxn(request) => authorizer.add_offsets(request),
+        Request::EndTxn(request) => authorizer.end_transaction(request),
+        Request::DescribeTransactions(request) => authorizer.describe_transactions(request),
 
         // The handler lists everything, and `merge` removes the entries that the client may not see.
         Request::ListGroups(_) | Request::ListTransactions(_) => AuthorizationResult::Allowed(request),
     }
 }
 
-impl Judge<'_> {
+impl RequestAuthorizer<'_> {
     fn may_topic(&self, operation: Operation, name: &str) -> bool {
         self.access.may(operation, ResourceType::Topic, name)
     }
@@ -203,11 +203,11 @@ fn take_denied<T>(parts: &mut Vec<T>, may: impl Fn(&T) -> bool) -> Vec<T> {
 
 impl AuthorizationResult {
     /// Builds the result from the numbers of allowed and denied parts.
-    fn in_parts((left, request): (usize, Request), (denied, refused): (usize, Response)) -> Self {
+    fn in_parts((left, request): (usize, Request), (denied, rejected): (usize, Response)) -> Self {
         match (left, denied) {
             (_, 0) => Self::Allowed(request),
-            (0, _) => Self::Refused(Some(refused)),
-            _ => Self::Partly(request, refused),
+            (0, _) => Self::Denied(Some(rejected)),
+            _ => Self::Partly(request, rejected),
         }
     }
 }

@@ -14,7 +14,7 @@ use crate::security::access::Access;
 
 /// The authorization work that remains after the coordinator has replied.
 #[derive(Default)]
-pub(crate) struct Rest {
+pub(crate) struct RemainingChecks {
     /// The client's authorized operations on the group, if requested.
     operations: Option<i32>,
     /// The unauthorized topics that were removed from the request, with their partitions.
@@ -45,7 +45,11 @@ fn check_topics<'a>(access: &Access, mut names: impl Iterator<Item = &'a Name>) 
 }
 
 /// Authorizes a request: either rejects it or removes its unauthorized parts.
-pub(crate) fn judge(access: &Access, group: &str, request: &mut ModernRequest) -> Result<Rest, Fault> {
+pub(crate) fn authorize_request(
+    access: &Access,
+    group: &str,
+    request: &mut ModernRequest,
+) -> Result<RemainingChecks, Fault> {
     use ModernRequest as R;
     let operation = match request {
         R::ConsumerGroupDescribe(_)
@@ -57,12 +61,12 @@ pub(crate) fn judge(access: &Access, group: &str, request: &mut ModernRequest) -
     };
     check_group(access, operation, group)?;
     let is_denied = |operation, name: &str| !access.may(operation, ResourceType::Topic, name);
-    let mut rest = Rest::default();
+    let mut rest = RemainingChecks::default();
     match request {
-        R::ConsumerGroupHeartbeat(beat) => check_topics(access, beat.topic_names.iter().flatten())?,
-        R::ShareGroupHeartbeat(beat) => check_topics(access, beat.topic_names.iter().flatten())?,
-        R::StreamsGroupHeartbeat(beat) => {
-            let names = || beat.topology.iter().flat_map(|topology| topology.topics());
+        R::ConsumerGroupHeartbeat(heartbeat) => check_topics(access, heartbeat.topic_names.iter().flatten())?,
+        R::ShareGroupHeartbeat(heartbeat) => check_topics(access, heartbeat.topic_names.iter().flatten())?,
+        R::StreamsGroupHeartbeat(heartbeat) => {
+            let names = || heartbeat.topology.iter().flat_map(|topology| topology.topics());
             if let Some(name) = names().find(|name| is_internal(name) || check_topic_name(name).is_err()) {
                 return Err(Fault::new(
                     ErrorCode::StreamsInvalidTopology,
@@ -73,12 +77,15 @@ pub(crate) fn judge(access: &Access, group: &str, request: &mut ModernRequest) -
             }
             check_topics(access, names())?;
         }
-        R::ConsumerGroupDescribe(asked) | R::ShareGroupDescribe(asked) | R::StreamsGroupDescribe(asked) => {
-            rest.operations =
-                asked.include_authorized_operations.then(|| access.operations(ResourceType::Group, group));
+        R::ConsumerGroupDescribe(requested)
+        | R::ShareGroupDescribe(requested)
+        | R::StreamsGroupDescribe(requested) => {
+            rest.operations = requested
+                .include_authorized_operations
+                .then(|| access.operations(ResourceType::Group, group));
         }
-        R::DescribeShareGroupOffsets(asked) => {
-            for topics in asked.groups.iter_mut().flat_map(|group| &mut group.topics) {
+        R::DescribeShareGroupOffsets(requested) => {
+            for topics in requested.groups.iter_mut().flat_map(|group| &mut group.topics) {
                 rest.denied.extend(
                     topics
                         .extract_if(.., |row| is_denied(Operation::Describe, &row.of))
@@ -86,14 +93,14 @@ pub(crate) fn judge(access: &Access, group: &str, request: &mut ModernRequest) -
                 );
             }
         }
-        R::AlterShareGroupOffsets(asked) => {
-            let denied = asked.topics.extract_if(.., |row| is_denied(Operation::Read, &row.topic_name));
+        R::AlterShareGroupOffsets(requested) => {
+            let denied = requested.topics.extract_if(.., |row| is_denied(Operation::Read, &row.topic_name));
             rest.denied = denied
                 .map(|row| (row.topic_name, row.partitions.iter().map(|one| one.partition).collect()))
                 .collect();
         }
-        R::DeleteShareGroupOffsets(asked) => {
-            let denied = asked.topics.extract_if(.., |row| is_denied(Operation::Read, &row.topic_name));
+        R::DeleteShareGroupOffsets(requested) => {
+            let denied = requested.topics.extract_if(.., |row| is_denied(Operation::Read, &row.topic_name));
             rest.denied = denied.map(|row| (row.topic_name, Vec::new())).collect();
         }
         R::StreamsGroupTopologyDescriptionUpdate(_) => {}
@@ -103,7 +110,7 @@ pub(crate) fn judge(access: &Access, group: &str, request: &mut ModernRequest) -
     Ok(rest)
 }
 
-impl Rest {
+impl RemainingChecks {
     /// Filters the response for the client. A group is not described at all if it uses a topic that the
     /// client may not describe.
     pub(crate) fn finish(self, access: &Access, mut response: ModernResponse) -> ModernResponse {
@@ -163,16 +170,16 @@ impl Rest {
                     }));
                 }
             }
-            ModernResponse::AlterShareGroupOffsets(answer) if answer.fault.is_none() => {
-                answer.topics.extend(self.rows(|partition, fault| AlteredStart { partition, fault }));
+            ModernResponse::AlterShareGroupOffsets(reply) if reply.fault.is_none() => {
+                reply.topics.extend(self.rows(|partition, fault| AlteredStart { partition, fault }));
             }
-            ModernResponse::DeleteShareGroupOffsets(answer) if answer.fault.is_none() => {
+            ModernResponse::DeleteShareGroupOffsets(reply) if reply.fault.is_none() => {
                 let row = |(topic_name, _)| DeletedStarts {
                     topic_name,
                     fault: topic_denied(),
                     ..Default::default()
                 };
-                answer.topics.extend(self.denied.into_iter().map(row));
+                reply.topics.extend(self.denied.into_iter().map(row));
             }
             _ => {}
         }

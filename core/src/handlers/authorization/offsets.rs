@@ -19,7 +19,7 @@ use chronik_security::acl::{Operation, ResourceType};
 use kafka_protocol::ResponseError;
 
 use super::groups::DENIED as GROUP_DENIED;
-use super::{AuthorizationResult, Judge, take_denied};
+use super::{AuthorizationResult, RequestAuthorizer, take_denied};
 use crate::coordinator::RequestKind;
 use crate::handlers::groups::{self, FETCH_BATCH_FROM};
 use crate::security::access::Access;
@@ -29,15 +29,15 @@ const DENIED: ResponseError = ResponseError::TopicAuthorizationFailed;
 /// First version of OffsetCommit and OffsetFetch that names topics by id.
 const BY_ID_FROM: i16 = 10;
 
-impl Judge<'_> {
+impl RequestAuthorizer<'_> {
     /// Returns the error for a topic, or `None` if the operation is allowed. The request's version determines
     /// whether `name` or `id` identifies the topic.
-    fn refuse_topic(&self, operation: Operation, name: &str, id: &uuid::Uuid) -> Option<ResponseError> {
-        self.refuse_topic_by(operation, name, (self.version >= BY_ID_FROM).then_some(*id))
+    fn topic_error(&self, operation: Operation, name: &str, id: &uuid::Uuid) -> Option<ResponseError> {
+        self.topic_error_by(operation, name, (self.version >= BY_ID_FROM).then_some(*id))
     }
 
     /// Returns the error for the topic with `id`, or for the topic `name` if there is no id.
-    fn refuse_topic_by(
+    fn topic_error_by(
         &self,
         operation: Operation,
         name: &str,
@@ -50,25 +50,25 @@ impl Judge<'_> {
 
     pub(super) fn commit_offsets(&self, mut request: OffsetCommitRequest) -> AuthorizationResult {
         if !self.may_group(Operation::Read, &request.group_id) {
-            return self.refuse_kind(RequestKind::OffsetCommit(request), GROUP_DENIED);
+            return self.deny_kind(RequestKind::OffsetCommit(request), GROUP_DENIED);
         }
-        let mut refused = OffsetCommitResponse::default();
-        let rows = &mut refused.topics;
+        let mut rejected = OffsetCommitResponse::default();
+        let rows = &mut rejected.topics;
         request.topics.retain(|topic| {
-            let Some(code) = self.refuse_topic(Operation::Read, &topic.name, &topic.topic_id) else {
+            let Some(code) = self.topic_error(Operation::Read, &topic.name, &topic.topic_id) else {
                 return true;
             };
-            let asked = OffsetCommitRequest::default().with_topics(vec![topic.clone()]);
-            let answer = groups::refused(self.version, RequestKind::OffsetCommit(asked), code);
-            if let Response::OffsetCommit(answer) = answer {
-                rows.extend(answer.topics);
+            let requested = OffsetCommitRequest::default().with_topics(vec![topic.clone()]);
+            let response = groups::rejected(self.version, RequestKind::OffsetCommit(requested), code);
+            if let Response::OffsetCommit(response) = response {
+                rows.extend(response.topics);
             }
             false
         });
-        let denied = refused.topics.len();
+        let denied = rejected.topics.len();
         AuthorizationResult::in_parts(
             (request.topics.len(), Request::OffsetCommit(request)),
-            (denied, Response::OffsetCommit(refused)),
+            (denied, Response::OffsetCommit(rejected)),
         )
     }
 
@@ -78,31 +78,31 @@ impl Judge<'_> {
     ) -> AuthorizationResult {
         if !self.may_transaction(Operation::Write, &request.transactional_id) {
             let code = ResponseError::TransactionalIdAuthorizationFailed;
-            return self.refuse_kind(RequestKind::TxnOffsetCommit(request), code);
+            return self.deny_kind(RequestKind::TxnOffsetCommit(request), code);
         }
         if !self.may_group(Operation::Read, &request.group_id) {
-            return self.refuse_kind(RequestKind::TxnOffsetCommit(request), GROUP_DENIED);
+            return self.deny_kind(RequestKind::TxnOffsetCommit(request), GROUP_DENIED);
         }
-        let mut refused = TxnOffsetCommitResponse::default();
+        let mut rejected = TxnOffsetCommitResponse::default();
         request.topics.retain(|topic| {
             let id = txn_offsets_by_id::topic_id(self.version, &topic.name);
-            let Some(code) = self.refuse_topic_by(Operation::Read, &topic.name, id) else { return true };
-            let asked = TxnOffsetCommitRequest::default().with_topics(vec![topic.clone()]);
-            let answer = groups::refused(self.version, RequestKind::TxnOffsetCommit(asked), code);
-            if let Response::TxnOffsetCommit(answer) = answer {
-                refused.topics.extend(answer.topics);
+            let Some(code) = self.topic_error_by(Operation::Read, &topic.name, id) else { return true };
+            let requested = TxnOffsetCommitRequest::default().with_topics(vec![topic.clone()]);
+            let response = groups::rejected(self.version, RequestKind::TxnOffsetCommit(requested), code);
+            if let Response::TxnOffsetCommit(response) = response {
+                rejected.topics.extend(response.topics);
             }
             false
         });
         AuthorizationResult::in_parts(
             (request.topics.len(), Request::TxnOffsetCommit(request)),
-            (refused.topics.len(), Response::TxnOffsetCommit(refused)),
+            (rejected.topics.len(), Response::TxnOffsetCommit(rejected)),
         )
     }
 
     pub(super) fn delete_offsets(&self, mut request: OffsetDeleteRequest) -> AuthorizationResult {
         if !self.may_group(Operation::Delete, &request.group_id) {
-            return self.refuse_kind(RequestKind::OffsetDelete(request), GROUP_DENIED);
+            return self.deny_kind(RequestKind::OffsetDelete(request), GROUP_DENIED);
         }
         let denied = take_denied(&mut request.topics, |topic| self.may_topic(Operation::Read, &topic.name));
         let rows = denied.iter().map(|topic| {
@@ -115,10 +115,10 @@ impl Judge<'_> {
                 .with_name(topic.name.clone())
                 .with_partitions(partitions.collect())
         });
-        let refused = Response::OffsetDelete(OffsetDeleteResponse::default().with_topics(rows.collect()));
+        let rejected = Response::OffsetDelete(OffsetDeleteResponse::default().with_topics(rows.collect()));
         AuthorizationResult::in_parts(
             (request.topics.len(), Request::OffsetDelete(request)),
-            (denied.len(), refused),
+            (denied.len(), rejected),
         )
     }
 
@@ -133,7 +133,7 @@ impl Judge<'_> {
     /// without topics, so that group-level errors are reported.
     fn fetch_offsets_of_one(&self, mut request: OffsetFetchRequest) -> AuthorizationResult {
         if !self.may_group(Operation::Describe, &request.group_id) {
-            return self.refuse_kind(RequestKind::OffsetFetch(request), GROUP_DENIED);
+            return self.deny_kind(RequestKind::OffsetFetch(request), GROUP_DENIED);
         }
         let Some(topics) = &mut request.topics else {
             return AuthorizationResult::Allowed(Request::OffsetFetch(request));
@@ -151,22 +151,25 @@ impl Judge<'_> {
                 .with_name(topic.name.clone())
                 .with_partitions(partitions.collect())
         });
-        let refused = Response::OffsetFetch(OffsetFetchResponse::default().with_topics(rows.collect()));
-        AuthorizationResult::in_parts((1, Request::OffsetFetch(request)), (denied.len(), refused))
+        let rejected = Response::OffsetFetch(OffsetFetchResponse::default().with_topics(rows.collect()));
+        AuthorizationResult::in_parts((1, Request::OffsetFetch(request)), (denied.len(), rejected))
     }
 
     fn fetch_offsets_of_many(&self, mut request: OffsetFetchRequest) -> AuthorizationResult {
         let denied =
             take_denied(&mut request.groups, |group| self.may_group(Operation::Describe, &group.group_id));
-        let asked = RequestKind::OffsetFetch(OffsetFetchRequest::default().with_groups(denied));
-        let mut refused = match groups::refused(self.version, asked, GROUP_DENIED) {
-            Response::OffsetFetch(refused) => refused.groups,
+        let requested = RequestKind::OffsetFetch(OffsetFetchRequest::default().with_groups(denied));
+        let mut rejected = match groups::rejected(self.version, requested, GROUP_DENIED) {
+            Response::OffsetFetch(rejected) => rejected.groups,
             _ => Vec::new(),
         };
-        refused.extend(request.groups.iter_mut().filter_map(|group| self.take_topics(group)));
-        let count = refused.len();
-        let refused = Response::OffsetFetch(OffsetFetchResponse::default().with_groups(refused));
-        AuthorizationResult::in_parts((request.groups.len(), Request::OffsetFetch(request)), (count, refused))
+        rejected.extend(request.groups.iter_mut().filter_map(|group| self.take_topics(group)));
+        let count = rejected.len();
+        let rejected = Response::OffsetFetch(OffsetFetchResponse::default().with_groups(rejected));
+        AuthorizationResult::in_parts(
+            (request.groups.len(), Request::OffsetFetch(request)),
+            (count, rejected),
+        )
     }
 
     /// Removes the topics that the client may not describe from one group's request, and returns their error
@@ -174,7 +177,7 @@ impl Judge<'_> {
     fn take_topics(&self, group: &mut OffsetFetchRequestGroup) -> Option<OffsetFetchResponseGroup> {
         let mut rows = Vec::new();
         group.topics.as_mut()?.retain(|topic| {
-            let Some(code) = self.refuse_topic(Operation::Describe, &topic.name, &topic.topic_id) else {
+            let Some(code) = self.topic_error(Operation::Describe, &topic.name, &topic.topic_id) else {
                 return true;
             };
             let partitions = topic.partition_indexes.iter().map(|index| {
@@ -209,17 +212,17 @@ pub(super) fn hide_topics(access: &Access, response: &mut OffsetFetchResponse) {
 }
 
 /// Adds the denied rows to the response. A group with a group-level error reports only that error.
-pub(super) fn add(answer: &mut OffsetFetchResponse, refused: OffsetFetchResponse) {
-    if answer.error_code == 0 {
-        answer.topics.extend(refused.topics);
+pub(super) fn add(response: &mut OffsetFetchResponse, rejected: OffsetFetchResponse) {
+    if response.error_code == 0 {
+        response.topics.extend(rejected.topics);
     }
-    let places: BTreeMap<GroupId, usize> =
-        answer.groups.iter().zip(0..).map(|(group, place)| (group.group_id.clone(), place)).collect();
-    for row in refused.groups {
-        match places.get(&row.group_id).map(|place| &mut answer.groups[*place]) {
+    let indexes: BTreeMap<GroupId, usize> =
+        response.groups.iter().zip(0..).map(|(group, index)| (group.group_id.clone(), index)).collect();
+    for row in rejected.groups {
+        match indexes.get(&row.group_id).map(|index| &mut response.groups[*index]) {
             Some(group) if group.error_code == 0 => group.topics.extend(row.topics),
             Some(_) => {}
-            None => answer.groups.push(row),
+            None => response.groups.push(row),
         }
     }
 }

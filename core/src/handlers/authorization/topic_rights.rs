@@ -98,10 +98,10 @@ impl TopicPermissionCache {
     }
 
     fn remember(&mut self, operation: Operation, subject: Subject<'_>) {
-        let has_room = self.by_id.len() + self.by_name.len() < TOPICS_MAX;
+        let has_capacity = self.by_id.len() + self.by_name.len() < TOPICS_MAX;
         match subject {
-            Subject::TopicId(id) if has_room => *self.by_id.entry(id).or_default() |= operation.bit(),
-            Subject::TopicName(name) if has_room => {
+            Subject::TopicId(id) if has_capacity => *self.by_id.entry(id).or_default() |= operation.bit(),
+            Subject::TopicName(name) if has_capacity => {
                 *self.by_name.entry(name.into()).or_default() |= operation.bit();
             }
             Subject::TransactionalId(id) => self.transactional_id = Some(id.into()),
@@ -126,11 +126,11 @@ pub(crate) struct TopicAuthorizer<'a> {
 
 impl TopicAuthorizer<'_> {
     /// Returns whether the client may perform the operation on `subject`.
-    pub(crate) fn may<'a>(&mut self, subject: impl Into<Subject<'a>>) -> bool {
+    pub(crate) fn is_allowed<'a>(&mut self, subject: impl Into<Subject<'a>>) -> bool {
         let Some(config) = &self.context.security.authorization else { return true };
         let subject = subject.into();
-        self.connection.rights.renew(self.snapshot.security.changes);
-        if self.connection.rights.knows(self.operation, subject) {
+        self.connection.permissions.renew(self.snapshot.security.changes);
+        if self.connection.permissions.knows(self.operation, subject) {
             return true;
         }
         let Some((resource, name)) = subject.resource(self.snapshot) else { return true };
@@ -138,7 +138,7 @@ impl TopicAuthorizer<'_> {
         // If ACLs are not enforced, a denied operation is logged and then allowed, so the result must not be
         // cached.
         if is_allowed && config.enforce {
-            self.connection.rights.remember(self.operation, subject);
+            self.connection.permissions.remember(self.operation, subject);
         }
         is_allowed
     }
@@ -168,7 +168,7 @@ impl Waiting {
     /// Returns whether a new request from this client would be rejected because the node's ACLs may be stale.
     #[must_use]
     pub(crate) fn is_turned_away(&self, context: &HandlerContext) -> bool {
-        context.security.turns_away(&self.identity, self.from, clock::boottime_ms)
+        context.security.rejects(&self.identity, self.from, clock::boottime_ms)
     }
 
     /// Returns the client's current permissions, or `None` if the ACLs have not changed.
@@ -187,33 +187,33 @@ mod tests {
 
     #[test]
     fn caches_operation_and_subject_until_the_acls_change() {
-        let mut rights = TopicPermissionCache::default();
+        let mut permissions = TopicPermissionCache::default();
         let id = Subject::TopicId(Uuid::from_u128(7));
         let (name, transaction) = (Subject::TopicName("a"), Subject::TransactionalId("a"));
         for subject in [id, name, transaction] {
-            assert!(!rights.knows(Operation::Write, subject));
-            rights.remember(Operation::Write, subject);
-            assert!(rights.knows(Operation::Write, subject));
+            assert!(!permissions.knows(Operation::Write, subject));
+            permissions.remember(Operation::Write, subject);
+            assert!(permissions.knows(Operation::Write, subject));
         }
-        assert!(!rights.knows(Operation::Read, id) && !rights.knows(Operation::Read, name));
-        assert!(!rights.knows(Operation::Write, Subject::TopicName("b")));
-        assert!(!rights.knows(Operation::Write, Subject::TransactionalId("b")));
-        rights.renew(0);
+        assert!(!permissions.knows(Operation::Read, id) && !permissions.knows(Operation::Read, name));
+        assert!(!permissions.knows(Operation::Write, Subject::TopicName("b")));
+        assert!(!permissions.knows(Operation::Write, Subject::TransactionalId("b")));
+        permissions.renew(0);
         assert!(
-            rights.knows(Operation::Write, id),
+            permissions.knows(Operation::Write, id),
             "the cache must be kept while the ACL version is unchanged"
         );
-        rights.renew(1);
-        assert!([id, name, transaction].iter().all(|subject| !rights.knows(Operation::Write, *subject)));
+        permissions.renew(1);
+        assert!([id, name, transaction].iter().all(|subject| !permissions.knows(Operation::Write, *subject)));
     }
 
     #[test]
     fn cache_holds_at_most_topics_max_entries() {
-        let mut rights = TopicPermissionCache::default();
+        let mut permissions = TopicPermissionCache::default();
         for number in 0..2 * TOPICS_MAX as u128 {
-            rights.remember(Operation::Read, Subject::TopicId(Uuid::from_u128(number)));
-            rights.remember(Operation::Read, Subject::TopicName(&number.to_string()));
+            permissions.remember(Operation::Read, Subject::TopicId(Uuid::from_u128(number)));
+            permissions.remember(Operation::Read, Subject::TopicName(&number.to_string()));
         }
-        assert_eq!(rights.by_id.len() + rights.by_name.len(), TOPICS_MAX);
+        assert_eq!(permissions.by_id.len() + permissions.by_name.len(), TOPICS_MAX);
     }
 }

@@ -25,7 +25,7 @@ use chronik_net::codec::{Request, Response, StrBytes};
 use chronik_security::acl::{Operation, ResourceType};
 use kafka_protocol::ResponseError;
 
-use super::{AuthorizationResult, Judge, message, take_denied};
+use super::{AuthorizationResult, RequestAuthorizer, message, take_denied};
 use crate::security::access::Access;
 
 const DENIED: ResponseError = ResponseError::TopicAuthorizationFailed;
@@ -33,7 +33,7 @@ const DENIED: ResponseError = ResponseError::TopicAuthorizationFailed;
 /// First DeleteTopics version in which each topic can be identified by either name or id.
 const DELETE_BY_ID_FROM: i16 = 6;
 
-impl Judge<'_> {
+impl RequestAuthorizer<'_> {
     pub(super) fn list_offsets(&self, mut request: ListOffsetsRequest) -> AuthorizationResult {
         let denied =
             take_denied(&mut request.topics, |topic| self.may_topic(Operation::Describe, &topic.name));
@@ -47,10 +47,10 @@ impl Judge<'_> {
                 .with_name(topic.name.clone())
                 .with_partitions(partitions.collect())
         });
-        let refused = Response::ListOffsets(ListOffsetsResponse::default().with_topics(rows.collect()));
+        let rejected = Response::ListOffsets(ListOffsetsResponse::default().with_topics(rows.collect()));
         AuthorizationResult::in_parts(
             (request.topics.len(), Request::ListOffsets(request)),
-            (denied.len(), refused),
+            (denied.len(), rejected),
         )
     }
 
@@ -67,10 +67,10 @@ impl Judge<'_> {
                 .with_topic(topic.topic.clone())
                 .with_partitions(partitions.collect())
         });
-        let refused = OffsetForLeaderEpochResponse::default().with_topics(rows.collect());
+        let rejected = OffsetForLeaderEpochResponse::default().with_topics(rows.collect());
         AuthorizationResult::in_parts(
             (request.topics.len(), Request::OffsetForLeaderEpoch(request)),
-            (denied.len(), Response::OffsetForLeaderEpoch(refused)),
+            (denied.len(), Response::OffsetForLeaderEpoch(rejected)),
         )
     }
 
@@ -87,10 +87,10 @@ impl Judge<'_> {
                 .with_name(topic.name.clone())
                 .with_partitions(partitions.collect())
         });
-        let refused = Response::DeleteRecords(DeleteRecordsResponse::default().with_topics(rows.collect()));
+        let rejected = Response::DeleteRecords(DeleteRecordsResponse::default().with_topics(rows.collect()));
         AuthorizationResult::in_parts(
             (request.topics.len(), Request::DeleteRecords(request)),
-            (denied.len(), refused),
+            (denied.len(), rejected),
         )
     }
 
@@ -105,10 +105,10 @@ impl Judge<'_> {
             });
             TopicResponse::default().with_name(topic.name.clone()).with_partitions(partitions.collect())
         });
-        let refused = DescribeProducersResponse::default().with_topics(rows.collect());
+        let rejected = DescribeProducersResponse::default().with_topics(rows.collect());
         AuthorizationResult::in_parts(
             (request.topics.len(), Request::DescribeProducers(request)),
-            (denied.len(), Response::DescribeProducers(refused)),
+            (denied.len(), Response::DescribeProducers(rejected)),
         )
     }
 
@@ -124,10 +124,10 @@ impl Judge<'_> {
                 .with_num_partitions(-1)
                 .with_replication_factor(-1)
         });
-        let refused = Response::CreateTopics(CreateTopicsResponse::default().with_topics(rows.collect()));
+        let rejected = Response::CreateTopics(CreateTopicsResponse::default().with_topics(rows.collect()));
         AuthorizationResult::in_parts(
             (request.topics.len(), Request::CreateTopics(request)),
-            (denied.len(), refused),
+            (denied.len(), rejected),
         )
     }
 
@@ -139,10 +139,10 @@ impl Judge<'_> {
                 .with_error_code(DENIED.code())
                 .with_error_message(message(DENIED))
         });
-        let refused = CreatePartitionsResponse::default().with_results(rows.collect());
+        let rejected = CreatePartitionsResponse::default().with_results(rows.collect());
         AuthorizationResult::in_parts(
             (request.topics.len(), Request::CreatePartitions(request)),
-            (denied.len(), Response::CreatePartitions(refused)),
+            (denied.len(), Response::CreatePartitions(rejected)),
         )
     }
 
@@ -152,9 +152,9 @@ impl Judge<'_> {
         }
         let mut rows = Vec::new();
         let mut stays = |topic: &DeleteTopicState| {
-            let refused = self.refuse_deletion(topic);
-            let stays = refused.is_none();
-            rows.extend(refused);
+            let rejected = self.deletion_error(topic);
+            let stays = rejected.is_none();
+            rows.extend(rejected);
             stays
         };
         let left = match self.version >= DELETE_BY_ID_FROM {
@@ -169,13 +169,13 @@ impl Judge<'_> {
             }
         };
         let denied = rows.len();
-        let refused = Response::DeleteTopics(DeleteTopicsResponse::default().with_responses(rows));
-        AuthorizationResult::in_parts((left, Request::DeleteTopics(request)), (denied, refused))
+        let rejected = Response::DeleteTopics(DeleteTopicsResponse::default().with_responses(rows));
+        AuthorizationResult::in_parts((left, Request::DeleteTopics(request)), (denied, rejected))
     }
 
     /// Returns the error row for a topic that the client may not delete. If the client may not describe the
     /// topic either, the row reveals neither whether the name exists nor which name an id belongs to.
-    fn refuse_deletion(&self, topic: &DeleteTopicState) -> Option<DeletableTopicResult> {
+    fn deletion_error(&self, topic: &DeleteTopicState) -> Option<DeletableTopicResult> {
         let row = |name: Option<TopicName>, code: ResponseError| {
             let row = DeletableTopicResult::default().with_name(name).with_topic_id(topic.topic_id);
             Some(row.with_error_code(code.code()).with_error_message(message(code)))
@@ -194,8 +194,8 @@ impl Judge<'_> {
                 None => row(None, ResponseError::UnknownTopicId),
                 Some(name) if self.may_topic(Operation::Delete, name) => None,
                 Some(name) => {
-                    let told = sees(name).then(|| TopicName(StrBytes::from_string(name.to_owned())));
-                    row(told, DENIED)
+                    let reported = sees(name).then(|| TopicName(StrBytes::from_string(name.to_owned())));
+                    row(reported, DENIED)
                 }
             },
             // The active controller rejects an entry with both a name and an id, or neither.

@@ -11,17 +11,17 @@ use chronik_net::codec::messages::{
 use chronik_net::codec::{ErrorCode, Request, Response};
 use chronik_security::acl::{Operation, ResourceType};
 
-use super::{AuthorizationResult, Judge, take_denied};
-use crate::handlers::transactions::{MANY_FROM, refuse_partition, results};
+use super::{AuthorizationResult, RequestAuthorizer, take_denied};
+use crate::handlers::transactions::{MANY_FROM, partition_error, results};
 use crate::security::access::Access;
 
 const DENIED: ErrorCode = ErrorCode::TransactionalIdAuthorizationFailed;
 
-impl Judge<'_> {
+impl RequestAuthorizer<'_> {
     /// Authorizes InitProducerId. A request without a transactional id needs only Write on any one topic,
     /// because every idempotent producer sends this request, and Java producers are idempotent by default.
     pub(super) fn init_producer(&self, request: InitProducerIdRequest) -> AuthorizationResult {
-        let refused = match &request.transactional_id {
+        let rejected = match &request.transactional_id {
             Some(id) if !self.may_transaction(Operation::Write, id) => DENIED,
             Some(id) if request.enable_2_pc && !self.may_transaction(Operation::TwoPhaseCommit, id) => DENIED,
             Some(_) => return AuthorizationResult::Allowed(Request::InitProducerId(request)),
@@ -34,10 +34,10 @@ impl Judge<'_> {
             None => ErrorCode::ClusterAuthorizationFailed,
         };
         let response = InitProducerIdResponse::default()
-            .with_error_code(refused.code())
+            .with_error_code(rejected.code())
             .with_producer_id(ProducerId(-1))
             .with_producer_epoch(-1);
-        AuthorizationResult::Refused(Some(Response::InitProducerId(response)))
+        AuthorizationResult::Denied(Some(Response::InitProducerId(response)))
     }
 
     /// Authorizes AddPartitionsToTxn, which is atomic: if any topic is denied, the other valid partitions get
@@ -58,31 +58,31 @@ impl Judge<'_> {
             }
             results(topics, |_, topic, partition| match denied.contains(topic) {
                 true => ErrorCode::TopicAuthorizationFailed,
-                false => refuse_partition(self.snapshot, self.version, topic, partition)
+                false => partition_error(self.snapshot, self.version, topic, partition)
                     .unwrap_or(ErrorCode::OperationNotAttempted),
             })
         };
         let response = AddPartitionsToTxnResponse::default().with_results_by_topic_v3_and_below(rows);
-        AuthorizationResult::Refused(Some(Response::AddPartitionsToTxn(response)))
+        AuthorizationResult::Denied(Some(Response::AddPartitionsToTxn(response)))
     }
 
     pub(super) fn add_offsets(&self, request: AddOffsetsToTxnRequest) -> AuthorizationResult {
-        let refused = if !self.may_transaction(Operation::Write, &request.transactional_id) {
+        let rejected = if !self.may_transaction(Operation::Write, &request.transactional_id) {
             DENIED
         } else if !self.may_group(Operation::Read, &request.group_id) {
             ErrorCode::GroupAuthorizationFailed
         } else {
             return AuthorizationResult::Allowed(Request::AddOffsetsToTxn(request));
         };
-        let response = AddOffsetsToTxnResponse::default().with_error_code(refused.code());
-        AuthorizationResult::Refused(Some(Response::AddOffsetsToTxn(response)))
+        let response = AddOffsetsToTxnResponse::default().with_error_code(rejected.code());
+        AuthorizationResult::Denied(Some(Response::AddOffsetsToTxn(response)))
     }
 
     pub(super) fn end_transaction(&self, request: EndTxnRequest) -> AuthorizationResult {
         if self.may_transaction(Operation::Write, &request.transactional_id) {
             return AuthorizationResult::Allowed(Request::EndTxn(request));
         }
-        AuthorizationResult::Refused(Some(Response::EndTxn(
+        AuthorizationResult::Denied(Some(Response::EndTxn(
             EndTxnResponse::default().with_error_code(DENIED.code()),
         )))
     }
@@ -96,10 +96,10 @@ impl Judge<'_> {
         let count = denied.len();
         let row = |id| TransactionState::default().with_transactional_id(id).with_error_code(DENIED.code());
         let rows = denied.into_iter().map(row).collect();
-        let refused = DescribeTransactionsResponse::default().with_transaction_states(rows);
+        let rejected = DescribeTransactionsResponse::default().with_transaction_states(rows);
         AuthorizationResult::in_parts(
             (request.transactional_ids.len(), Request::DescribeTransactions(request)),
-            (count, Response::DescribeTransactions(refused)),
+            (count, Response::DescribeTransactions(rejected)),
         )
     }
 }

@@ -35,13 +35,13 @@ const ITEMS_PER_LINE_MAX: usize = 50;
 const MIRROR_CHANGE_BYTES_MAX: usize = 4_096;
 
 /// A change that a client has requested.
-pub(crate) struct Asked {
+pub(crate) struct RequestedChange {
     who: Principal,
     from: IpAddr,
     request: Request,
 }
 
-impl Asked {
+impl RequestedChange {
     /// Captures what is needed to log the changes of a request. Returns `None` if the request makes no
     /// audited change.
     #[must_use]
@@ -55,8 +55,8 @@ impl Asked {
     }
 
     /// Writes the changes that took effect to the audit log.
-    pub(crate) fn tell(&self, audit: &Audit, answer: &Response) {
-        let (what, things) = done(&self.request, answer);
+    pub(crate) fn audit(&self, audit: &Audit, response: &Response) {
+        let (what, things) = done(&self.request, response);
         for things in things.chunks(ITEMS_PER_LINE_MAX) {
             audit.changed(&self.who, self.from, &format_args!("{what}: {}", things.join(", ")));
         }
@@ -90,119 +90,119 @@ fn is_change(request: &Request) -> bool {
 }
 
 /// Returns the action and the items that it was applied to.
-fn done(request: &Request, answer: &Response) -> (&'static str, Vec<String>) {
-    match (request, answer) {
-        (_, Response::CreateTopics(answer)) => {
-            let rows = answer.topics.iter().map(|row| (row.error_code, quoted(&row.name)));
-            ("topics created", made(rows))
+fn done(request: &Request, response: &Response) -> (&'static str, Vec<String>) {
+    match (request, response) {
+        (_, Response::CreateTopics(response)) => {
+            let rows = response.topics.iter().map(|row| (row.error_code, quoted(&row.name)));
+            ("topics created", applied(rows))
         }
-        (_, Response::DeleteTopics(answer)) => {
+        (_, Response::DeleteTopics(response)) => {
             let name = |name: &Option<TopicName>| name.as_ref().map_or_else(String::new, |name| quoted(name));
-            let rows = answer.responses.iter().map(|row| (row.error_code, name(&row.name)));
-            ("topics deleted", made(rows))
+            let rows = response.responses.iter().map(|row| (row.error_code, name(&row.name)));
+            ("topics deleted", applied(rows))
         }
-        (_, Response::CreatePartitions(answer)) => {
-            let rows = answer.results.iter().map(|row| (row.error_code, quoted(&row.name)));
-            ("partitions added to topics", made(rows))
+        (_, Response::CreatePartitions(response)) => {
+            let rows = response.results.iter().map(|row| (row.error_code, quoted(&row.name)));
+            ("partitions added to topics", applied(rows))
         }
-        (_, Response::AlterPartitionReassignments(answer)) => {
-            let rows = answer.responses.iter().flat_map(|topic| {
+        (_, Response::AlterPartitionReassignments(response)) => {
+            let rows = response.responses.iter().flat_map(|topic| {
                 let partitions = topic.partitions.iter();
                 partitions
                     .map(|row| (row.error_code, format!("{} {}", quoted(&topic.name), row.partition_index)))
             });
-            ("partitions reassigned", made(rows.filter(|_| answer.error_code == 0)))
+            ("partitions reassigned", applied(rows.filter(|_| response.error_code == 0)))
         }
-        (Request::AlterConfigs(request), Response::AlterConfigs(answer)) => {
-            let rows = request.resources.iter().zip(&answer.responses).map(|(resource, row)| {
+        (Request::AlterConfigs(request), Response::AlterConfigs(response)) => {
+            let rows = request.resources.iter().zip(&response.responses).map(|(resource, row)| {
                 let names = resource.configs.iter().map(|config| &*config.name);
                 (row.error_code, configs(resource.resource_type, &resource.resource_name, names))
             });
-            ("configs replaced", made(rows))
+            ("configs replaced", applied(rows))
         }
-        (Request::IncrementalAlterConfigs(request), Response::IncrementalAlterConfigs(answer)) => {
-            let rows = request.resources.iter().zip(&answer.responses).map(|(resource, row)| {
+        (Request::IncrementalAlterConfigs(request), Response::IncrementalAlterConfigs(response)) => {
+            let rows = request.resources.iter().zip(&response.responses).map(|(resource, row)| {
                 let names = resource.configs.iter().map(|config| &*config.name);
                 (row.error_code, configs(resource.resource_type, &resource.resource_name, names))
             });
-            ("configs changed", made(rows))
+            ("configs changed", applied(rows))
         }
-        _ => security_changes(request, answer),
+        _ => security_changes(request, response),
     }
 }
 
-fn security_changes(request: &Request, answer: &Response) -> (&'static str, Vec<String>) {
-    match (request, answer) {
-        (Request::CreateAcls(request), Response::CreateAcls(answer)) => {
-            let rows = request.creations.iter().zip(&answer.results);
-            ("ACLs created", made(rows.map(|(creation, row)| (row.error_code, acl(creation)))))
+fn security_changes(request: &Request, response: &Response) -> (&'static str, Vec<String>) {
+    match (request, response) {
+        (Request::CreateAcls(request), Response::CreateAcls(response)) => {
+            let rows = request.creations.iter().zip(&response.results);
+            ("ACLs created", applied(rows.map(|(creation, row)| (row.error_code, acl(creation)))))
         }
-        (_, Response::DeleteAcls(answer)) => {
-            let rows = answer.filter_results.iter().flat_map(|filter| &filter.matching_acls);
-            ("ACLs deleted", made(rows.map(|row| (row.error_code, acl(&as_creation(row))))))
+        (_, Response::DeleteAcls(response)) => {
+            let rows = response.filter_results.iter().flat_map(|filter| &filter.matching_acls);
+            ("ACLs deleted", applied(rows.map(|row| (row.error_code, acl(&as_creation(row))))))
         }
-        (Request::AlterUserScramCredentials(request), Response::AlterUserScramCredentials(answer)) => {
-            ("passwords changed", passwords(request, answer))
+        (Request::AlterUserScramCredentials(request), Response::AlterUserScramCredentials(response)) => {
+            ("passwords changed", passwords(request, response))
         }
-        (Request::AlterClientQuotas(request), Response::AlterClientQuotas(answer)) => {
-            let codes = answer.entries.iter().map(|row| row.error_code);
-            ("quotas changed", made(codes.zip(quotas(request))))
+        (Request::AlterClientQuotas(request), Response::AlterClientQuotas(response)) => {
+            let codes = response.entries.iter().map(|row| row.error_code);
+            ("quotas changed", applied(codes.zip(quotas(request))))
         }
-        _ => membership_changes(request, answer),
+        _ => membership_changes(request, response),
     }
 }
 
-fn membership_changes(request: &Request, answer: &Response) -> (&'static str, Vec<String>) {
-    let one = |code, what: String| made([(code, what)].into_iter());
-    match (request, answer) {
-        (Request::UnregisterBroker(request), Response::UnregisterBroker(answer)) => {
-            ("broker removed", one(answer.error_code, request.broker_id.0.to_string()))
+fn membership_changes(request: &Request, response: &Response) -> (&'static str, Vec<String>) {
+    let one = |code, what: String| applied([(code, what)].into_iter());
+    match (request, response) {
+        (Request::UnregisterBroker(request), Response::UnregisterBroker(response)) => {
+            ("broker removed", one(response.error_code, request.broker_id.0.to_string()))
         }
-        (Request::AddRaftVoter(request), Response::AddRaftVoter(answer)) => {
-            ("voter added", one(answer.error_code, request.voter_id.to_string()))
+        (Request::AddRaftVoter(request), Response::AddRaftVoter(response)) => {
+            ("voter added", one(response.error_code, request.voter_id.to_string()))
         }
-        (Request::RemoveRaftVoter(request), Response::RemoveRaftVoter(answer)) => {
-            ("voter removed", one(answer.error_code, request.voter_id.to_string()))
+        (Request::RemoveRaftVoter(request), Response::RemoveRaftVoter(response)) => {
+            ("voter removed", one(response.error_code, request.voter_id.to_string()))
         }
-        (Request::UpdateFeatures(request), Response::UpdateFeatures(answer))
+        (Request::UpdateFeatures(request), Response::UpdateFeatures(response))
             if request.unknown_tagged_fields.contains_key(&tags::RESTORE) =>
         {
             (
                 "metadata restored",
-                made([(answer.error_code, "a step of cluster restore".to_owned())].into_iter()),
+                applied([(response.error_code, "a step of cluster restore".to_owned())].into_iter()),
             )
         }
-        (Request::UpdateFeatures(request), Response::UpdateFeatures(answer))
+        (Request::UpdateFeatures(request), Response::UpdateFeatures(response))
             if let Some(json) = request.unknown_tagged_fields.get(&tags::MIRROR) =>
         {
             let change = String::from_utf8_lossy(&json[..json.len().min(MIRROR_CHANGE_BYTES_MAX)]);
             (
                 "mirrors changed",
-                one(answer.error_code, chronik_text::terminal::printable(&change).into_owned()),
+                one(response.error_code, chronik_text::terminal::printable(&change).into_owned()),
             )
         }
-        (Request::UpdateFeatures(request), Response::UpdateFeatures(answer)) => {
+        (Request::UpdateFeatures(request), Response::UpdateFeatures(response)) => {
             let updates = request.feature_updates.iter();
             let rows = updates.map(|one| {
-                (answer.error_code, format!("{} {}", quoted(&one.feature), one.max_version_level))
+                (response.error_code, format!("{} {}", quoted(&one.feature), one.max_version_level))
             });
-            ("features changed", made(rows))
+            ("features changed", applied(rows))
         }
         _ => ("", Vec::new()),
     }
 }
 
 /// Takes items with their error codes and returns the items whose change took effect.
-fn made(rows: impl Iterator<Item = (i16, String)>) -> Vec<String> {
+fn applied(rows: impl Iterator<Item = (i16, String)>) -> Vec<String> {
     const LATE: i16 = 7;
     debug_assert_eq!(LATE, ResponseError::RequestTimedOut.code());
-    let told = rows.filter_map(|(code, what)| match code {
+    let reported = rows.filter_map(|(code, what)| match code {
         0 => Some(what),
         // The change is applied despite the timeout.
         LATE => Some(format!("{what} (still pending when the response was sent)")),
         _ => None,
     });
-    told.collect()
+    reported.collect()
 }
 
 fn quoted(name: &str) -> String {
@@ -223,7 +223,7 @@ fn configs<'a>(kind: i8, resource: &str, names: impl Iterator<Item = &'a str>) -
 /// Formats an ACL without quoting it. An accepted ACL has been validated, so its text cannot be mistaken for
 /// another log line.
 fn acl(creation: &AclCreation) -> String {
-    binding(creation).map_or_else(|why| why, |binding| binding.to_string())
+    binding(creation).map_or_else(|reason| reason, |binding| binding.to_string())
 }
 
 fn as_creation(row: &DeleteAclsMatchingAcl) -> AclCreation {
@@ -239,16 +239,17 @@ fn as_creation(row: &DeleteAclsMatchingAcl) -> AclCreation {
 
 fn passwords(
     request: &AlterUserScramCredentialsRequest,
-    answer: &AlterUserScramCredentialsResponse,
+    response: &AlterUserScramCredentialsResponse,
 ) -> Vec<String> {
-    let codes: BTreeMap<&str, i16> = answer.results.iter().map(|row| (&*row.user, row.error_code)).collect();
+    let codes: BTreeMap<&str, i16> =
+        response.results.iter().map(|row| (&*row.user, row.error_code)).collect();
     let row = |user: &str, mechanism: i8, what: &str| {
         let known = Mechanism::ALL.into_iter().find(|known| known.code() == Some(mechanism));
         codes.get(user).map(|code| (*code, format!("{user:?} {} {what}", known.map_or("", Mechanism::name))))
     };
     let deleted = request.deletions.iter().filter_map(|one| row(&one.name, one.mechanism, "deleted"));
     let set = request.upsertions.iter().filter_map(|one| row(&one.name, one.mechanism, "set"));
-    made(deleted.chain(set))
+    applied(deleted.chain(set))
 }
 
 fn quotas(request: &AlterClientQuotasRequest) -> impl Iterator<Item = String> {
@@ -294,10 +295,10 @@ mod tests {
         let row = |name, code| {
             CreatableTopicResult::default().with_name(TopicName(text(name))).with_error_code(code)
         };
-        let answer =
+        let response =
             CreateTopicsResponse::default().with_topics(vec![row("a", 0), row("b", 36), row("c", 7)]);
         let request = Request::CreateTopics(CreateTopicsRequest::default());
-        let (what, things) = done(&request, &Response::CreateTopics(answer));
+        let (what, things) = done(&request, &Response::CreateTopics(response));
         assert_eq!(what, "topics created");
         assert_eq!(things, [r#""a""#, r#""c" (still pending when the response was sent)"#]);
         assert!(is_change(&request));
@@ -310,11 +311,11 @@ mod tests {
             AlterableConfig::default().with_name(text("x.password")).with_value(Some(text("secret")));
         let resource = AlterConfigsResource::default().with_resource_type(4).with_configs(vec![config]);
         let request = IncrementalAlterConfigsRequest::default().with_resources(vec![resource]);
-        let answer = IncrementalAlterConfigsResponse::default()
+        let response = IncrementalAlterConfigsResponse::default()
             .with_responses(vec![AlterConfigsResourceResponse::default()]);
-        let told =
-            done(&Request::IncrementalAlterConfigs(request), &Response::IncrementalAlterConfigs(answer));
-        assert_eq!(told, ("configs changed", vec![r#"all brokers ("x.password")"#.to_owned()]));
+        let reported =
+            done(&Request::IncrementalAlterConfigs(request), &Response::IncrementalAlterConfigs(response));
+        assert_eq!(reported, ("configs changed", vec![r#"all brokers ("x.password")"#.to_owned()]));
 
         let set = |user| {
             ScramCredentialUpsertion::default()
@@ -326,11 +327,13 @@ mod tests {
         let row = |user, code| {
             AlterUserScramCredentialsResult::default().with_user(text(user)).with_error_code(code)
         };
-        let answer =
+        let response =
             AlterUserScramCredentialsResponse::default().with_results(vec![row("a\n", 0), row("b", 93)]);
-        let told =
-            done(&Request::AlterUserScramCredentials(request), &Response::AlterUserScramCredentials(answer));
-        assert_eq!(told, ("passwords changed", vec![r#""a\n" SCRAM-SHA-512 set"#.to_owned()]));
+        let reported = done(
+            &Request::AlterUserScramCredentials(request),
+            &Response::AlterUserScramCredentials(response),
+        );
+        assert_eq!(reported, ("passwords changed", vec![r#""a\n" SCRAM-SHA-512 set"#.to_owned()]));
     }
 
     #[test]
@@ -343,8 +346,8 @@ mod tests {
             .with_ops(vec![OpData::default().with_key(text("rate")).with_value(1.5)]);
         let request =
             Request::AlterClientQuotas(AlterClientQuotasRequest::default().with_entries(vec![entry]));
-        let answer = AlterClientQuotasResponse::default().with_entries(vec![AlteredEntry::default()]);
-        let told = done(&request, &Response::AlterClientQuotas(answer));
-        assert_eq!(told.1, [r#"user "a" client-id <default> (rate=1.5)"#]);
+        let response = AlterClientQuotasResponse::default().with_entries(vec![AlteredEntry::default()]);
+        let reported = done(&request, &Response::AlterClientQuotas(response));
+        assert_eq!(reported.1, [r#"user "a" client-id <default> (rate=1.5)"#]);
     }
 }

@@ -34,12 +34,12 @@ pub(crate) fn list_config_resources(
             RESOURCE_TOPIC,
         ],
     };
-    let asked: BTreeSet<i8> = request.resource_types.iter().copied().collect();
-    if asked.iter().any(|kind| !known.contains(kind)) {
+    let requested: BTreeSet<i8> = request.resource_types.iter().copied().collect();
+    if requested.iter().any(|kind| !known.contains(kind)) {
         return ListConfigResourcesResponse::default()
             .with_error_code(ResponseError::UnsupportedVersion.code());
     }
-    let wanted = known.iter().filter(|kind| asked.is_empty() || asked.contains(kind));
+    let wanted = known.iter().filter(|kind| requested.is_empty() || requested.contains(kind));
     let resources = wanted.flat_map(|kind| {
         let row = |name| ConfigResource::default().with_resource_name(name).with_resource_type(*kind);
         names(snapshot, *kind, listener).into_iter().map(row)

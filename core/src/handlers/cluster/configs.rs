@@ -64,7 +64,7 @@ fn describe(
     request: &DescribeConfigsRequest,
     resource: &DescribeConfigsResource,
 ) -> Described {
-    let wanted = Wanted {
+    let wanted = Selection {
         keys: resource.configuration_keys.as_ref().filter(|keys| !keys.is_empty()),
         synonyms: request.include_synonyms,
         documentation: request.include_documentation,
@@ -107,13 +107,13 @@ fn describe(
     }
 }
 
-struct Wanted<'a> {
+struct Selection<'a> {
     keys: Option<&'a Vec<StrBytes>>,
     synonyms: bool,
     documentation: bool,
 }
 
-impl Wanted<'_> {
+impl Selection<'_> {
     fn includes(&self, name: &str) -> bool {
         self.keys.is_none_or(|keys| keys.iter().any(|key| &**key == name))
     }

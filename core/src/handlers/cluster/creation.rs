@@ -19,10 +19,10 @@ use chronik_net::codec::messages::{CreateTopicsRequest, CreateTopicsResponse};
 use chronik_net::rt::clock;
 use kafka_protocol::ResponseError;
 
-use super::metadata_changes::ask;
+use super::metadata_changes::send;
 use crate::config::broker::BrokerConfig;
 use crate::handlers::context::HandlerContext;
-use crate::handlers::meter::Meter;
+use crate::handlers::meter::QuotaMeter;
 use crate::metadata::controller::topics::partitions_of;
 use crate::metadata::controller::{REQUEST_CONFIG_BYTES_MAX, REQUEST_PARTITIONS_MAX};
 use crate::shard::controller::{ControllerReply, ControllerRequest};
@@ -39,7 +39,7 @@ pub(crate) async fn create_topics(
     context: &Rc<HandlerContext>,
     request: CreateTopicsRequest,
     version: i16,
-    meter: &Meter,
+    meter: &QuotaMeter,
 ) -> CreateTopicsResponse {
     let timeout_ms = u32::try_from(request.timeout_ms).unwrap_or(0);
     let deadline_ms = clock::monotonic_ms() + u64::from(timeout_ms);
@@ -47,12 +47,12 @@ pub(crate) async fn create_topics(
     let mut response = CreateTopicsResponse::default();
     for piece in pieces {
         // If no time is left, the chunk is rejected and none of its topics are created.
-        let asked = ControllerRequest::CreateTopics(piece.clone());
-        let asked = meter.limited(asked, version >= QUOTA_EXCEEDED_FROM);
-        match ask(context, asked, left_until(deadline_ms)).await {
-            ControllerReply::CreateTopics(made) => {
-                response.throttle_time_ms = response.throttle_time_ms.max(made.throttle_time_ms);
-                response.topics.extend(made.topics);
+        let requested = ControllerRequest::CreateTopics(piece.clone());
+        let requested = meter.limited(requested, version >= QUOTA_EXCEEDED_FROM);
+        match send(context, requested, left_until(deadline_ms)).await {
+            ControllerReply::CreateTopics(created) => {
+                response.throttle_time_ms = response.throttle_time_ms.max(created.throttle_time_ms);
+                response.topics.extend(created.topics);
             }
             ControllerReply::Refused(code, _) => response.topics.extend(failed(&piece, code)),
             _ => response.topics.extend(failed(&piece, ResponseError::NotController)),
@@ -78,7 +78,7 @@ pub(crate) async fn auto_create(
             break;
         }
         if let ControllerReply::AutoCreate(rows) =
-            ask(context, ControllerRequest::AutoCreate(piece.to_vec()), left_ms).await
+            send(context, ControllerRequest::AutoCreate(piece.to_vec()), left_ms).await
         {
             failed.extend(rows);
         }
@@ -120,17 +120,17 @@ fn pieces(mut request: CreateTopicsRequest, config: &BrokerConfig) -> Vec<Create
     let (singles, repeated): (Vec<_>, Vec<_>) =
         topics.into_iter().partition(|topic| counts[&topic.name] == 1);
     let mut cut: Vec<Vec<CreatableTopic>> = Vec::new();
-    let mut room = 0;
+    let mut capacity = 0;
     for topic in singles {
         let needed = partitions(&topic).max(1);
-        match cut.last_mut().filter(|_| needed <= room) {
+        match cut.last_mut().filter(|_| needed <= capacity) {
             Some(piece) => piece.push(topic),
             None => {
-                room = CHUNK_PARTITIONS_MAX;
+                capacity = CHUNK_PARTITIONS_MAX;
                 cut.push(vec![topic]);
             }
         }
-        room = room.saturating_sub(needed);
+        capacity = capacity.saturating_sub(needed);
     }
     cut.extend((!repeated.is_empty()).then_some(repeated));
     cut.into_iter().map(|topics| request.clone().with_topics(topics)).collect()

@@ -145,10 +145,17 @@ impl TopicRow {
     }
 
     /// Returns the partitions in index order.
-    pub fn partitions<'a>(&'a self, answer: &'a MetadataAnswer) -> impl Iterator<Item = PartitionRow> + 'a {
+    pub fn partitions<'a>(&'a self, response: &'a MetadataAnswer) -> impl Iterator<Item = PartitionRow> + 'a {
         let views = self.view.iter().flat_map(|view| (0i32..).zip(&view.partitions));
         views.map(|(number, view)| {
-            PartitionRow::new(&answer.snapshot, &answer.listener, answer.version, number, view, &answer.lost)
+            PartitionRow::new(
+                &response.snapshot,
+                &response.listener,
+                response.version,
+                number,
+                view,
+                &response.lost,
+            )
         })
     }
 }
@@ -260,7 +267,7 @@ fn named_row(
     // v10 and v11 have the field but must not be used to ask by id (KAFKA-13012).
     if query.version < 12 && (!key.id.is_nil() || key.name.is_none()) {
         // Before v12, the name in the response cannot be null.
-        return refused_row(Some(key.name.unwrap_or_default()), key.id, ResponseError::InvalidRequest);
+        return error_row(Some(key.name.unwrap_or_default()), key.id, ResponseError::InvalidRequest);
     }
     match key.name {
         Some(name) if key.id.is_nil() => row_by_name(snapshot, query, name, to_create),
@@ -272,9 +279,9 @@ fn named_row(
 /// confirms that the id exists. This is safe because an id does not reveal the topic's name.
 fn row_by_id(snapshot: &Snapshot, query: &MetadataQuery<'_>, id: Uuid) -> TopicRow {
     match snapshot.topic_by_id(&id) {
-        None => refused_row(None, id, ResponseError::UnknownTopicId),
+        None => error_row(None, id, ResponseError::UnknownTopicId),
         Some(view) if !query.may_describe(&view.name) => {
-            refused_row(None, id, ResponseError::TopicAuthorizationFailed)
+            error_row(None, id, ResponseError::TopicAuthorizationFailed)
         }
         Some(view) => known_row(view, query),
     }
@@ -286,9 +293,9 @@ fn row_by_name(
     name: &str,
     to_create: &mut Vec<String>,
 ) -> TopicRow {
-    let refused = |code| refused_row(Some(name), Uuid::nil(), code);
+    let rejected = |code| error_row(Some(name), Uuid::nil(), code);
     if !query.may_describe(name) {
-        return refused(ResponseError::TopicAuthorizationFailed);
+        return rejected(ResponseError::TopicAuthorizationFailed);
     }
     if let Some(view) = snapshot.topic(name) {
         return known_row(view, query);
@@ -298,7 +305,7 @@ fn row_by_name(
     if is_wanted && !may_create() {
         return TopicRow {
             is_internal: is_internal(name),
-            ..refused(ResponseError::TopicAuthorizationFailed)
+            ..rejected(ResponseError::TopicAuthorizationFailed)
         };
     }
     let error = match check_topic_name(name) {
@@ -313,12 +320,12 @@ fn row_by_name(
     TopicRow {
         is_internal: is_internal(name),
         authorized_operations: query.topic_operations(name),
-        ..refused(error)
+        ..rejected(error)
     }
 }
 
 /// Builds a row that contains only the error.
-fn refused_row(name: Option<&str>, id: Uuid, code: ResponseError) -> TopicRow {
+fn error_row(name: Option<&str>, id: Uuid, code: ResponseError) -> TopicRow {
     TopicRow {
         error_code: code.code(),
         name: name.map(Arc::from),

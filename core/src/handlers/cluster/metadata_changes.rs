@@ -30,7 +30,7 @@ use crate::handlers::cluster;
 use crate::handlers::context::HandlerContext;
 use crate::handlers::data::log_dirs;
 use crate::handlers::groups::find_coordinator;
-use crate::handlers::meter::Meter;
+use crate::handlers::meter::QuotaMeter;
 use crate::metadata::controller::AdminResponse;
 use crate::metadata::names::CLUSTER_METADATA;
 use crate::security::access::Access;
@@ -57,14 +57,14 @@ pub async fn answer(
     header: &RequestHeader,
     listener: &str,
     access: &Access,
-    meter: &Meter,
+    meter: &QuotaMeter,
     request: Request,
 ) -> Option<Response> {
     let version = header.api_version;
     let snapshot = context.router.snapshot();
     Some(match request {
         Request::Metadata(request) => {
-            return answer_metadata(&context, header, listener, access, request).await;
+            return respond_with_metadata(&context, header, listener, access, request).await;
         }
         Request::FindCoordinator(request) => find(&context, request, version, listener).await,
         Request::DescribeCluster(request) => {
@@ -105,7 +105,7 @@ pub async fn answer(
 async fn change(
     context: &Rc<HandlerContext>,
     version: i16,
-    meter: &Meter,
+    meter: &QuotaMeter,
     request: Request,
 ) -> Option<Response> {
     let timeout = |timeout_ms: i32| u32::try_from(timeout_ms).unwrap_or(0);
@@ -116,32 +116,32 @@ async fn change(
         }
         Request::DeleteTopics(request) => {
             let timeout_ms = timeout(request.timeout_ms);
-            let asked = ControllerRequest::DeleteTopics(request.clone(), version);
-            let asked = meter.limited(asked, version >= DELETION_QUOTA_FROM);
-            (asked, Request::DeleteTopics(request), timeout_ms)
+            let requested = ControllerRequest::DeleteTopics(request.clone(), version);
+            let requested = meter.limited(requested, version >= DELETION_QUOTA_FROM);
+            (requested, Request::DeleteTopics(request), timeout_ms)
         }
         Request::CreatePartitions(request) => {
             let timeout_ms = timeout(request.timeout_ms);
-            let asked = ControllerRequest::CreatePartitions(request.clone());
-            let asked = meter.limited(asked, version >= PARTITIONS_QUOTA_FROM);
-            (asked, Request::CreatePartitions(request), timeout_ms)
+            let requested = ControllerRequest::CreatePartitions(request.clone());
+            let requested = meter.limited(requested, version >= PARTITIONS_QUOTA_FROM);
+            (requested, Request::CreatePartitions(request), timeout_ms)
         }
         Request::AlterConfigs(request) => {
             (ControllerRequest::AlterConfigs(request.clone()), Request::AlterConfigs(request), ALTER_MS)
         }
         Request::IncrementalAlterConfigs(request) => {
-            let asked = ControllerRequest::IncrementalAlterConfigs(request.clone());
-            (asked, Request::IncrementalAlterConfigs(request), ALTER_MS)
+            let requested = ControllerRequest::IncrementalAlterConfigs(request.clone());
+            (requested, Request::IncrementalAlterConfigs(request), ALTER_MS)
         }
         request => return change_cluster(context, version, request).await,
     };
-    Some(match ask(context, request, timeout_ms).await {
+    Some(match send(context, request, timeout_ms).await {
         ControllerReply::DeleteTopics(response) => Response::DeleteTopics(response),
         ControllerReply::CreatePartitions(response) => Response::CreatePartitions(response),
         ControllerReply::AlterConfigs(response) => Response::AlterConfigs(response),
         ControllerReply::IncrementalAlterConfigs(response) => Response::IncrementalAlterConfigs(response),
-        ControllerReply::Refused(code, _) => refused(&original, code)?,
-        _ => refused(&original, ResponseError::NotController)?,
+        ControllerReply::Refused(code, _) => rejected(&original, code)?,
+        _ => rejected(&original, ResponseError::NotController)?,
     })
 }
 
@@ -149,7 +149,7 @@ async fn change(
 /// of these responses has a top-level error.
 async fn change_cluster(context: &Rc<HandlerContext>, version: i16, request: Request) -> Option<Response> {
     let timeout = |timeout_ms: i32| u32::try_from(timeout_ms).unwrap_or(0);
-    let (asked, timeout_ms) = match request.clone() {
+    let (requested, timeout_ms) = match request.clone() {
         Request::AlterPartitionReassignments(request) => {
             let timeout_ms = timeout(request.timeout_ms);
             (ControllerRequest::Reassign(request), timeout_ms)
@@ -167,7 +167,7 @@ async fn change_cluster(context: &Rc<HandlerContext>, version: i16, request: Req
         Request::DescribeQuorum(request) => (ControllerRequest::DescribeQuorum(request), QUORUM_MS),
         _ => return None,
     };
-    let response = match ask(context, asked, timeout_ms).await {
+    let response = match send(context, requested, timeout_ms).await {
         ControllerReply::Reassign(response) => Response::AlterPartitionReassignments(response),
         ControllerReply::UnregisterBroker(response) => Response::UnregisterBroker(response),
         ControllerReply::UpdateFeatures(response) => Response::UpdateFeatures(response),
@@ -176,14 +176,14 @@ async fn change_cluster(context: &Rc<HandlerContext>, version: i16, request: Req
         ControllerReply::DescribeQuorum(response) => {
             Response::DescribeQuorum(quorum::for_version(response, version))
         }
-        ControllerReply::Refused(code, _) => refused_whole(context, &request, code)?,
-        _ => refused_whole(context, &request, ResponseError::NotController)?,
+        ControllerReply::Refused(code, _) => top_level_error(context, &request, code)?,
+        _ => top_level_error(context, &request, ResponseError::NotController)?,
     };
     Some(response)
 }
 
 /// Builds the response for an API with a top-level error when no active controller handled the request.
-fn refused_whole(context: &Rc<HandlerContext>, request: &Request, code: ResponseError) -> Option<Response> {
+fn top_level_error(context: &Rc<HandlerContext>, request: &Request, code: ResponseError) -> Option<Response> {
     Some(match request {
         Request::AlterPartitionReassignments(request) => {
             let factor = request.allow_replication_factor_change;
@@ -213,13 +213,13 @@ fn failed<R: AdminResponse>(mut response: R, code: ResponseError) -> R {
     response
 }
 
-pub(crate) async fn ask(
+pub(crate) async fn send(
     context: &Rc<HandlerContext>,
     request: ControllerRequest,
     timeout_ms: u32,
 ) -> ControllerReply {
-    let question = Question::Controller { request: Box::new(request), timeout_ms };
-    match context.router.ask(ShardId(0), question).1.await {
+    let query = Question::Controller { request: Box::new(request), timeout_ms };
+    match context.router.request(ShardId(0), query).1.await {
         Some(Reply::Controller(reply)) => *reply,
         _ => ControllerReply::NotController,
     }
@@ -230,7 +230,7 @@ pub(crate) async fn ask(
 /// short timeout, and the client sees this node's current state.
 pub(crate) async fn catch_up(context: &Rc<HandlerContext>) {
     const CATCH_UP_MS: u32 = 2_000;
-    ask(context, ControllerRequest::CATCH_UP, CATCH_UP_MS).await;
+    send(context, ControllerRequest::CATCH_UP, CATCH_UP_MS).await;
 }
 
 /// Handles UnregisterController. A node has no registration as a controller besides its membership in the
@@ -244,7 +244,7 @@ pub(crate) async fn unregister_controller(
         .with_partitions(vec![Default::default()]);
     let describe =
         ControllerRequest::DescribeQuorum(DescribeQuorumRequest::default().with_topics(vec![topic]));
-    let quorum = match ask(context, describe, ALTER_MS).await {
+    let quorum = match send(context, describe, ALTER_MS).await {
         ControllerReply::DescribeQuorum(response) => {
             response.topics.into_iter().flat_map(|one| one.partitions).next()
         }
@@ -258,13 +258,13 @@ pub(crate) async fn unregister_controller(
             Some("Controller cannot unregister itself while it is active.".to_owned()),
         ),
         Some(quorum) if quorum.current_voters.iter().any(|voter| voter.replica_id == id) => {
-            let why = format!("Controller {} is a voter. Remove it from the metadata quorum first.", id.0);
-            (ErrorCode::InvalidRequest, Some(why))
+            let reason = format!("Controller {} is a voter. Remove it from the metadata quorum first.", id.0);
+            (ErrorCode::InvalidRequest, Some(reason))
         }
         Some(_) if context.router.snapshot().brokers.contains_key(&NodeId(id.0)) => (ErrorCode::None, None),
         Some(_) => {
-            let why = format!("Controller ID {} is not currently registered.", id.0);
-            (ErrorCode::ControllerIdNotRegistered, Some(why))
+            let reason = format!("Controller ID {} is not currently registered.", id.0);
+            (ErrorCode::ControllerIdNotRegistered, Some(reason))
         }
     };
     let response = UnregisterBrokerResponse::default().with_error_code(code.code());
@@ -272,7 +272,7 @@ pub(crate) async fn unregister_controller(
 }
 
 /// Builds a response in which every entry of the request has the given error.
-fn refused(request: &Request, code: ResponseError) -> Option<Response> {
+fn rejected(request: &Request, code: ResponseError) -> Option<Response> {
     let code = code.code();
     Some(match request {
         Request::DeleteTopics(request) => {
@@ -327,14 +327,14 @@ async fn find(
         let snapshot = context.router.snapshot();
         find_coordinator::find_coordinator(&snapshot, &request, version, listener, &lost)
     };
-    let answer = find();
-    let Some(topic) = answer.needs_topic else { return Response::FindCoordinator(answer.response) };
-    let make = ControllerRequest::AutoCreate(vec![topic.to_owned()]);
-    ask(context, make, AUTO_CREATE_MS).await;
+    let response = find();
+    let Some(topic) = response.needs_topic else { return Response::FindCoordinator(response.response) };
+    let create = ControllerRequest::AutoCreate(vec![topic.to_owned()]);
+    send(context, create, AUTO_CREATE_MS).await;
     Response::FindCoordinator(find().response)
 }
 
-async fn answer_metadata(
+async fn respond_with_metadata(
     context: &Rc<HandlerContext>,
     header: &RequestHeader,
     listener: &str,
@@ -354,34 +354,34 @@ async fn answer_metadata(
         access,
     };
     let lost = settle(context, |snapshot| query.leaders(snapshot, LEADERS_MAX)).await;
-    let mut answer = metadata(&context.router.snapshot(), &query);
-    if !answer.to_create.is_empty() {
-        let names = std::mem::take(&mut answer.to_create);
+    let mut response = metadata(&context.router.snapshot(), &query);
+    if !response.to_create.is_empty() {
+        let names = std::mem::take(&mut response.to_create);
         let failed = creation::auto_create(context, &names, AUTO_CREATE_MS).await;
-        answer = metadata(&context.router.snapshot(), &query);
-        answer.creation_failed(&failed);
+        response = metadata(&context.router.snapshot(), &query);
+        response.creation_failed(&failed);
     }
-    answer.lost = lost;
-    write_metadata(header, &answer)
+    response.lost = lost;
+    write_metadata(header, &response)
 }
 
 /// Encodes the response directly from the snapshot, so that each name is copied only once.
-fn write_metadata(header: &RequestHeader, answer: &MetadataAnswer) -> Option<Response> {
-    let brokers: Vec<MetadataBroker<'_>> = answer
+fn write_metadata(header: &RequestHeader, response: &MetadataAnswer) -> Option<Response> {
+    let brokers: Vec<MetadataBroker<'_>> = response
         .brokers()
         .map(|row| MetadataBroker { node_id: row.node_id, host: row.host, port: row.port, rack: row.rack })
         .collect();
     let head = MetadataHead {
         throttle_time_ms: 0,
         brokers: &brokers,
-        cluster_id: answer.cluster_id(),
-        controller_id: answer.controller_id(),
-        topic_count: answer.topics.len(),
-        partition_count_hint: answer.topics.iter().map(super::metadata::TopicRow::partition_count).sum(),
+        cluster_id: response.cluster_id(),
+        controller_id: response.controller_id(),
+        topic_count: response.topics.len(),
+        partition_count_hint: response.topics.iter().map(super::metadata::TopicRow::partition_count).sum(),
     };
     let code = |code| ErrorCode::from_code(code).unwrap_or(ErrorCode::UnknownServerError);
     let mut writer = MetadataWriter::new(header, &head);
-    for topic in &answer.topics {
+    for topic in &response.topics {
         writer.topic(&MetadataTopic {
             error: code(topic.error_code),
             name: topic.name.as_deref(),
@@ -390,7 +390,7 @@ fn write_metadata(header: &RequestHeader, answer: &MetadataAnswer) -> Option<Res
             authorized_operations: topic.authorized_operations,
             partition_count: topic.partition_count(),
         });
-        for partition in topic.partitions(answer) {
+        for partition in topic.partitions(response) {
             writer.partition(&MetadataPartition {
                 error: code(partition.error_code),
                 partition: partition.partition,
@@ -402,7 +402,7 @@ fn write_metadata(header: &RequestHeader, answer: &MetadataAnswer) -> Option<Res
             });
         }
     }
-    let frame = writer.finish(answer.cluster_authorized_operations, code(answer.error_code));
+    let frame = writer.finish(response.cluster_authorized_operations, code(response.error_code));
     frame
         .inspect_err(|error| tracing::error!(%error, "Metadata could not be encoded"))
         .ok()

@@ -25,7 +25,7 @@ use crate::metadata::snapshot::{Leader, Snapshot};
 const WAIT_MS: u64 = 50;
 
 /// Interval between checks for a new leader.
-const LOOK: Duration = Duration::from_millis(2);
+const CHECK_INTERVAL: Duration = Duration::from_millis(2);
 
 /// Maximum number of leaders to check. A response with more partitions than this is slow for other reasons
 /// anyway.
@@ -73,7 +73,7 @@ impl LeaderCheck {
     }
 
     /// Records the result of [`Step::Ask`].
-    pub fn heard(&mut self, node: NodeId, is_there: bool) {
+    pub fn on_response(&mut self, node: NodeId, is_there: bool) {
         if is_there {
             self.there.insert(node)
         } else {
@@ -94,21 +94,21 @@ pub async fn settle(
     context: &HandlerContext,
     leaders: impl Fn(&Snapshot) -> Vec<Leader>,
 ) -> BTreeSet<NodeId> {
-    let mut look = LeaderCheck::new(context.router.snapshot().node, clock::monotonic_ms());
+    let mut check = LeaderCheck::new(context.router.snapshot().node, clock::monotonic_ms());
     loop {
         let found = leaders(&context.router.snapshot());
         let now_ms = clock::monotonic_ms();
-        match look.step(&found, now_ms) {
-            Step::Answer => return look.into_lost(),
-            Step::Wait => sleep(LOOK).await,
+        match check.step(&found, now_ms) {
+            Step::Answer => return check.into_lost(),
+            Step::Wait => sleep(CHECK_INTERVAL).await,
             Step::Ask(node) => {
-                let rest = Duration::from_millis(look.deadline_ms.saturating_sub(now_ms));
+                let rest = Duration::from_millis(check.deadline_ms.saturating_sub(now_ms));
                 let too_late = async {
                     sleep(rest).await;
                     true
                 };
                 let is_there = or(context.node_probe.is_alive(node), too_late).await;
-                look.heard(node, is_there);
+                check.on_response(node, is_there);
             }
         }
     }
@@ -126,36 +126,36 @@ mod tests {
 
     #[test]
     fn probes_each_remote_leader_once_and_never_this_node() {
-        let mut look = LeaderCheck::new(NodeId(1), 0);
+        let mut check = LeaderCheck::new(NodeId(1), 0);
         let leaders = [leader(1, 1), leader(2, 1), leader(3, 1), leader(2, 7)];
-        assert_eq!(look.step(&leaders, 1), Step::Ask(NodeId(2)));
-        look.heard(NodeId(2), true);
-        assert_eq!(look.step(&leaders, 1), Step::Ask(NodeId(3)));
-        look.heard(NodeId(3), true);
-        assert_eq!(look.step(&leaders, 1), Step::Answer);
-        assert!(look.into_lost().is_empty());
+        assert_eq!(check.step(&leaders, 1), Step::Ask(NodeId(2)));
+        check.on_response(NodeId(2), true);
+        assert_eq!(check.step(&leaders, 1), Step::Ask(NodeId(3)));
+        check.on_response(NodeId(3), true);
+        assert_eq!(check.step(&leaders, 1), Step::Answer);
+        assert!(check.into_lost().is_empty());
         assert_eq!(LeaderCheck::new(NodeId(1), 0).step(&[leader(1, 1)], 0), Step::Answer);
         assert_eq!(LeaderCheck::new(NodeId(1), 0).step(&[], 0), Step::Answer);
     }
 
     #[test]
     fn waits_for_and_probes_the_successor_of_a_lost_leader() {
-        let mut look = LeaderCheck::new(NodeId(1), 0);
-        assert_eq!(look.step(&[leader(2, 1)], 0), Step::Ask(NodeId(2)));
-        look.heard(NodeId(2), false);
-        assert_eq!(look.step(&[leader(2, 1)], 1), Step::Wait);
-        assert_eq!(look.step(&[leader(3, 2)], 5), Step::Ask(NodeId(3)));
-        look.heard(NodeId(3), true);
-        assert_eq!(look.step(&[leader(3, 2)], 6), Step::Answer);
-        assert_eq!(look.into_lost(), BTreeSet::from([NodeId(2)]));
+        let mut check = LeaderCheck::new(NodeId(1), 0);
+        assert_eq!(check.step(&[leader(2, 1)], 0), Step::Ask(NodeId(2)));
+        check.on_response(NodeId(2), false);
+        assert_eq!(check.step(&[leader(2, 1)], 1), Step::Wait);
+        assert_eq!(check.step(&[leader(3, 2)], 5), Step::Ask(NodeId(3)));
+        check.on_response(NodeId(3), true);
+        assert_eq!(check.step(&[leader(3, 2)], 6), Step::Answer);
+        assert_eq!(check.into_lost(), BTreeSet::from([NodeId(2)]));
     }
 
     #[test]
     fn always_responds_by_the_deadline() {
-        let mut look = LeaderCheck::new(NodeId(1), 100);
-        look.heard(NodeId(2), false);
-        assert_eq!(look.step(&[leader(2, 1)], 100 + WAIT_MS - 1), Step::Wait);
-        assert_eq!(look.step(&[leader(2, 1)], 100 + WAIT_MS), Step::Answer);
-        assert_eq!(look.step(&[leader(3, 1)], 100 + WAIT_MS), Step::Answer);
+        let mut check = LeaderCheck::new(NodeId(1), 100);
+        check.on_response(NodeId(2), false);
+        assert_eq!(check.step(&[leader(2, 1)], 100 + WAIT_MS - 1), Step::Wait);
+        assert_eq!(check.step(&[leader(2, 1)], 100 + WAIT_MS), Step::Answer);
+        assert_eq!(check.step(&[leader(3, 1)], 100 + WAIT_MS), Step::Answer);
     }
 }

@@ -58,7 +58,7 @@ pub fn describe_topic_partitions(
     let names: BTreeSet<&str> = request.topics.iter().map(|topic| &**topic.name).collect();
     for name in names.range(from_topic.as_str()..) {
         if !access.may(Operation::Describe, ResourceType::Topic, name) {
-            page.response.topics.push(refused_row(name, ResponseError::TopicAuthorizationFailed));
+            page.response.topics.push(error_row(name, ResponseError::TopicAuthorizationFailed));
             continue;
         }
         if !page.add(name, snapshot.topic(name).map(|view| &**view), first_partition(name)) {
@@ -74,12 +74,12 @@ pub fn refused(
     request: &DescribeTopicPartitionsRequest,
     code: ResponseError,
 ) -> DescribeTopicPartitionsResponse {
-    let topics = request.topics.iter().map(|topic| refused_row(&topic.name, code));
+    let topics = request.topics.iter().map(|topic| error_row(&topic.name, code));
     DescribeTopicPartitionsResponse::default().with_topics(topics.collect()).with_next_cursor(None)
 }
 
 /// Builds a row that contains only the error and does not reveal whether the topic exists.
-fn refused_row(name: &str, code: ResponseError) -> DescribeTopicPartitionsResponseTopic {
+fn error_row(name: &str, code: ResponseError) -> DescribeTopicPartitionsResponseTopic {
     DescribeTopicPartitionsResponseTopic::default()
         .with_name(Some(TopicName(StrBytes::from_string(name.to_owned()))))
         .with_error_code(code.code())

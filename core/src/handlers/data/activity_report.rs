@@ -19,15 +19,15 @@ use crate::shard::report::BUSIEST_MAX;
 /// Adds the field to a response.
 pub(super) async fn add(context: &HandlerContext, access: &Access, response: &mut DescribeLogDirsResponse) {
     let is_visible = |topic: &str| access.sees(Operation::Describe, ResourceType::Topic, topic);
-    let asked: Vec<_> = context
+    let pending: Vec<_> = context
         .router
         .shards()
-        .map(|shard| (shard, context.router.ask(shard, Request::Activity).1))
+        .map(|shard| (shard, context.router.request(shard, Request::Activity).1))
         .collect();
     let mut report =
         NodeActivity { version: env!("CARGO_PKG_VERSION").to_owned(), ..NodeActivity::default() };
     let mut shards = Vec::new();
-    for (shard, reply) in asked {
+    for (shard, reply) in pending {
         let Some(Reply::Activity(totals, busiest)) = reply.await else { continue };
         report.replicas += totals.partitions;
         report.leaders += totals.leaders;

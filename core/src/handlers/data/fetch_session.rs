@@ -80,8 +80,8 @@ impl Told {
 #[derive(Debug)]
 struct Slot {
     key: PartitionKey,
-    wanted: Wanted,
-    told: Told,
+    params: Wanted,
+    reported: Told,
 }
 
 /// One client's session.
@@ -93,8 +93,8 @@ struct Session {
     used_ms: u64,
     /// Partitions in the order in which they are served. A partition that returned records moves to the end.
     slots: BTreeMap<u64, Slot>,
-    places: BTreeMap<PartitionKey, u64>,
-    next_place: u64,
+    positions: BTreeMap<PartitionKey, u64>,
+    next_position: u64,
 }
 
 impl Session {
@@ -105,26 +105,26 @@ impl Session {
             by_id,
             used_ms: now_ms,
             slots: BTreeMap::new(),
-            places: BTreeMap::new(),
-            next_place: 0,
+            positions: BTreeMap::new(),
+            next_position: 0,
         }
     }
 
     /// Adds or changes a partition, and returns its slot.
-    fn put(&mut self, key: PartitionKey, wanted: Wanted) -> u64 {
-        if let Some(&place) = self.places.get(&key) {
-            self.slots.entry(place).and_modify(|slot| slot.wanted = wanted);
-            return place;
+    fn put(&mut self, key: PartitionKey, params: Wanted) -> u64 {
+        if let Some(&position) = self.positions.get(&key) {
+            self.slots.entry(position).and_modify(|slot| slot.params = params);
+            return position;
         }
-        self.places.insert(key.clone(), self.next_place);
-        self.slots.insert(self.next_place, Slot { key, wanted, told: Told::NOTHING });
-        self.next_place += 1;
-        self.next_place - 1
+        self.positions.insert(key.clone(), self.next_position);
+        self.slots.insert(self.next_position, Slot { key, params, reported: Told::NOTHING });
+        self.next_position += 1;
+        self.next_position - 1
     }
 
     fn remove(&mut self, key: &PartitionKey) {
-        if let Some(place) = self.places.remove(key) {
-            self.slots.remove(&place);
+        if let Some(position) = self.positions.remove(key) {
+            self.slots.remove(&position);
         }
     }
 }
@@ -254,7 +254,7 @@ impl SessionCache {
 
     /// Returns the partition in a slot.
     pub(super) fn partition(&self, id: i32, slot: u64) -> Option<(PartitionKey, Wanted)> {
-        self.sessions.get(&id)?.slots.get(&slot).map(|slot| (slot.key.clone(), slot.wanted))
+        self.sessions.get(&id)?.slots.get(&slot).map(|slot| (slot.key.clone(), slot.params))
     }
 
     /// Returns whether `epoch` is the next one of a session.
@@ -275,7 +275,7 @@ impl SessionCache {
     pub fn put(&mut self, parcel: MovedSession, now_ms: u64) {
         let MovedSession { id, session } = parcel;
         let partition_count = session.slots.len();
-        if !self.sessions.contains_key(&id) && self.make_room(partition_count, now_ms) {
+        if !self.sessions.contains_key(&id) && self.evict_idle(partition_count, now_ms) {
             self.partition_count += partition_count;
             self.sessions.insert(id, *session);
         }
@@ -283,12 +283,12 @@ impl SessionCache {
 
     fn open(&mut self, request: SessionRequest<'_>, now_ms: u64) -> Plan {
         let partition_count = request.partitions.len();
-        if partition_count == 0 || has_invalid_name(&request) || !self.make_room(partition_count, now_ms) {
+        if partition_count == 0 || has_invalid_name(&request) || !self.evict_idle(partition_count, now_ms) {
             return Plan { session_id: 0, incremental: false, partitions: request.partitions };
         }
         let mut session = Session::new(request.who, request.by_id, now_ms);
-        for (key, wanted) in &request.partitions {
-            session.put(key.clone(), *wanted);
+        for (key, params) in &request.partitions {
+            session.put(key.clone(), *params);
         }
         self.partition_count += session.slots.len();
         let id = self.unused_id();
@@ -311,7 +311,7 @@ impl SessionCache {
             return Err(ErrorCode::FetchSessionTopicIdError);
         }
         let (before, has_invalid_name) = (session.slots.len(), has_invalid_name(&request));
-        let changed = request.partitions.into_iter().map(|(key, wanted)| session.put(key, wanted)).collect();
+        let changed = request.partitions.into_iter().map(|(key, params)| session.put(key, params)).collect();
         for key in &request.forgotten {
             session.remove(key);
         }
@@ -333,8 +333,8 @@ impl SessionCache {
 
     /// Records the partition state that is being reported, and returns whether an incremental response must
     /// include the partition. A partition that returned records moves to the end of the serving order.
-    pub fn tell(&mut self, session_id: i32, key: &PartitionKey, told: Told, has_records: bool) -> bool {
-        self.report(session_id, key, told, has_records).is_none_or(|(_, is_news)| is_news)
+    pub fn tell(&mut self, session_id: i32, key: &PartitionKey, reported: Told, has_records: bool) -> bool {
+        self.report(session_id, key, reported, has_records).is_none_or(|(_, should_log)| should_log)
     }
 
     /// Like [`Self::tell`], but also returns the partition's slot, or `None` if the session has none for it.
@@ -342,20 +342,20 @@ impl SessionCache {
         &mut self,
         id: i32,
         key: &PartitionKey,
-        told: Told,
+        reported: Told,
         has_records: bool,
     ) -> Option<(u64, bool)> {
         let session = self.sessions.get_mut(&id)?;
-        let place = session.places.get_mut(key)?;
+        let position = session.positions.get_mut(key)?;
         if !has_records {
-            let before = std::mem::replace(&mut session.slots.get_mut(place)?.told, told);
-            return Some((*place, told.error || before != told));
+            let before = std::mem::replace(&mut session.slots.get_mut(position)?.reported, reported);
+            return Some((*position, reported.error || before != reported));
         }
-        let slot = session.slots.remove(place)?;
-        *place = session.next_place;
-        session.slots.insert(*place, Slot { told, ..slot });
-        session.next_place += 1;
-        Some((*place, true))
+        let slot = session.slots.remove(position)?;
+        *position = session.next_position;
+        session.slots.insert(*position, Slot { reported, ..slot });
+        session.next_position += 1;
+        Some((*position, true))
     }
 
     fn close(&mut self, request: &SessionRequest<'_>) {
@@ -371,7 +371,7 @@ impl SessionCache {
     }
 
     /// Evicts idle sessions, oldest first, until one more session fits. Returns whether it fits.
-    fn make_room(&mut self, partition_count: usize, now_ms: u64) -> bool {
+    fn evict_idle(&mut self, partition_count: usize, now_ms: u64) -> bool {
         loop {
             let fits = self.sessions.len() < self.session_count_max
                 && self.partition_count + partition_count <= PARTITIONS_MAX;
@@ -461,7 +461,7 @@ mod tests {
         }
     }
 
-    fn told(high_watermark: i64) -> Told {
+    fn reported(high_watermark: i64) -> Told {
         Told { high_watermark: KafkaOffset(high_watermark), log_start_offset: KafkaOffset(0), error: false }
     }
 
@@ -472,17 +472,17 @@ mod tests {
         assert!(opened.session_id > 0 && opened.session_id % 2 == 1 && !opened.incremental);
         let id = opened.session_id;
         assert!(
-            cache.tell(id, &key(0), told(9), false),
+            cache.tell(id, &key(0), reported(9), false),
             "a partition that has never been reported must be included"
         );
-        assert!(cache.tell(id, &key(1), told(9), true));
+        assert!(cache.tell(id, &key(1), reported(9), true));
 
         let next = cache.plan(request(id, 1, &[(1, 7)], &[]), 1).unwrap();
         assert!(next.incremental);
         assert_eq!(next.partitions, [(key(0), wanted(5)), (key(1), wanted(7))]);
-        assert!(!cache.tell(id, &key(0), told(9), false), "an unchanged partition must be omitted");
+        assert!(!cache.tell(id, &key(0), reported(9), false), "an unchanged partition must be omitted");
         assert!(
-            cache.tell(id, &key(0), told(10), false),
+            cache.tell(id, &key(0), reported(10), false),
             "a partition whose high watermark changed must be included"
         );
 
@@ -495,7 +495,7 @@ mod tests {
     fn a_partition_that_got_records_waits_behind_the_others() {
         let mut cache = SessionCache::new(10, 0, 1, 1);
         let id = cache.plan(request(0, 0, &[(0, 0), (1, 0)], &[]), 0).unwrap().session_id;
-        cache.tell(id, &key(0), told(1), true);
+        cache.tell(id, &key(0), reported(1), true);
         let next = cache.plan(request(id, 1, &[], &[]), 0).unwrap();
         assert_eq!(next.partitions[0].0, key(1));
     }
@@ -533,7 +533,7 @@ mod tests {
     fn session_keeps_its_state_when_moved_to_another_shard() {
         let (mut here, mut there) = (SessionCache::new(1, 0, 2, 1), SessionCache::new(1, 1, 2, 1));
         let id = here.plan(request(0, 0, &[(0, 5), (1, 6)], &[]), 0).unwrap().session_id;
-        here.tell(id, &key(0), told(9), true);
+        here.tell(id, &key(0), reported(9), true);
         let parcel = here.take(id).expect("the session exists");
         assert!(here.take(id).is_none() && here.take(0).is_none());
         assert_eq!(here.sizes(), (0, 0));
@@ -545,7 +545,7 @@ mod tests {
         assert!(next.incremental);
         assert_eq!(next.session_id, id);
         assert_eq!(next.partitions, [(key(1), wanted(6)), (key(0), wanted(9))]);
-        assert!(!there.tell(id, &key(0), told(9), false), "the reported state moved with the session");
+        assert!(!there.tell(id, &key(0), reported(9), false), "the reported state moved with the session");
     }
 
     #[test]

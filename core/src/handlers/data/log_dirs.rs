@@ -44,15 +44,15 @@ pub async fn describe(
         selected
     });
     let wants_sizes = selected.as_ref().is_none_or(|selected| !selected.is_empty());
-    let asked: Vec<_> = context
+    let pending: Vec<_> = context
         .router
         .shards()
         .filter(|_| wants_sizes)
-        .map(|shard| context.router.ask(shard, Question::Sizes).1)
+        .map(|shard| context.router.request(shard, Question::Sizes).1)
         .collect();
     let mut sizes = BTreeMap::new();
-    for answer in asked {
-        if let Some(Reply::Sizes(parts)) = answer.await {
+    for reply in pending {
+        if let Some(Reply::Sizes(parts)) = reply.await {
             sizes.extend(parts.into_iter().map(|size| (size.group, size.bytes)));
         }
     }

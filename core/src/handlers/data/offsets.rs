@@ -32,30 +32,30 @@ use crate::shard::message::{
 pub(crate) async fn scatter<P, I: Copy, A>(
     context: &Rc<HandlerContext>,
     items: Vec<(P, RaftGroupId, I)>,
-    question: impl Fn(Vec<I>) -> Question,
+    request: impl Fn(Vec<I>) -> Question,
     answers_of: impl Fn(Reply) -> Vec<A>,
 ) -> impl Iterator<Item = (P, Option<A>)> {
     let mut slices: Vec<(Vec<I>, Vec<usize>)> =
         context.router.shards().map(|_| (Vec::new(), Vec::new())).collect();
-    for (place, (_, group, item)) in items.iter().enumerate() {
-        let (slice, places) = &mut slices[usize::from(context.router.owner(*group).0)];
+    for (index, (_, group, item)) in items.iter().enumerate() {
+        let (slice, indexes) = &mut slices[usize::from(context.router.owner(*group).0)];
         slice.push(*item);
-        places.push(place);
+        indexes.push(index);
     }
-    let mut asked = Vec::new();
-    for (shard, (slice, places)) in slices.into_iter().enumerate() {
+    let mut requested = Vec::new();
+    for (shard, (slice, indexes)) in slices.into_iter().enumerate() {
         if !slice.is_empty() {
-            asked.push((places, context.router.ask(ShardId(shard as u16), question(slice)).1));
+            requested.push((indexes, context.router.request(ShardId(shard as u16), request(slice)).1));
         }
     }
-    let mut answers: Vec<Option<A>> = items.iter().map(|_| None).collect();
-    for (places, answer) in asked {
-        let Some(reply) = answer.await else { continue };
-        for (place, answer) in places.into_iter().zip(answers_of(reply)) {
-            answers[place] = Some(answer);
+    let mut responses: Vec<Option<A>> = items.iter().map(|_| None).collect();
+    for (indexes, response) in requested {
+        let Some(reply) = response.await else { continue };
+        for (index, response) in indexes.into_iter().zip(answers_of(reply)) {
+            responses[index] = Some(response);
         }
     }
-    items.into_iter().map(|(place, ..)| place).zip(answers)
+    items.into_iter().map(|(index, ..)| index).zip(responses)
 }
 
 /// First ListOffsets version whose response has a leader epoch.
@@ -72,7 +72,7 @@ pub async fn list(context: Rc<HandlerContext>, version: i16, request: ListOffset
         let mut partitions = Vec::with_capacity(topic.partitions.len());
         for partition in &topic.partitions {
             let index = partition.partition_index;
-            let mut answer = ListOffsetsPartitionResponse::default().with_partition_index(index);
+            let mut result = ListOffsetsPartitionResponse::default().with_partition_index(index);
             let is_known = special::known_from(partition.timestamp).is_some_and(|from| from <= version);
             let found = match is_known {
                 true => resolve_name(&snapshot, &topic.name, index),
@@ -80,40 +80,40 @@ pub async fn list(context: Rc<HandlerContext>, version: i16, request: ListOffset
             };
             match found {
                 Ok(group) => {
-                    let place = (response.topics.len(), partitions.len());
+                    let position = (response.topics.len(), partitions.len());
                     let query = OffsetQuery {
                         group,
                         timestamp: partition.timestamp,
                         current_epoch: LeaderEpoch(partition.current_leader_epoch),
                         isolation,
                     };
-                    items.push((place, group, query));
+                    items.push((position, group, query));
                 }
-                Err(error) => answer.error_code = error.code(),
+                Err(error) => result.error_code = error.code(),
             }
-            partitions.push(answer);
+            partitions.push(result);
         }
         response.topics.push(
             ListOffsetsTopicResponse::default().with_name(topic.name.clone()).with_partitions(partitions),
         );
     }
-    let answers = scatter(&context, items, Question::ListOffsets, |reply| match reply {
-        Reply::Offsets(answers) => answers,
+    let responses = scatter(&context, items, Question::ListOffsets, |reply| match reply {
+        Reply::Offsets(responses) => responses,
         _ => Vec::new(),
     })
     .await;
-    for ((topic, partition), answer) in answers {
-        let place = &mut response.topics[topic].partitions[partition];
-        match answer {
+    for ((topic, partition), result) in responses {
+        let row = &mut response.topics[topic].partitions[partition];
+        match result {
             Some(OffsetAnswer { error, offset, timestamp, epoch }) => {
-                place.error_code = error.code();
-                place.offset = offset.0;
-                place.timestamp = timestamp;
+                row.error_code = error.code();
+                row.offset = offset.0;
+                row.timestamp = timestamp;
                 if version >= LIST_EPOCH_FROM {
-                    place.leader_epoch = epoch.0;
+                    row.leader_epoch = epoch.0;
                 }
             }
-            None => place.error_code = ErrorCode::NotLeaderOrFollower.code(),
+            None => row.error_code = ErrorCode::NotLeaderOrFollower.code(),
         }
     }
     Response::ListOffsets(response)
@@ -127,41 +127,41 @@ pub async fn epoch_ends(context: Rc<HandlerContext>, request: OffsetForLeaderEpo
     for topic in &request.topics {
         let mut partitions = Vec::with_capacity(topic.partitions.len());
         for partition in &topic.partitions {
-            let mut answer = EpochEndOffset::default().with_partition(partition.partition);
-            answer.leader_epoch = -1;
-            answer.end_offset = -1;
+            let mut result = EpochEndOffset::default().with_partition(partition.partition);
+            result.leader_epoch = -1;
+            result.end_offset = -1;
             match resolve_name(&snapshot, &topic.topic, partition.partition) {
                 Ok(group) => {
-                    let place = (response.topics.len(), partitions.len());
+                    let index = (response.topics.len(), partitions.len());
                     let query = EpochQuery {
                         group,
                         current_epoch: LeaderEpoch(partition.current_leader_epoch),
                         epoch: LeaderEpoch(partition.leader_epoch),
                     };
-                    items.push((place, group, query));
+                    items.push((index, group, query));
                 }
-                Err(error) => answer.error_code = error.code(),
+                Err(error) => result.error_code = error.code(),
             }
-            partitions.push(answer);
+            partitions.push(result);
         }
         response.topics.push(
             OffsetForLeaderTopicResult::default().with_topic(topic.topic.clone()).with_partitions(partitions),
         );
     }
-    let answers = scatter(&context, items, Question::EpochEnd, |reply| match reply {
-        Reply::EpochEnds(answers) => answers,
+    let responses = scatter(&context, items, Question::EpochEnd, |reply| match reply {
+        Reply::EpochEnds(responses) => responses,
         _ => Vec::new(),
     })
     .await;
-    for ((topic, partition), answer) in answers {
-        let place = &mut response.topics[topic].partitions[partition];
-        match answer {
+    for ((topic, partition), result) in responses {
+        let row = &mut response.topics[topic].partitions[partition];
+        match result {
             Some(EpochAnswer { error, epoch, end_offset }) => {
-                place.error_code = error.code();
-                place.leader_epoch = epoch.0;
-                place.end_offset = end_offset.0;
+                row.error_code = error.code();
+                row.leader_epoch = epoch.0;
+                row.end_offset = end_offset.0;
             }
-            None => place.error_code = ErrorCode::NotLeaderOrFollower.code(),
+            None => row.error_code = ErrorCode::NotLeaderOrFollower.code(),
         }
     }
     Response::OffsetForLeaderEpoch(response)
@@ -177,7 +177,7 @@ pub async fn delete_records(context: Rc<HandlerContext>, request: DeleteRecordsR
         let mut partitions = Vec::with_capacity(topic.partitions.len());
         for partition in &topic.partitions {
             let index = partition.partition_index;
-            let mut answer =
+            let mut result =
                 DeleteRecordsPartitionResult::default().with_partition_index(index).with_low_watermark(-1);
             let found = match crate::metadata::names::is_internal(&topic.name) {
                 true => Err(ErrorCode::InvalidTopicException),
@@ -185,30 +185,30 @@ pub async fn delete_records(context: Rc<HandlerContext>, request: DeleteRecordsR
             };
             match found {
                 Ok(group) => {
-                    let place = (response.topics.len(), partitions.len());
+                    let position = (response.topics.len(), partitions.len());
                     let before = KafkaOffset(partition.offset);
-                    items.push((place, group, DeleteItem { group, before }));
+                    items.push((position, group, DeleteItem { group, before }));
                 }
-                Err(error) => answer.error_code = error.code(),
+                Err(error) => result.error_code = error.code(),
             }
-            partitions.push(answer);
+            partitions.push(result);
         }
         response.topics.push(
             DeleteRecordsTopicResult::default().with_name(topic.name.clone()).with_partitions(partitions),
         );
     }
-    let question = |items| Question::DeleteRecords { items, timeout_ms };
-    let answers = scatter(&context, items, question, |reply| match reply {
-        Reply::Deleted(answers) => answers,
+    let query = |items| Question::DeleteRecords { items, timeout_ms };
+    let responses = scatter(&context, items, query, |reply| match reply {
+        Reply::Deleted(responses) => responses,
         _ => Vec::new(),
     })
     .await;
-    for ((topic, partition), answer) in answers {
-        let place = &mut response.topics[topic].partitions[partition];
-        match answer {
-            Some(Ok(low_watermark)) => place.low_watermark = low_watermark.0,
-            Some(Err(error)) => place.error_code = error.code(),
-            None => place.error_code = ErrorCode::NotLeaderOrFollower.code(),
+    for ((topic, partition), result) in responses {
+        let row = &mut response.topics[topic].partitions[partition];
+        match result {
+            Some(Ok(low_watermark)) => row.low_watermark = low_watermark.0,
+            Some(Err(error)) => row.error_code = error.code(),
+            None => row.error_code = ErrorCode::NotLeaderOrFollower.code(),
         }
     }
     Response::DeleteRecords(response)

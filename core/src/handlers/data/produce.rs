@@ -24,7 +24,7 @@ use crate::handlers::authorization::topic_rights::{Subject, TopicAuthorizer};
 use crate::handlers::context::{Connection, HandlerContext, resolve};
 use crate::handlers::dispatch::{Done, Outcome, frame, frame_or_close};
 use crate::handlers::gather::slice_for;
-use crate::handlers::meter::Meter;
+use crate::handlers::meter::QuotaMeter;
 use crate::metadata::snapshot::Snapshot;
 use crate::runtime::router::LocalSnapshot;
 use crate::shard::message::{
@@ -46,25 +46,25 @@ const ADDED_BY_LEADERS_FROM: i16 = 12;
 
 /// The position of an item's result in the response.
 #[derive(Clone, Copy)]
-struct Place {
+struct ResponseSlot {
     topic: usize,
     partition: usize,
 }
 
 /// The part of a request that is being collected for one shard.
 #[derive(Default)]
-struct Filling {
+struct ShardPart {
     items: Vec<ProduceItem>,
-    places: Vec<Place>,
+    slots: Vec<ResponseSlot>,
 }
 
 /// A produce request that is waiting for the replies of the owning shards.
-struct Gather {
+struct PendingProduce {
     context: Rc<HandlerContext>,
     snapshot: Rc<LocalSnapshot>,
     listener: Arc<str>,
     header: RequestHeader,
-    silent: bool,
+    is_acks_none: bool,
     /// The level of trust in the batch headers from this client.
     trust: HeaderTrust,
     /// The transaction that the request's transactional batches belong to.
@@ -72,8 +72,8 @@ struct Gather {
     response: ProduceResponse,
     /// Whether one of the partitions has had no known leader on this node for some time.
     is_orphaned: bool,
-    missing: usize,
-    meter: Meter,
+    pending_replies: usize,
+    meter: QuotaMeter,
     done: Option<Done>,
 }
 
@@ -84,22 +84,22 @@ pub fn start(
     connection: &mut Connection,
     header: RequestHeader,
     request: ProduceRequest,
-    meter: Meter,
+    meter: QuotaMeter,
     done: Done,
 ) {
     let snapshot = context.router.snapshot();
     let listener = connection.listener.clone();
     let trust = connection.trust;
     let api = header.api.name();
-    let mut judge =
+    let mut authorizer =
         TopicAuthorizer { context, connection, snapshot: &snapshot, api, operation: Operation::Write };
     let transaction = match request.acks {
-        -1..=1 => transaction_of(&request, header.api_version, &mut judge),
+        -1..=1 => transaction_of(&request, header.api_version, &mut authorizer),
         _ => Err(ErrorCode::InvalidRequiredAcks),
     };
     let transaction = match transaction {
         Ok(transaction) => transaction,
-        Err(error) => return done(refuse_all(context, &header, &request, error)),
+        Err(error) => return done(reject_all(context, &header, &request, error)),
     };
     let acks = match request.acks {
         0 => Acks::None,
@@ -107,47 +107,51 @@ pub fn start(
         _ => Acks::All,
     };
     let timeout_ms = u32::try_from(request.timeout_ms).unwrap_or(0);
-    let mut gather = Gather {
+    let mut pending = PendingProduce {
         context: context.clone(),
         snapshot: snapshot.clone(),
         listener,
         header,
-        silent: acks == Acks::None,
+        is_acks_none: acks == Acks::None,
         trust,
         transaction,
         response: ProduceResponse::default(),
         is_orphaned: false,
-        missing: 0,
+        pending_replies: 0,
         meter,
         done: Some(done),
     };
-    let slices = gather.cut(request, &mut judge);
+    let slices = pending.split_by_shard(request, &mut authorizer);
     connection.note_owners(&context.router, slices.iter().map(|(shard, _)| *shard));
-    gather.missing = slices.len();
-    if gather.missing == 0 {
-        return gather.answer();
+    pending.pending_replies = slices.len();
+    if pending.pending_replies == 0 {
+        return pending.respond();
     }
-    let gather = Rc::new(RefCell::new(gather));
-    for (shard, Filling { items, places }) in slices {
-        let question = Request::Produce(ProduceSlice { acks, timeout_ms, items });
-        let gather = gather.clone();
-        let then = Box::new(move |reply| gather.borrow_mut().take_in(&places, reply));
-        context.router.ask_then(shard, question, then);
+    let pending = Rc::new(RefCell::new(pending));
+    for (shard, ShardPart { items, slots }) in slices {
+        let part = Request::Produce(ProduceSlice { acks, timeout_ms, items });
+        let pending = pending.clone();
+        let on_reply = Box::new(move |reply| pending.borrow_mut().on_reply(&slots, reply));
+        context.router.request_with_callback(shard, part, on_reply);
     }
 }
 
-impl Gather {
+impl PendingProduce {
     /// Splits the request by owning shard. Partitions that are rejected immediately get their error in the
     /// response.
-    fn cut(&mut self, request: ProduceRequest, judge: &mut TopicAuthorizer<'_>) -> Vec<(ShardId, Filling)> {
+    fn split_by_shard(
+        &mut self,
+        request: ProduceRequest,
+        authorizer: &mut TopicAuthorizer<'_>,
+    ) -> Vec<(ShardId, ShardPart)> {
         let internal_allowed = self.header.client_id.as_deref() == Some(ADMIN_CLIENT_ID);
         let router = &self.context.router;
         let mut slices = Vec::new();
         for topic in request.topics {
             let mut partitions = Vec::with_capacity(topic.partitions.len());
-            let is_allowed = judge.may(&topic.topic);
+            let is_allowed = authorizer.is_allowed(&topic.topic);
             for partition in topic.partitions {
-                let place = Place { topic: self.response.topics.len(), partition: partitions.len() };
+                let slot = ResponseSlot { topic: self.response.topics.len(), partition: partitions.len() };
                 let found = match is_allowed {
                     true => resolve(&self.snapshot, &topic.topic, partition.index, internal_allowed),
                     false => Err(ErrorCode::TopicAuthorizationFailed),
@@ -159,11 +163,11 @@ impl Gather {
                         ErrorCode::UnsupportedCompressionType
                     }
                     (Ok(group), Some(records)) => {
-                        let slice = slice_for(&mut slices, router.owner(group), Filling::default);
+                        let slice = slice_for(&mut slices, router.owner(group), ShardPart::default);
                         let transaction =
                             self.transaction.as_ref().filter(|_| is_transactional(&records)).cloned();
                         slice.items.push(ProduceItem { group, records, header: self.trust, transaction });
-                        slice.places.push(place);
+                        slice.slots.push(slot);
                         ErrorCode::None
                     }
                 };
@@ -175,29 +179,29 @@ impl Gather {
     }
 
     /// Records the results from one shard. The last reply completes the request.
-    fn take_in(&mut self, places: &[Place], reply: Reply) {
+    fn on_reply(&mut self, slots: &[ResponseSlot], reply: Reply) {
         let outcomes = match reply {
             Reply::Produce(outcomes) => outcomes,
-            _ => vec![ProduceOutcome::refused(ErrorCode::NotLeaderOrFollower); places.len()],
+            _ => vec![ProduceOutcome::refused(ErrorCode::NotLeaderOrFollower); slots.len()],
         };
-        for (place, outcome) in places.iter().zip(outcomes) {
+        for (slot, outcome) in slots.iter().zip(outcomes) {
             self.is_orphaned |= outcome.is_orphaned;
-            fill(&mut self.response.topics[place.topic].partitions[place.partition], outcome);
+            fill(&mut self.response.topics[slot.topic].partitions[slot.partition], outcome);
         }
-        self.missing -= 1;
-        if self.missing == 0 {
-            self.answer();
+        self.pending_replies -= 1;
+        if self.pending_replies == 0 {
+            self.respond();
         }
     }
 
-    fn answer(&mut self) {
+    fn respond(&mut self) {
         let Some(done) = self.done.take() else { return };
-        let refused = refused_count(&self.response);
-        self.context.metrics.produce_failed.add(refused);
-        if self.silent {
+        let rejected = failed_count(&self.response);
+        self.context.metrics.produce_failed.add(rejected);
+        if self.is_acks_none {
             // With acks=0 there is no response that could carry an error. Closing the connection makes the
             // client look up the leader again.
-            return done(if refused == 0 { Outcome::NoReply } else { Outcome::Close });
+            return done(if rejected == 0 { Outcome::NoReply } else { Outcome::Close });
         }
         add_leader_endpoints(&mut self.response, &self.snapshot, &self.listener);
         self.response.throttle_time_ms = self.meter.throttle_ms();
@@ -213,13 +217,14 @@ impl Gather {
 fn transaction_of(
     request: &ProduceRequest,
     version: i16,
-    judge: &mut TopicAuthorizer<'_>,
+    authorizer: &mut TopicAuthorizer<'_>,
 ) -> Result<Option<Arc<ProduceTransaction>>, ErrorCode> {
     let partitions = request.topics.iter().flat_map(|topic| &topic.partitions);
     let batches = partitions.filter_map(|partition| batch::peek(partition.records.as_deref()?).ok());
     let mut producers = batches.filter(BatchInfo::is_transactional).map(|info| info.producer_id);
     let Some(first) = producers.next() else { return Ok(None) };
-    let id = request.transactional_id.as_ref().filter(|id| judge.may(Subject::TransactionalId(id)));
+    let id =
+        request.transactional_id.as_ref().filter(|id| authorizer.is_allowed(Subject::TransactionalId(id)));
     let Some(id) = id else {
         return Err(ErrorCode::TransactionalIdAuthorizationFailed);
     };
@@ -281,19 +286,19 @@ pub fn endpoints(nodes: impl Iterator<Item = i32>, snapshot: &Snapshot, listener
 }
 
 /// Returns the number of partitions that were not written, for metrics.
-fn refused_count(response: &ProduceResponse) -> u64 {
+fn failed_count(response: &ProduceResponse) -> u64 {
     let partitions = response.topics.iter().flat_map(|topic| &topic.partitions);
     partitions.filter(|partition| partition.error != ErrorCode::None).count() as u64
 }
 
 /// Rejects the whole request.
-fn refuse_all(
+fn reject_all(
     context: &HandlerContext,
     header: &RequestHeader,
     request: &ProduceRequest,
     error: ErrorCode,
 ) -> Outcome {
-    let refused = |topic: &ProduceTopic| ProduceTopicResponse {
+    let rejected = |topic: &ProduceTopic| ProduceTopicResponse {
         topic: topic.topic.clone(),
         partitions: topic
             .partitions
@@ -302,10 +307,10 @@ fn refuse_all(
             .collect(),
     };
     let response = ProduceResponse {
-        topics: request.topics.iter().map(refused).collect(),
+        topics: request.topics.iter().map(rejected).collect(),
         throttle_time_ms: 0,
         node_endpoints: Vec::new(),
     };
-    context.metrics.produce_failed.add(refused_count(&response));
+    context.metrics.produce_failed.add(failed_count(&response));
     if request.acks == 0 { Outcome::Close } else { frame(response.encode(header)) }
 }

@@ -22,27 +22,27 @@ pub(crate) async fn describe(context: Rc<HandlerContext>, request: DescribeProdu
     for topic in &request.topics {
         let mut partitions = Vec::with_capacity(topic.partition_indexes.len());
         for index in &topic.partition_indexes {
-            let mut answer = PartitionResponse::default().with_partition_index(*index);
+            let mut result = PartitionResponse::default().with_partition_index(*index);
             match resolve_name(&snapshot, &topic.name, *index) {
                 Ok(group) => items.push(((response.topics.len(), partitions.len()), group, group)),
-                Err(error) => answer.error_code = error.code(),
+                Err(error) => result.error_code = error.code(),
             }
-            partitions.push(answer);
+            partitions.push(result);
         }
         response
             .topics
             .push(TopicResponse::default().with_name(topic.name.clone()).with_partitions(partitions));
     }
-    let answers = scatter(&context, items, Question::Producers, |reply| match reply {
-        Reply::Producers(answers) => answers,
+    let responses = scatter(&context, items, Question::Producers, |reply| match reply {
+        Reply::Producers(responses) => responses,
         _ => Vec::new(),
     })
     .await;
-    for ((topic, partition), answer) in answers {
-        let place = &mut response.topics[topic].partitions[partition];
-        match answer.unwrap_or(Err(ErrorCode::NotLeaderOrFollower)) {
-            Ok(producers) => place.active_producers = producers.iter().map(state).collect(),
-            Err(error) => place.error_code = error.code(),
+    for ((topic, partition), result) in responses {
+        let row = &mut response.topics[topic].partitions[partition];
+        match result.unwrap_or(Err(ErrorCode::NotLeaderOrFollower)) {
+            Ok(producers) => row.active_producers = producers.iter().map(state).collect(),
+            Err(error) => row.error_code = error.code(),
         }
     }
     Response::DescribeProducers(response)

@@ -38,7 +38,7 @@ async fn verify(context: &HandlerContext, access: &Access, field: &[u8]) -> Resu
         .group;
     match context
         .router
-        .ask(snapshot.shard_of(group), Request::Scrub { group, from: KafkaOffset(from) })
+        .request(snapshot.shard_of(group), Request::Scrub { group, from: KafkaOffset(from) })
         .1
         .await
     {

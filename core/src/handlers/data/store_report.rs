@@ -24,18 +24,18 @@ pub(super) async fn add(
     directory: &mut DescribeLogDirsResult,
 ) {
     let Some(settings) = &context.store else { return };
-    let asked: Vec<_> =
-        context.router.shards().map(|shard| context.router.ask(shard, Request::Objects).1).collect();
-    let (mut led, mut figures) = (BTreeMap::new(), Vec::new());
-    for answer in asked {
-        if let Some(Reply::Objects(partitions, of_shard)) = answer.await {
+    let pending: Vec<_> =
+        context.router.shards().map(|shard| context.router.request(shard, Request::Objects).1).collect();
+    let (mut led, mut stats) = (BTreeMap::new(), Vec::new());
+    for response in pending {
+        if let Some(Reply::Objects(partitions, of_shard)) = response.await {
             led.extend(partitions.into_iter().map(|partition| (partition.group, partition)));
-            figures.extend(of_shard);
+            stats.extend(of_shard);
         }
     }
     let url = settings.url.to_string();
     let store = NodeStore {
-        warnings: TieringFigures::warnings(&url, &figures.iter().map(Box::as_ref).collect::<Vec<_>>(), true),
+        warnings: TieringFigures::warnings(&url, &stats.iter().map(Box::as_ref).collect::<Vec<_>>(), true),
         url,
         endpoint: settings.endpoint.clone(),
         region: settings.region.clone(),

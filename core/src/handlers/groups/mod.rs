@@ -109,7 +109,12 @@ impl Caller {
     }
 }
 
-async fn ask(context: &Rc<HandlerContext>, caller: &Caller, group: &str, kind: RequestKind) -> GroupResponse {
+async fn call(
+    context: &Rc<HandlerContext>,
+    caller: &Caller,
+    group: &str,
+    kind: RequestKind,
+) -> GroupResponse {
     let request = caller.request(kind);
     send(context, group, request.clone())
         .await
@@ -126,11 +131,11 @@ pub(super) fn send(
     let router = &context.router;
     let partition =
         router.snapshot().coordinator_partition(CONSUMER_OFFSETS, group).map(|(_, view)| view.group);
-    let answer = partition.map(|partition| {
+    let reply = partition.map(|partition| {
         router.ask(router.owner(partition), Question::Group { partition, request: Box::new(request) }).1
     });
     async move {
-        match answer?.await? {
+        match reply?.await? {
             Reply::Group(response) => Some(*response),
             _ => None,
         }
@@ -138,16 +143,16 @@ pub(super) fn send(
 }
 
 async fn one(context: &Rc<HandlerContext>, caller: &Caller, group: &GroupId, kind: RequestKind) -> Response {
-    response(ask(context, caller, group, kind).await)
+    response(call(context, caller, group, kind).await)
 }
 
 /// Builds the response to a request that fails as a whole.
-pub(super) fn refused(version: i16, kind: RequestKind, error: ResponseError) -> Response {
+pub(super) fn rejected(version: i16, kind: RequestKind, error: ResponseError) -> Response {
     response(GroupRequest::of_nobody(version, kind).refused(error))
 }
 
-fn response(answer: GroupResponse) -> Response {
-    match answer {
+fn response(reply: GroupResponse) -> Response {
+    match reply {
         GroupResponse::Modern(response) => Response::Modern(response),
         GroupResponse::JoinGroup(response) => Response::JoinGroup(response),
         GroupResponse::SyncGroup(response) => Response::SyncGroup(response),
@@ -170,10 +175,10 @@ async fn fetch_many(context: &Rc<HandlerContext>, caller: &Caller, request: Offs
         let part = OffsetFetchRequest::default()
             .with_require_stable(request.require_stable)
             .with_groups(vec![group]);
-        if let GroupResponse::OffsetFetch(answer) =
-            ask(context, caller, &id, RequestKind::OffsetFetch(part)).await
+        if let GroupResponse::OffsetFetch(response) =
+            call(context, caller, &id, RequestKind::OffsetFetch(part)).await
         {
-            merged.groups.extend(answer.groups);
+            merged.groups.extend(response.groups);
         }
     }
     Response::OffsetFetch(merged)
@@ -191,8 +196,8 @@ async fn describe(
         let part = DescribeGroupsRequest::default()
             .with_include_authorized_operations(request.include_authorized_operations)
             .with_groups(vec![group.clone()]);
-        match ask(context, caller, &group, RequestKind::DescribeGroups(part)).await {
-            GroupResponse::DescribeGroups(answer) => merged.groups.extend(answer.groups),
+        match call(context, caller, &group, RequestKind::DescribeGroups(part)).await {
+            GroupResponse::DescribeGroups(response) => merged.groups.extend(response.groups),
             _ => merged.groups.push(
                 DescribedGroup::default()
                     .with_group_id(group)
@@ -210,10 +215,10 @@ async fn delete(context: &Rc<HandlerContext>, caller: &Caller, request: DeleteGr
     let mut merged = DeleteGroupsResponse::default();
     for group in request.groups_names {
         let part = DeleteGroupsRequest::default().with_groups_names(vec![group.clone()]);
-        if let GroupResponse::DeleteGroups(answer) =
-            ask(context, caller, &group, RequestKind::DeleteGroups(part)).await
+        if let GroupResponse::DeleteGroups(response) =
+            call(context, caller, &group, RequestKind::DeleteGroups(part)).await
         {
-            merged.results.extend(answer.results);
+            merged.results.extend(response.results);
         }
     }
     Response::DeleteGroups(merged)
@@ -221,11 +226,11 @@ async fn delete(context: &Rc<HandlerContext>, caller: &Caller, request: DeleteGr
 
 async fn list(context: &Rc<HandlerContext>, caller: &Caller, request: ListGroupsRequest) -> Response {
     let request = caller.request(RequestKind::ListGroups(request));
-    let ask = |shard| context.router.ask(shard, Question::GroupAll(Box::new(request.clone()))).1;
-    let answers: Vec<_> = context.router.shards().map(ask).collect();
+    let send = |shard| context.router.ask(shard, Question::GroupAll(Box::new(request.clone()))).1;
+    let responses: Vec<_> = context.router.shards().map(send).collect();
     let mut merged = ListGroupsResponse::default();
-    for answer in answers {
-        let Some(Reply::GroupAll(parts)) = answer.await else {
+    for response in responses {
+        let Some(Reply::GroupAll(parts)) = response.await else {
             merged.error_code = ErrorCode::CoordinatorNotAvailable.code();
             continue;
         };

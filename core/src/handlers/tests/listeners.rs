@@ -61,10 +61,10 @@ fn rejects_passwords_sent_unencrypted_over_a_network() {
         let rig = Rig::secured(World::new(), security);
         let request = AlterUserScramCredentialsRequest::default().with_upsertions(vec![row.clone()]);
         let request = Request::AlterUserScramCredentials(request);
-        let answer =
-            block_on(poll_once(users::answer(&rig.context, LISTENER, from.parse().unwrap(), request)));
-        let is_refused = matches!(answer, Some(Some(Response::AlterUserScramCredentials(all))) if all.results[0].error_code == 44);
+        let response =
+            block_on(poll_once(users::handle(&rig.context, LISTENER, from.parse().unwrap(), request)));
+        let is_rejected = matches!(response, Some(Some(Response::AlterUserScramCredentials(all))) if all.results[0].error_code == 44);
         let has_asked_leader = rig.context.router.next().is_some();
-        assert_eq!((has_asked_leader, is_refused), (is_taken, !is_taken), "{protocol:?}, {from}");
+        assert_eq!((has_asked_leader, is_rejected), (is_taken, !is_taken), "{protocol:?}, {from}");
     }
 }

@@ -38,15 +38,15 @@ fn produce(rig: &mut Rig, acks: i16, client_id: &str) -> (i32, u64) {
     let topics = vec![ProduceTopic { topic: TopicRef::Name(text("t")), partitions }];
     let request = ProduceRequest { transactional_id: None, acks, timeout_ms: 1_000, topics };
     let header = RequestHeader { client_id: Some(text(client_id)), ..header(ApiKey::Produce, 9) };
-    let answer = rig.ask(request.encode(&header));
-    let told_ms = match acks {
+    let response = rig.send(request.encode(&header));
+    let reported_ms = match acks {
         0 => {
-            assert_eq!(answer, Some(Bytes::new()));
+            assert_eq!(response, Some(Bytes::new()));
             0
         }
-        _ => ProduceResponse::decode(&mut body(&header, answer), 9).unwrap().throttle_time_ms,
+        _ => ProduceResponse::decode(&mut body(&header, response), 9).unwrap().throttle_time_ms,
     };
-    (told_ms, std::mem::take(&mut rig.connection.mute_ms))
+    (reported_ms, std::mem::take(&mut rig.connection.mute_ms))
 }
 
 fn fetch(rig: &mut Rig, session_id: i32, session_epoch: i32) -> FetchResponse {
@@ -55,8 +55,8 @@ fn fetch(rig: &mut Rig, session_id: i32, session_epoch: i32) -> FetchResponse {
     let request =
         FetchRequest { topics, max_bytes: 1_000, session_id, session_epoch, ..FetchRequest::default() };
     let header = header(ApiKey::Fetch, 12);
-    let answer = rig.ask(request.encode(&header));
-    FetchResponse::decode(&mut body(&header, answer), 12).unwrap()
+    let response = rig.send(request.encode(&header));
+    FetchResponse::decode(&mut body(&header, response), 12).unwrap()
 }
 
 fn text(value: &str) -> StrBytes {
@@ -66,10 +66,10 @@ fn text(value: &str) -> StrBytes {
 #[test]
 fn producer_is_muted_immediately_and_gets_the_throttle_time() {
     let mut rig = rig(&[(QuotaKey::ProducerByteRate, 1.0)]);
-    let (told_ms, muted_ms) = produce(&mut rig, -1, "a");
+    let (reported_ms, muted_ms) = produce(&mut rig, -1, "a");
     assert!(
-        told_ms > 1_000_000 && muted_ms == told_ms as u64,
-        "the throttle time is {told_ms} ms, and the connection is muted for {muted_ms} ms"
+        reported_ms > 1_000_000 && muted_ms == reported_ms as u64,
+        "the throttle time is {reported_ms} ms, and the connection is muted for {muted_ms} ms"
     );
     let (_, silently_ms) = produce(&mut rig, 0, "a");
     assert!(
@@ -110,7 +110,7 @@ fn throttled_fetch_is_empty_and_its_records_are_returned_later() {
         6,
         "the first batch must be delivered although it exceeds eleven seconds' quota"
     );
-    assert!(rig.asked[0].contains("max_bytes: 2,"), "the fetch size is capped: {}", rig.asked[0]);
+    assert!(rig.requests[0].contains("max_bytes: 2,"), "the fetch size is capped: {}", rig.requests[0]);
 
     let next = fetch(&mut rig, session, 1);
     assert!(next.throttle_time_ms > 10_000 && next.topics.is_empty(), "{next:?}");
@@ -131,9 +131,9 @@ fn request_time_is_charged_and_the_longest_throttle_applies() {
     );
     assert_eq!(produce(&mut rig, -1, "a").1, 1_000);
     limit(&mut rig, ("user", "ANONYMOUS"), QuotaKey::ProducerByteRate, Some(1.0));
-    let (told_ms, muted_ms) = produce(&mut rig, -1, "a");
+    let (reported_ms, muted_ms) = produce(&mut rig, -1, "a");
     assert!(
-        told_ms > 1_000 && muted_ms > 1_000,
-        "the throttle time is {told_ms} ms, and the connection is muted for {muted_ms} ms"
+        reported_ms > 1_000 && muted_ms > 1_000,
+        "the throttle time is {reported_ms} ms, and the connection is muted for {muted_ms} ms"
     );
 }

@@ -49,7 +49,7 @@ pub(super) struct Rig {
     pub(super) context: Rc<HandlerContext>,
     pub(super) connection: Connection,
     /// The requests that the handlers have sent to the shard.
-    pub(super) asked: Vec<String>,
+    pub(super) requests: Vec<String>,
 }
 
 impl Rig {
@@ -87,7 +87,7 @@ impl Rig {
         let address = "127.0.0.1:1".parse().unwrap();
         let info = ConnectionInfo { id: 1, peer: address, local: address, listener: LISTENER.into() };
         let connection = Connection::new(&info, &context.security);
-        Self { world, published, context: Rc::new(context), connection, asked: Vec::new() }
+        Self { world, published, context: Rc::new(context), connection, requests: Vec::new() }
     }
 
     /// Grants a permission to all users.
@@ -115,12 +115,12 @@ impl Rig {
 
     /// Sends a request and returns the response with its length prefix, or `None` if the connection is
     /// closed.
-    pub(super) fn ask(&mut self, request: Result<ResponseFrame, EncodeError>) -> Option<Bytes> {
-        self.ask_while(request, |_| {})
+    pub(super) fn send(&mut self, request: Result<ResponseFrame, EncodeError>) -> Option<Bytes> {
+        self.send_while(request, |_| {})
     }
 
-    /// Like [`Self::ask`], but runs `meanwhile` before the shard processes the handlers' requests.
-    pub(super) fn ask_while(
+    /// Like [`Self::send`], but runs `meanwhile` before the shard processes the handlers' requests.
+    pub(super) fn send_while(
         &mut self,
         request: Result<ResponseFrame, EncodeError>,
         meanwhile: impl FnOnce(&mut Self),
@@ -152,8 +152,8 @@ impl Rig {
     fn serve(&mut self) {
         while let Some(inbound) = self.context.router.next() {
             let Inbound::Event(Event::Request { call, request }) = inbound else { panic!("{inbound:?}") };
-            self.asked.push(format!("{request:?}"));
-            let answer = match request {
+            self.requests.push(format!("{request:?}"));
+            let response = match request {
                 Request::Produce(slice) => Reply::Produce(
                     slice.items.iter().map(|_| ProduceOutcome::refused(ErrorCode::None)).collect(),
                 ),
@@ -169,7 +169,7 @@ impl Rig {
                 Request::FetchNow { .. } => continue,
                 other => panic!("{other:?}"),
             };
-            self.context.router.answer(call.id, answer);
+            self.context.router.deliver_reply(call.id, response);
         }
     }
 }
@@ -213,9 +213,9 @@ pub(super) fn versions(api: ApiKey) -> impl Iterator<Item = i16> {
 }
 
 /// Returns the body of a response, ready to be decoded.
-pub(super) fn body(header: &RequestHeader, answer: Option<Bytes>) -> FrameReader {
-    let answer = answer.expect("the connection stays open");
-    let mut reader = FrameReader::new(BytesMut::from(&answer[4..]), false);
+pub(super) fn body(header: &RequestHeader, response: Option<Bytes>) -> FrameReader {
+    let response = response.expect("the connection stays open");
+    let mut reader = FrameReader::new(BytesMut::from(&response[4..]), false);
     assert_eq!(header.decode_response_header(&mut reader), Ok(header.correlation_id));
     reader
 }

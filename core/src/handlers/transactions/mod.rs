@@ -43,36 +43,36 @@ const FENCED_FROM: i16 = 2;
 const BUMPS_FROM: i16 = 5;
 
 /// Sends a request to the coordinator of a transactional id, which must be on this node.
-pub(super) async fn ask(
+pub(super) async fn send(
     context: &HandlerContext,
     id: &str,
-    question: TransactionOperation,
+    query: TransactionOperation,
 ) -> TransactionResponse {
     let snapshot = context.router.snapshot();
     let Some((_, view)) = snapshot.coordinator_partition(TRANSACTION_STATE, id) else {
         return TransactionResponse::Refused(ErrorCode::NotCoordinator);
     };
     let group = view.group;
-    let request = Box::new(TransactionRequest { id: id.into(), question });
-    let question = Question::Transaction { partition: group, request };
-    match context.router.ask(context.router.owner(group), question).1.await {
-        Some(Reply::Transaction(answer)) => *answer,
+    let request = Box::new(TransactionRequest { id: id.into(), question: query });
+    let query = Question::Transaction { partition: group, request };
+    match context.router.request(context.router.owner(group), query).1.await {
+        Some(Reply::Transaction(response)) => *response,
         _ => TransactionResponse::Refused(ErrorCode::CoordinatorNotAvailable),
     }
 }
 
-/// Like [`ask`], but repeats the request with a new producer id if the coordinator needs one.
-pub(super) async fn ask_with_id(
+/// Like [`send`], but repeats the request with a new producer id if the coordinator needs one.
+pub(super) async fn send_with_id(
     context: &HandlerContext,
     id: &str,
-    question: impl Fn(Option<i64>) -> TransactionOperation,
+    request: impl Fn(Option<i64>) -> TransactionOperation,
 ) -> TransactionResponse {
-    match ask(context, id, question(None)).await {
+    match send(context, id, request(None)).await {
         TransactionResponse::NeedsProducerId => match new_id(context).await {
-            Ok(spare) => ask(context, id, question(Some(spare))).await,
+            Ok(spare) => send(context, id, request(Some(spare))).await,
             Err(error) => TransactionResponse::Refused(error),
         },
-        answer => answer,
+        response => response,
     }
 }
 
@@ -116,20 +116,20 @@ async fn add_to(
     transaction: &AddPartitionsToTxnTransaction,
 ) -> Vec<AddPartitionsToTxnTopicResult> {
     let snapshot = context.router.snapshot();
-    let refusal = |topic: &str, partition| refuse_partition(&snapshot, version, topic, partition);
+    let rejection = |topic: &str, partition| partition_error(&snapshot, version, topic, partition);
     let named = transaction.topics.iter();
     let named =
         named.flat_map(|topic| topic.partitions.iter().map(|partition| (topic.name.as_str(), *partition)));
     let partitions: Vec<(Name, i32)> =
         named.map(|(topic, partition)| (Name::from(topic), partition)).collect();
-    if partitions.iter().any(|(topic, partition)| refusal(topic, *partition).is_some()) {
+    if partitions.iter().any(|(topic, partition)| rejection(topic, *partition).is_some()) {
         // The request is atomic: the valid partitions get OPERATION_NOT_ATTEMPTED.
         return results(&transaction.topics, |_, topic, partition| {
-            refusal(topic, partition).unwrap_or(ErrorCode::OperationNotAttempted)
+            rejection(topic, partition).unwrap_or(ErrorCode::OperationNotAttempted)
         });
     }
     let producer = ProducerEpoch { id: transaction.producer_id.0, epoch: transaction.producer_epoch };
-    let question = match transaction.verify_only {
+    let request = match transaction.verify_only {
         true => TransactionOperation::Verify { producer, partitions },
         false => TransactionOperation::Add { producer, partitions, version: 1 },
     };
@@ -137,10 +137,10 @@ async fn add_to(
         true => ErrorCode::TransactionAbortable,
         false => ErrorCode::InvalidTxnState,
     };
-    match ask(context, &transaction.transactional_id, question).await {
+    match send(context, &transaction.transactional_id, request).await {
         TransactionResponse::Added => results(&transaction.topics, |_, _, _| ErrorCode::None),
-        TransactionResponse::Verified(verified) => results(&transaction.topics, |place, _, _| {
-            if verified.get(place) == Some(&true) { ErrorCode::None } else { absent }
+        TransactionResponse::Verified(verified) => results(&transaction.topics, |index, _, _| {
+            if verified.get(index) == Some(&true) { ErrorCode::None } else { absent }
         }),
         TransactionResponse::Refused(error) => {
             let error = downgrade_fenced_error(version >= FENCED_FROM, error);
@@ -153,7 +153,7 @@ async fn add_to(
 /// Returns the error if a partition cannot join a transaction, regardless of ACLs. Internal topics are
 /// rejected in the request versions that clients use. Only coordinators may write to internal topics, and
 /// they use the newer versions.
-pub(super) fn refuse_partition(
+pub(super) fn partition_error(
     snapshot: &Snapshot,
     version: i16,
     topic: &str,
@@ -171,10 +171,10 @@ pub(super) fn results(
     topics: &[AddPartitionsToTxnTopic],
     error: impl Fn(usize, &str, i32) -> ErrorCode,
 ) -> Vec<AddPartitionsToTxnTopicResult> {
-    let mut place = 0;
+    let mut index = 0;
     let mut row = |topic: &str, partition: i32| {
-        let error = error(place, topic, partition);
-        place += 1;
+        let error = error(index, topic, partition);
+        index += 1;
         AddPartitionsToTxnPartitionResult::default()
             .with_partition_index(partition)
             .with_partition_error_code(error.code())
@@ -200,16 +200,16 @@ pub(crate) async fn add_offsets(
         snapshot.coordinator_partition(CONSUMER_OFFSETS, &request.group_id).map(|(number, _)| number)
     };
     if partition().is_none() {
-        let make = ControllerRequest::AutoCreate(vec![CONSUMER_OFFSETS.to_owned()]);
-        metadata_changes::ask(&context, make, AUTO_CREATE_MS).await;
+        let create = ControllerRequest::AutoCreate(vec![CONSUMER_OFFSETS.to_owned()]);
+        metadata_changes::send(&context, create, AUTO_CREATE_MS).await;
     }
     let error = match partition() {
         None => ErrorCode::CoordinatorNotAvailable,
         Some(partition) => {
             let producer = ProducerEpoch { id: request.producer_id.0, epoch: request.producer_epoch };
             let partitions = vec![(CONSUMER_OFFSETS.into(), partition)];
-            let question = TransactionOperation::Add { producer, partitions, version: 1 };
-            match ask(&context, &request.transactional_id, question).await {
+            let query = TransactionOperation::Add { producer, partitions, version: 1 };
+            match send(&context, &request.transactional_id, query).await {
                 TransactionResponse::Added => ErrorCode::None,
                 TransactionResponse::Refused(error) => downgrade_fenced_error(version >= FENCED_FROM, error),
                 _ => ErrorCode::UnknownServerError,
@@ -223,13 +223,13 @@ pub(crate) async fn add_offsets(
 pub(crate) async fn end(context: Rc<HandlerContext>, version: i16, request: EndTxnRequest) -> Response {
     let producer = ProducerEpoch { id: request.producer_id.0, epoch: request.producer_epoch };
     let bumps = version >= BUMPS_FROM;
-    let question = |spare| TransactionOperation::End {
+    let query = |spare| TransactionOperation::End {
         producer,
         commits: request.committed,
         version: if bumps { 2 } else { 1 },
         spare,
     };
-    let response = match ask_with_id(&context, &request.transactional_id, question).await {
+    let response = match send_with_id(&context, &request.transactional_id, query).await {
         TransactionResponse::Producer(next) if bumps => {
             EndTxnResponse::default().with_producer_id(ProducerId(next.id)).with_producer_epoch(next.epoch)
         }

@@ -20,14 +20,14 @@ const FENCED_FROM: i16 = 4;
 
 /// Handles an InitProducerId request.
 pub async fn init(context: Rc<HandlerContext>, version: i16, request: InitProducerIdRequest) -> Response {
-    let begun = match (former(&request), &request.transactional_id) {
+    let outcome = match (former(&request), &request.transactional_id) {
         (Err(error), _) => Err(error),
         // KIP-360: a producer may send its previous id. Without transactions, a new id works just as well.
         (Ok(_), None) => new_id(&context).await.map(|id| ProducerEpoch { id, epoch: 0 }),
         (Ok(former), Some(id)) => {
             let timeout_ms = request.transaction_timeout_ms;
-            let question = |spare| TransactionOperation::Init { timeout_ms, former, spare };
-            match transactions::ask_with_id(&context, id, question).await {
+            let query = |spare| TransactionOperation::Init { timeout_ms, former, spare };
+            match transactions::send_with_id(&context, id, query).await {
                 TransactionResponse::Producer(producer) => Ok(producer),
                 TransactionResponse::Refused(error) => {
                     Err(transactions::downgrade_fenced_error(version >= FENCED_FROM, error))
@@ -36,7 +36,7 @@ pub async fn init(context: Rc<HandlerContext>, version: i16, request: InitProduc
             }
         }
     };
-    let (error, producer) = match begun {
+    let (error, producer) = match outcome {
         Ok(producer) => (ErrorCode::None, producer),
         Err(error) => (error, ProducerEpoch { id: -1, epoch: -1 }),
     };
@@ -50,8 +50,8 @@ pub async fn init(context: Rc<HandlerContext>, version: i16, request: InitProduc
 
 /// Allocates a previously unused producer id.
 pub(crate) async fn new_id(context: &HandlerContext) -> Result<i64, ErrorCode> {
-    let (_, answer) = context.router.ask(ShardId(0), Question::ProducerId);
-    match answer.await {
+    let (_, response) = context.router.request(ShardId(0), Question::ProducerId);
+    match response.await {
         Some(Reply::ProducerId(id)) => id,
         _ => Err(ErrorCode::CoordinatorNotAvailable),
     }

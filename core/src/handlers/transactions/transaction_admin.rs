@@ -16,7 +16,7 @@ use chronik_net::codec::{ErrorCode, Response, StrBytes, WriteTxnMarkersRequest};
 use chronik_wal::records::Marker;
 use regex::Regex;
 
-use super::ask;
+use super::send;
 use crate::coordinator::transaction::{
     ListFilter, ProducerEpoch, State, TransactionOperation, TransactionRequest, TransactionResponse,
     TransactionView,
@@ -37,7 +37,7 @@ fn text(text: &str) -> StrBytes {
 pub(crate) async fn describe(context: Rc<HandlerContext>, request: DescribeTransactionsRequest) -> Response {
     let mut response = DescribeTransactionsResponse::default();
     for id in request.transactional_ids {
-        let state = match ask(&context, &id, TransactionOperation::Describe).await {
+        let state = match send(&context, &id, TransactionOperation::Describe).await {
             TransactionResponse::Described(view) => described(&view),
             TransactionResponse::Refused(error) => TransactionState::default().with_error_code(error.code()),
             _ => TransactionState::default().with_error_code(ErrorCode::UnknownServerError.code()),
@@ -93,11 +93,11 @@ pub(crate) async fn list(context: Rc<HandlerContext>, request: ListTransactionsR
     };
     let chooses_none = states.is_empty() && !request.state_filters.is_empty();
     let request = TransactionRequest { id: "".into(), question: TransactionOperation::List(filter) };
-    let ask = |shard| context.router.ask(shard, Question::TransactionAll(Box::new(request.clone()))).1;
-    let answers: Vec<_> = context.router.shards().map(ask).collect();
+    let send = |shard| context.router.request(shard, Question::TransactionAll(Box::new(request.clone()))).1;
+    let responses: Vec<_> = context.router.shards().map(send).collect();
     let mut views = Vec::new();
-    for answer in answers {
-        let Some(Reply::TransactionAll(parts)) = answer.await else {
+    for reply in responses {
+        let Some(Reply::TransactionAll(parts)) = reply.await else {
             response.error_code = ErrorCode::CoordinatorNotAvailable.code();
             continue;
         };
@@ -163,13 +163,13 @@ pub(crate) async fn write_markers(context: Rc<HandlerContext>, request: WriteTxn
                 .with_topics(topics),
         );
     }
-    let answers = scatter(&context, items, Question::Markers, |reply| match reply {
+    let responses = scatter(&context, items, Question::Markers, |reply| match reply {
         Reply::Markers(errors) => errors,
         _ => Vec::new(),
     })
     .await;
-    for ((marker, topic, partition), answer) in answers {
-        let error = answer.unwrap_or(ErrorCode::NotLeaderOrFollower);
+    for ((marker, topic, partition), result) in responses {
+        let error = result.unwrap_or(ErrorCode::NotLeaderOrFollower);
         response.markers[marker].topics[topic].partitions[partition].error_code = error.code();
     }
     Response::WriteTxnMarkers(response)

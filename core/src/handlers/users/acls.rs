@@ -20,40 +20,40 @@ use chronik_net::codec::{Request, Response, StrBytes};
 use chronik_security::acl::{AclSet, Binding};
 use kafka_protocol::ResponseError;
 
-use crate::handlers::cluster::metadata_changes::{ALTER_MS, ask};
+use crate::handlers::cluster::metadata_changes::{ALTER_MS, send};
 use crate::handlers::context::HandlerContext;
 use crate::metadata::controller::acls::described;
 use crate::shard::controller::{ControllerReply, ControllerRequest};
 
 /// Handles the three ACL APIs. Returns `None` for any other request.
-pub(crate) async fn answer(context: &Rc<HandlerContext>, request: Request) -> Option<Response> {
+pub(crate) async fn handle(context: &Rc<HandlerContext>, request: Request) -> Option<Response> {
     let is_off = context.security.authorization.is_none();
     let off = ResponseError::SecurityDisabled;
     Some(match request {
         Request::DescribeAcls(_) if is_off => {
-            Response::DescribeAcls(refused_listing(off, "No Authorizer is configured on the broker"))
+            Response::DescribeAcls(describe_error(off, "No Authorizer is configured on the broker"))
         }
         Request::CreateAcls(request) if is_off => {
-            Response::CreateAcls(refused_creation(&request, off, "No Authorizer is configured."))
+            Response::CreateAcls(create_error(&request, off, "No Authorizer is configured."))
         }
         Request::DeleteAcls(request) if is_off => {
-            Response::DeleteAcls(refused_deletion(&request, off, "No Authorizer is configured."))
+            Response::DeleteAcls(delete_error(&request, off, "No Authorizer is configured."))
         }
         Request::DescribeAcls(request) => {
             Response::DescribeAcls(describe(&context.router.snapshot().security.acls, &request))
         }
         Request::CreateAcls(request) => Response::CreateAcls(
-            match ask(context, ControllerRequest::CreateAcls(request.clone()), ALTER_MS).await {
+            match send(context, ControllerRequest::CreateAcls(request.clone()), ALTER_MS).await {
                 ControllerReply::CreateAcls(response) => response,
-                ControllerReply::Refused(code, why) => refused_creation(&request, code, &why),
-                _ => refused_creation(&request, ResponseError::NotController, NO_LEADER),
+                ControllerReply::Refused(code, reason) => create_error(&request, code, &reason),
+                _ => create_error(&request, ResponseError::NotController, NO_LEADER),
             },
         ),
         Request::DeleteAcls(request) => Response::DeleteAcls(
-            match ask(context, ControllerRequest::DeleteAcls(request.clone()), ALTER_MS).await {
+            match send(context, ControllerRequest::DeleteAcls(request.clone()), ALTER_MS).await {
                 ControllerReply::DeleteAcls(response) => response,
-                ControllerReply::Refused(code, why) => refused_deletion(&request, code, &why),
-                _ => refused_deletion(&request, ResponseError::NotController, NO_LEADER),
+                ControllerReply::Refused(code, reason) => delete_error(&request, code, &reason),
+                _ => delete_error(&request, ResponseError::NotController, NO_LEADER),
             },
         ),
         _ => return None,
@@ -67,7 +67,7 @@ pub(crate) const NO_LEADER: &str = "There is no active controller at the moment.
 fn describe(acls: &AclSet, request: &DescribeAclsRequest) -> DescribeAclsResponse {
     let filter = match described(request) {
         Ok(filter) => filter,
-        Err(why) => return refused_listing(ResponseError::InvalidRequest, &why),
+        Err(reason) => return describe_error(ResponseError::InvalidRequest, &reason),
     };
     let mut resources: Vec<DescribeAclsResource> = Vec::new();
     let mut last = None;
@@ -102,28 +102,29 @@ fn text(text: &str) -> StrBytes {
 }
 
 /// Builds a DescribeAcls error response.
-pub(crate) fn refused_listing(code: ResponseError, why: &str) -> DescribeAclsResponse {
-    DescribeAclsResponse::default().with_error_code(code.code()).with_error_message(Some(text(why)))
+pub(crate) fn describe_error(code: ResponseError, reason: &str) -> DescribeAclsResponse {
+    DescribeAclsResponse::default().with_error_code(code.code()).with_error_message(Some(text(reason)))
 }
 
 /// Builds a CreateAcls response in which every binding has the given error.
-pub(crate) fn refused_creation(
+pub(crate) fn create_error(
     request: &CreateAclsRequest,
     code: ResponseError,
-    why: &str,
+    reason: &str,
 ) -> CreateAclsResponse {
-    let row = AclCreationResult::default().with_error_code(code.code()).with_error_message(Some(text(why)));
+    let row =
+        AclCreationResult::default().with_error_code(code.code()).with_error_message(Some(text(reason)));
     CreateAclsResponse::default().with_results(vec![row; request.creations.len()])
 }
 
 /// Builds a DeleteAcls response in which every filter has the given error.
-pub(crate) fn refused_deletion(
+pub(crate) fn delete_error(
     request: &DeleteAclsRequest,
     code: ResponseError,
-    why: &str,
+    reason: &str,
 ) -> DeleteAclsResponse {
     let row =
-        DeleteAclsFilterResult::default().with_error_code(code.code()).with_error_message(Some(text(why)));
+        DeleteAclsFilterResult::default().with_error_code(code.code()).with_error_message(Some(text(reason)));
     DeleteAclsResponse::default().with_filter_results(vec![row; request.filters.len()])
 }
 
@@ -185,16 +186,16 @@ mod tests {
             DescribeAclsRequest::default().with_resource_type_filter(99).with_pattern_type_filter(3);
         let response = describe(&AclSet::default(), &request);
         assert_eq!(response.error_code, ResponseError::InvalidRequest.code());
-        assert!(response.error_message.is_some_and(|why| why.contains("99")));
+        assert!(response.error_message.is_some_and(|reason| reason.contains("99")));
     }
 
     #[test]
     fn rejected_change_has_an_error_for_each_entry() {
         let creation = CreateAclsRequest::default().with_creations(vec![Default::default(); 3]);
-        let refused = refused_creation(&creation, ResponseError::SecurityDisabled, "off");
-        assert_eq!(refused.results.iter().map(|row| row.error_code).collect::<Vec<_>>(), [54; 3]);
+        let rejected = create_error(&creation, ResponseError::SecurityDisabled, "off");
+        assert_eq!(rejected.results.iter().map(|row| row.error_code).collect::<Vec<_>>(), [54; 3]);
         let deletion = DeleteAclsRequest::default().with_filters(vec![Default::default(); 2]);
-        let refused = refused_deletion(&deletion, ResponseError::SecurityDisabled, "off");
-        assert_eq!(refused.filter_results.iter().map(|row| row.error_code).collect::<Vec<_>>(), [54; 2]);
+        let rejected = delete_error(&deletion, ResponseError::SecurityDisabled, "off");
+        assert_eq!(rejected.filter_results.iter().map(|row| row.error_code).collect::<Vec<_>>(), [54; 2]);
     }
 }

@@ -18,21 +18,21 @@ use chronik_security::quota::{Filter, FilterError, QuotaSet};
 use kafka_protocol::ResponseError;
 
 use super::acls::NO_LEADER;
-use crate::handlers::cluster::metadata_changes::{ALTER_MS, ask};
+use crate::handlers::cluster::metadata_changes::{ALTER_MS, send};
 use crate::handlers::context::HandlerContext;
 use crate::shard::controller::{ControllerReply, ControllerRequest};
 
 /// Handles the two quota APIs. Returns `None` for any other request.
-pub(crate) async fn answer(context: &Rc<HandlerContext>, request: Request) -> Option<Response> {
+pub(crate) async fn handle(context: &Rc<HandlerContext>, request: Request) -> Option<Response> {
     Some(match request {
         Request::DescribeClientQuotas(request) => {
             Response::DescribeClientQuotas(describe(&context.router.snapshot().security.quotas, &request))
         }
         Request::AlterClientQuotas(request) => Response::AlterClientQuotas(
-            match ask(context, ControllerRequest::AlterQuotas(request.clone()), ALTER_MS).await {
+            match send(context, ControllerRequest::AlterQuotas(request.clone()), ALTER_MS).await {
                 ControllerReply::AlterQuotas(response) => response,
-                ControllerReply::Refused(code, why) => refused_change(&request, code, &why),
-                _ => refused_change(&request, ResponseError::NotController, NO_LEADER),
+                ControllerReply::Refused(code, reason) => alter_error(&request, code, &reason),
+                _ => alter_error(&request, ResponseError::NotController, NO_LEADER),
             },
         ),
         _ => return None,
@@ -45,10 +45,10 @@ fn describe(quotas: &QuotaSet, request: &DescribeClientQuotasRequest) -> Describ
     let filter = match Filter::new(components, request.strict) {
         Ok(filter) => filter,
         Err(error @ FilterError::Invalid(_)) => {
-            return refused_listing(ResponseError::InvalidRequest, &error.to_string());
+            return describe_error(ResponseError::InvalidRequest, &error.to_string());
         }
         Err(error @ FilterError::UnknownType(_)) => {
-            return refused_listing(ResponseError::UnsupportedVersion, &error.to_string());
+            return describe_error(ResponseError::UnsupportedVersion, &error.to_string());
         }
     };
     let entries = quotas.describe(&filter).into_iter().map(|(entity, values)| {
@@ -66,18 +66,18 @@ fn describe(quotas: &QuotaSet, request: &DescribeClientQuotasRequest) -> Describ
 }
 
 /// Builds a DescribeClientQuotas error response.
-pub(crate) fn refused_listing(code: ResponseError, why: &str) -> DescribeClientQuotasResponse {
+pub(crate) fn describe_error(code: ResponseError, reason: &str) -> DescribeClientQuotasResponse {
     DescribeClientQuotasResponse::default()
         .with_error_code(code.code())
-        .with_error_message(Some(text(why)))
+        .with_error_message(Some(text(reason)))
         .with_entries(None)
 }
 
 /// Builds an AlterClientQuotas response in which every entity has the given error.
-pub(crate) fn refused_change(
+pub(crate) fn alter_error(
     request: &AlterClientQuotasRequest,
     code: ResponseError,
-    why: &str,
+    reason: &str,
 ) -> AlterClientQuotasResponse {
     let entries = request.entries.iter().map(|entry| {
         let parts = entry.entity.iter().map(|part| {
@@ -87,7 +87,7 @@ pub(crate) fn refused_change(
         });
         AlteredEntry::default()
             .with_error_code(code.code())
-            .with_error_message(Some(text(why)))
+            .with_error_message(Some(text(reason)))
             .with_entity(parts.collect())
     });
     AlterClientQuotasResponse::default().with_entries(entries.collect())
@@ -160,7 +160,7 @@ mod tests {
         let entity = AskedEntity::default().with_entity_type(text("user")).with_entity_name(None);
         let request = AlterClientQuotasRequest::default()
             .with_entries(vec![AskedEntry::default().with_entity(vec![entity])]);
-        let response = refused_change(&request, ResponseError::NotController, NO_LEADER);
+        let response = alter_error(&request, ResponseError::NotController, NO_LEADER);
         let [entry] = &response.entries[..] else { panic!("{response:?}") };
         assert_eq!((entry.error_code, &*entry.entity[0].entity_type), (41, "user"));
         assert_eq!(entry.entity[0].entity_name, None);

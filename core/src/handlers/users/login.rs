@@ -50,7 +50,7 @@ pub(crate) fn take(
             return Ok(Started::Ended(Outcome::Refuse(STALE_ACLS_REASON)));
         }
         Admission::Serve | Admission::Versions => return Err(request_frame),
-        Admission::Close(why) => return Ok(refuse(context, connection, &why)),
+        Admission::Close(reason) => return Ok(reject(context, connection, &reason)),
         Admission::Token => {
             return Ok(authenticate(context, connection, &snapshot.security, &request_frame, None));
         }
@@ -58,7 +58,7 @@ pub(crate) fn take(
     }
     let (header, request) = match decode_request(request_frame) {
         Ok(decoded) => decoded,
-        Err(error) => return Ok(refuse(context, connection, &error)),
+        Err(error) => return Ok(reject(context, connection, &error)),
     };
     Ok(match request {
         Request::SaslHandshake(request) => choose(connection, &header, &request.mechanism),
@@ -105,9 +105,9 @@ fn authenticate(
     let progress = connection.client.take_token(token, &verifiers, state, wall_ms());
     match progress {
         None => Started::Ended(reply.send(ErrorCode::IllegalSaslState, None, Vec::new(), 0)),
-        Some(Progress::More(answer)) => Started::Ended(reply.send(ErrorCode::None, None, answer, 0)),
-        Some(Progress::Known(answer, lifetime_ms)) => Started::Ended(reply.welcome(answer, lifetime_ms)),
-        Some(Progress::Refused(why)) => Started::Later(Box::pin(reply.refuse(why))),
+        Some(Progress::More(response)) => Started::Ended(reply.send(ErrorCode::None, None, response, 0)),
+        Some(Progress::Known(response, lifetime_ms)) => Started::Ended(reply.welcome(response, lifetime_ms)),
+        Some(Progress::Refused(reason)) => Started::Later(Box::pin(reply.reject(reason))),
         Some(Progress::Check(check, pending)) => {
             Started::Later(Box::pin(async move { reply.check(check, pending).await }))
         }
@@ -151,16 +151,16 @@ impl Reply {
 
     /// Records a failure, then waits. The delay slows down guessing and keeps the response time from
     /// revealing what was wrong.
-    async fn fail(&self, why: &dyn std::fmt::Display) {
+    async fn fail(&self, reason: &dyn std::fmt::Display) {
         self.context.security.audit.counts.login(self.mechanism, false);
-        self.context.security.audit.failed_login(self.peer, &self.listener, why);
+        self.context.security.audit.failed_login(self.peer, &self.listener, reason);
         let left_ms = (self.came_ms + FAILURE_DELAY_MS).saturating_sub(clock::monotonic_ms());
         sleep(Duration::from_millis(left_ms)).await;
     }
 
     /// Rejects the token with a message that reveals only the mechanism.
-    async fn refuse(self, why: Refusal) -> Outcome {
-        self.fail(&why).await;
+    async fn reject(self, reason: Refusal) -> Outcome {
+        self.fail(&reason).await;
         let name = self.mechanism.map_or("", Mechanism::name);
         let text = format!(
             "Authentication failed during authentication due to invalid credentials with SASL mechanism {name}"
@@ -177,32 +177,31 @@ impl Reply {
         let known = match checked {
             // The client will retry later.
             None => {
-                let why = "too many concurrent authentication attempts";
-                self.fail(&why).await;
-                return Outcome::Refuse(why);
+                let reason = "too many concurrent authentication attempts";
+                self.fail(&reason).await;
+                return Outcome::Refuse(reason);
             }
-            Some(Err(why)) => Err(why),
+            Some(Err(reason)) => Err(reason),
             Some(Ok(login)) => pending.settle(&login, &self.context.router.snapshot().security, wall_ms()),
         };
         match known {
             Ok(lifetime_ms) => self.welcome(Vec::new(), lifetime_ms),
-            Err(why) => self.refuse(why).await,
+            Err(reason) => self.reject(reason).await,
         }
     }
 }
 
 /// Closes a connection whose client sent a request that is not allowed in its authentication state.
-fn refuse(context: &HandlerContext, connection: &Connection, why: &dyn std::fmt::Display) -> Started {
+fn reject(context: &HandlerContext, connection: &Connection, reason: &dyn std::fmt::Display) -> Started {
     context.security.audit.counts.login(connection.client.mechanism(), false);
-    context.security.audit.failed_login(connection.peer.ip(), &connection.listener, why);
+    context.security.audit.failed_login(connection.peer.ip(), &connection.listener, reason);
     Started::Ended(Outcome::Refuse("the request is not allowed in the connection's authentication state"))
 }
 
 fn is_turned_away(context: &HandlerContext, connection: &Connection) -> bool {
     let identity = connection.client.identity();
-    identity.is_some_and(|identity| {
-        context.security.turns_away(identity, connection.peer.ip(), clock::boottime_ms)
-    })
+    identity
+        .is_some_and(|identity| context.security.rejects(identity, connection.peer.ip(), clock::boottime_ms))
 }
 
 fn wall_ms() -> u64 {

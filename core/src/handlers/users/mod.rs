@@ -31,7 +31,7 @@ use chronik_security::sasl::{Credential, Mechanism};
 use kafka_protocol::ResponseError;
 
 use self::acls::NO_LEADER;
-use super::cluster::metadata_changes::{ALTER_MS, ask};
+use super::cluster::metadata_changes::{ALTER_MS, send};
 use super::context::HandlerContext;
 use crate::metadata::controller::RowError;
 use crate::metadata::controller::users::result_of;
@@ -42,7 +42,7 @@ const WITHOUT_TLS: &str = "This request was sent unencrypted, so its passwords m
      and send them over a listener with TLS or from the node's own machine, or set users.set_without_tls";
 
 /// Handles the two SCRAM credential APIs, received on `listener`. Returns `None` for any other request.
-pub(crate) async fn answer(
+pub(crate) async fn handle(
     context: &Rc<HandlerContext>,
     listener: &str,
     from: IpAddr,
@@ -85,8 +85,10 @@ fn describe(
     let rows = users.into_iter().map(|(user, count)| {
         let row =
             DescribeUserScramCredentialsResult::default().with_user(text(user)).with_error_message(None);
-        let refuse = |code: ResponseError, why: &str| {
-            row.clone().with_error_code(code.code()).with_error_message(Some(text(&format!("{why}{user}"))))
+        let reject = |code: ResponseError, reason: &str| {
+            row.clone()
+                .with_error_code(code.code())
+                .with_error_message(Some(text(&format!("{reason}{user}"))))
         };
         let known = Mechanism::ALL.into_iter().filter_map(|mechanism| {
             let iterations = state.credential(user, mechanism)?.iterations;
@@ -95,11 +97,11 @@ fn describe(
         });
         let known: Vec<CredentialInfo> = known.collect();
         if count > 1 {
-            let why = "Cannot describe SCRAM credentials for the same user twice in a single request: ";
-            refuse(ResponseError::DuplicateResource, why)
+            let reason = "Cannot describe SCRAM credentials for the same user twice in a single request: ";
+            reject(ResponseError::DuplicateResource, reason)
         } else if known.is_empty() {
-            let why = "Attempt to describe a user credential that does not exist: ";
-            refuse(ResponseError::ResourceNotFound, why)
+            let reason = "Attempt to describe a user credential that does not exist: ";
+            reject(ResponseError::ResourceNotFound, reason)
         } else {
             row.with_credential_infos(known)
         }
@@ -114,14 +116,14 @@ async fn alter(
     let (changes, mut results) = validate_changes(request);
     if !changes.is_empty() {
         let users: BTreeSet<String> = changes.iter().map(|change| change.key.user.clone()).collect();
-        let refuse = |code: ResponseError, why: &str| {
-            let row = |user: &String| result_of(user, Err(RowError::new(code, why)));
+        let reject = |code: ResponseError, reason: &str| {
+            let row = |user: &String| result_of(user, Err(RowError::new(code, reason)));
             users.iter().map(row).collect::<Vec<_>>()
         };
-        results.extend(match ask(context, ControllerRequest::AlterPasswords(changes), ALTER_MS).await {
+        results.extend(match send(context, ControllerRequest::AlterPasswords(changes), ALTER_MS).await {
             ControllerReply::AlterPasswords(results) => results,
-            ControllerReply::Refused(code, why) => refuse(code, &why),
-            _ => refuse(ResponseError::NotController, NO_LEADER),
+            ControllerReply::Refused(code, reason) => reject(code, &reason),
+            _ => reject(ResponseError::NotController, NO_LEADER),
         });
     }
     response(results)
@@ -139,16 +141,16 @@ fn validate_changes(request: &AlterUserScramCredentialsRequest) -> (Vec<Password
         });
         (&row.name, change)
     });
-    let (mut changes, mut refused) = (Vec::new(), BTreeMap::new());
+    let (mut changes, mut rejected) = (Vec::new(), BTreeMap::new());
     for (user, change) in deletions.chain(upsertions) {
         match change {
             Ok((key, credential)) => changes.push(PasswordChange { key, credential }),
             // Report only the user's first error.
-            Err(why) => _ = refused.entry(user.as_str()).or_insert(why),
+            Err(reason) => _ = rejected.entry(user.as_str()).or_insert(reason),
         }
     }
-    changes.retain(|change| !refused.contains_key(change.key.user.as_str()));
-    let results = refused.into_iter().map(|(user, why)| result_of(user, Err(why)));
+    changes.retain(|change| !rejected.contains_key(change.key.user.as_str()));
+    let results = rejected.into_iter().map(|(user, reason)| result_of(user, Err(reason)));
     (changes, results.collect())
 }
 
@@ -158,7 +160,7 @@ fn key(user: &StrBytes, mechanism: i8) -> Result<UserKey, RowError> {
     }
     // Unlike Kafka, reject a user name that could not appear in an ACL.
     check_principal(&Principal::user(user).to_string())
-        .map_err(|why| RowError::new(ResponseError::UnacceptableCredential, why))?;
+        .map_err(|reason| RowError::new(ResponseError::UnacceptableCredential, reason))?;
     let known = Mechanism::ALL.into_iter().find(|known| known.code() == Some(mechanism));
     let unknown = || RowError::new(ResponseError::UnsupportedSaslMechanism, "Unknown SCRAM mechanism");
     Ok(UserKey { user: user.to_string(), mechanism: known.ok_or_else(unknown)? })
@@ -183,15 +185,15 @@ fn response(results: Vec<UserResult>) -> AlterUserScramCredentialsResponse {
 }
 
 /// Builds an AlterUserScramCredentials response in which every user has the given error.
-pub(super) fn refused(
+pub(super) fn rejected(
     request: &AlterUserScramCredentialsRequest,
     code: ResponseError,
-    why: &str,
+    reason: &str,
 ) -> AlterUserScramCredentialsResponse {
     let deleted = request.deletions.iter().map(|row| row.name.as_str());
     let users: BTreeSet<&str> =
         deleted.chain(request.upsertions.iter().map(|row| row.name.as_str())).collect();
-    let row = |user| result_of(user, Err(RowError::new(code, why)));
+    let row = |user| result_of(user, Err(RowError::new(code, reason)));
     response(users.into_iter().map(row).collect())
 }
 
@@ -226,18 +228,18 @@ mod tests {
     ) -> (Vec<String>, Vec<(String, i16)>) {
         let request =
             AlterUserScramCredentialsRequest::default().with_deletions(deletions).with_upsertions(upsertions);
-        let (changes, refused) = validate_changes(&request);
+        let (changes, rejected) = validate_changes(&request);
         let changes = changes.into_iter().map(|change| {
             let sign = if change.credential.is_some() { '+' } else { '-' };
             format!("{sign}{} {}", change.key.user, change.key.mechanism.name())
         });
-        (changes.collect(), refused.into_iter().map(|row| (row.user, row.code)).collect())
+        (changes.collect(), rejected.into_iter().map(|row| (row.user, row.code)).collect())
     }
 
     /// The error codes and their precedence are Kafka's (`ScramControlManager`).
     #[test]
     fn invalid_change_for_one_user_does_not_block_other_users() {
-        let (changes, refused) = sorted(
+        let (changes, rejected) = sorted(
             vec![forget("a", 1), forget("b", 3), forget("", 1)],
             vec![
                 set("a", 2, 4096),
@@ -249,7 +251,7 @@ mod tests {
         );
         assert_eq!(changes, ["-a SCRAM-SHA-256", "+a SCRAM-SHA-512"]);
         let code = |user: &str, code| (user.to_owned(), code);
-        assert_eq!(refused, [code("", 93), code("b", 33), code("c", 93), code("d", 33), code("e", 93)]);
+        assert_eq!(rejected, [code("", 93), code("b", 33), code("c", 93), code("d", 33), code("e", 93)]);
         assert_eq!(sorted(vec![], vec![set("a\nb", 1, 4096)]).1, [code("a\nb", 93)]);
         assert_eq!(sorted(vec![], vec![set("a", 1, -1)]).1, [code("a", 93)]);
     }

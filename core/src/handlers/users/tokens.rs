@@ -24,7 +24,7 @@ use chronik_security::principal::{Principal, USER};
 use chronik_security::sasl::delegation::{Grant, Secret, Token, fingerprint};
 use kafka_protocol::ResponseError;
 
-use crate::handlers::cluster::metadata_changes::{ALTER_MS, ask};
+use crate::handlers::cluster::metadata_changes::{ALTER_MS, send};
 use crate::handlers::context::HandlerContext;
 use crate::metadata::security::TokenChange;
 use crate::security::access::Access;
@@ -37,7 +37,7 @@ const RENEWERS_MAX: usize = 32;
 const REQUESTER_FROM: i16 = 3;
 
 /// The client that sent a delegation token request.
-pub(crate) struct Asker<'a> {
+pub(crate) struct Requester<'a> {
     /// Handler context of the connection's shard.
     pub context: &'a Rc<HandlerContext>,
     /// The client's permissions.
@@ -50,9 +50,9 @@ pub(crate) struct Asker<'a> {
     pub version: i16,
 }
 
-impl Asker<'_> {
+impl Requester<'_> {
     /// Handles the four delegation token APIs. Returns `None` for any other request.
-    pub(crate) async fn answer(&self, request: Request) -> Option<Response> {
+    pub(crate) async fn handle(&self, request: Request) -> Option<Response> {
         let in_answer = |end: Result<u64, ResponseError>| match end {
             Ok(end_ms) => (0, signed(end_ms)),
             Err(code) => (code.code(), -1),
@@ -106,7 +106,7 @@ impl Asker<'_> {
         let token =
             thread.run(self.from, move || issuer.issue(grant)).await.ok_or(ResponseError::RequestTimedOut)?;
         self.change(TokenChange::Issue { token: Box::new(token.clone()) }).await?;
-        self.tell(&format_args!("delegation token created: {:?} for {:?}", token.id, token.grant.owner));
+        self.audit(&format_args!("delegation token created: {:?} for {:?}", token.id, token.grant.owner));
         let row = self.row(&token, secret.hmac(&token).unwrap_or_default());
         Ok(CreateDelegationTokenResponse::default()
             .with_principal_type(row.principal_type)
@@ -157,17 +157,17 @@ impl Asker<'_> {
         let after = stored();
         let end_ms = after.as_ref().map_or(now_ms, |token| token.grant.expires_at_ms);
         let id = after.or(before).map(|token| token.id).unwrap_or_default();
-        self.tell(&format_args!("delegation token expires in {} ms: {id:?}", end_ms.saturating_sub(now_ms)));
+        self.audit(&format_args!("delegation token expires in {} ms: {id:?}", end_ms.saturating_sub(now_ms)));
         Ok(end_ms)
     }
 
     async fn change(&self, change: TokenChange) -> Result<(), ResponseError> {
-        match ask(self.context, ControllerRequest::AlterToken(change), ALTER_MS).await {
+        match send(self.context, ControllerRequest::AlterToken(change), ALTER_MS).await {
             ControllerReply::Done => Ok(()),
-            ControllerReply::Refused(code, why) => {
+            ControllerReply::Refused(code, reason) => {
                 // The responses have no field for the reason, so log it.
                 if self.context.security.audit.may_log(&self.identity.principal) {
-                    self.tell(&format_args!("delegation token not changed: {why}"));
+                    self.audit(&format_args!("delegation token not changed: {reason}"));
                 }
                 Err(code)
             }
@@ -175,7 +175,7 @@ impl Asker<'_> {
         }
     }
 
-    fn tell(&self, what: &dyn std::fmt::Display) {
+    fn audit(&self, what: &dyn std::fmt::Display) {
         self.context.security.audit.changed(&self.identity.principal, self.from, what);
     }
 
@@ -189,7 +189,7 @@ impl Asker<'_> {
             let users = owners.iter().filter(|one| &*one.principal_type == USER);
             users.map(|one| &*one.principal_name).collect()
         });
-        let is_asked_for = |grant: &Grant| {
+        let is_requested = |grant: &Grant| {
             let mut users = [&grant.owner, &grant.requester].into_iter().chain(&grant.renewers);
             named.as_ref().is_none_or(|named| users.any(|user| named.contains(user.as_str())))
         };
@@ -202,7 +202,7 @@ impl Asker<'_> {
                 || self.access.has(Operation::DescribeTokens, ResourceType::User, &owner)
         };
         let good = snapshot.security.tokens.values().filter(|token| token.grant.expires_at_ms >= now_ms);
-        good.filter(|token| is_asked_for(&token.grant) && is_seen(token))
+        good.filter(|token| is_requested(&token.grant) && is_seen(token))
             .filter_map(|token| Some(self.row(token, secret.hmac(token)?)))
             .collect()
     }
@@ -242,8 +242,8 @@ fn user(kind: &str, name: &str) -> Result<String, ResponseError> {
 }
 
 /// Caps a requested duration at `most_ms`. A value that is not positive selects the maximum.
-fn at_most(asked_ms: i64, most_ms: i64) -> u64 {
-    (if asked_ms > 0 { asked_ms.min(most_ms) } else { most_ms }).unsigned_abs()
+fn at_most(requested_ms: i64, most_ms: i64) -> u64 {
+    (if requested_ms > 0 { requested_ms.min(most_ms) } else { most_ms }).unsigned_abs()
 }
 
 fn signed(time_ms: u64) -> i64 {

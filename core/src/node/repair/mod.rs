@@ -145,7 +145,7 @@ pub(crate) fn repair_with(
     let state = repair.metadata(&identity)?;
     repair.partitions(&identity, &state)?;
     if accept_loss && !repair.report.damaged.is_empty() {
-        repair.carry_out(data_dir, identity, template)?;
+        repair.execute(data_dir, identity, template)?;
     }
     Ok(repair.report)
 }
@@ -262,9 +262,9 @@ impl<'a> Repair<'a> {
         for location in prefix.entries.iter().filter(|location| location.kind == EntryKind::Batch) {
             apply(&reader.read(group, location)?.data);
         }
-        if let Some(why) = undecodable {
+        if let Some(cause) = undecodable {
             return Err(WalError::io("reading the metadata log", &config.directory)(std::io::Error::other(
-                why,
+                cause,
             ))
             .into());
         }
@@ -280,7 +280,7 @@ impl<'a> Repair<'a> {
                 (peer, chronik_raft::sole_voter_configuration(peer));
         }
         for newer in completeness::newer_groups(&state, &self.wals) {
-            prefix.damage.get_or_insert_with(|| {
+            prefix.corruption.get_or_insert_with(|| {
                 format!("the replica of Raft group {newer} is newer than the metadata log")
             });
             prefix.raft_state = None;
@@ -320,8 +320,9 @@ impl<'a> Repair<'a> {
         }
         // Such a WAL prevents the start even if its shard has no partition.
         for (wal, shard) in self.wals.iter().zip((0..).map(ShardId)) {
-            if let Some(reason) =
-                wal.incomplete().filter(|_| self.report.damaged.iter().all(|damage| damage.shard != shard))
+            if let Some(reason) = wal
+                .incomplete()
+                .filter(|_| self.report.damaged.iter().all(|corruption| corruption.shard != shard))
             {
                 let (partition, zero) = ("(none)".to_owned(), KafkaOffset(0));
                 self.report.damaged.push(Damage {
@@ -361,7 +362,7 @@ impl<'a> Repair<'a> {
 
     /// If the Raft group is corrupt, adds it to the report and plans its repair.
     fn note(&mut self, shard: ShardId, name: PartitionIdentity, mut prefix: Prefix, has_replicas: bool) {
-        let Some(mut reason) = prefix.damage else { return };
+        let Some(mut reason) = prefix.corruption else { return };
         if has_replicas && prefix.raft_state.is_some() {
             reason.push_str(
                 " (repair it only if no other replica has these offsets; otherwise just start the node)",
@@ -392,7 +393,7 @@ impl<'a> Repair<'a> {
         self.files.extend(prefix.files.map(|files| (name, files)));
     }
 
-    fn carry_out(
+    fn execute(
         &mut self,
         data_dir: &Path,
         identity: Identity,
@@ -404,9 +405,9 @@ impl<'a> Repair<'a> {
         {
             return Err(RepairError::HasReplicas(partition.clone()));
         }
-        for damage in &mut self.report.damaged {
-            if self.replicated.iter().any(|(partition, _)| *partition == damage.partition) {
-                damage.reason.insert_str(0, "NOT REPAIRED, but left to its other replicas: ");
+        for corruption in &mut self.report.damaged {
+            if self.replicated.iter().any(|(partition, _)| *partition == corruption.partition) {
+                corruption.reason.insert_str(0, "NOT REPAIRED, but left to its other replicas: ");
             }
         }
         // ORDER: the files must be durable up to the checkpoint that the new WALs will record.

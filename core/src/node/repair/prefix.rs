@@ -29,7 +29,7 @@ pub(super) struct Prefix {
     /// The highest offset and term found in the files or the WAL, including beyond the valid prefix.
     pub(super) known_end: KafkaOffset,
     pub(super) known_term: Term,
-    pub(super) damage: Option<String>,
+    pub(super) corruption: Option<String>,
     /// The unchanged hard state and configuration index, if the log still ends where it did. The replica may then keep
     /// its place among other replicas.
     pub(super) raft_state: Option<(HardState, RaftIndex)>,
@@ -54,9 +54,9 @@ impl Repair<'_> {
             configuration: sole_voter_configuration(peer),
             ..GroupState::default()
         });
-        let mut damage = reason;
+        let mut corruption = reason;
         if found.state.is_none() {
-            damage.get_or_insert_with(|| "the WAL has no state for this partition".to_owned());
+            corruption.get_or_insert_with(|| "the WAL has no state for this partition".to_owned());
         }
         let located: BTreeMap<RaftIndex, EntryLocation> =
             found.entries.iter().chain(&found.stranded).map(|location| (location.index, *location)).collect();
@@ -71,13 +71,13 @@ impl Repair<'_> {
             state,
             files: None,
             entries: Vec::new(),
-            damage,
+            corruption,
             raft_state: None,
             tiered_start: None,
         };
         let mut term = prefix.state.log_start.term;
         if let Some(files) = files {
-            prefix.damage = prefix.damage.or_else(|| files.damage.clone());
+            prefix.corruption = prefix.corruption.or_else(|| files.damage.clone());
             let start = files.start;
             (prefix.last, prefix.next_offset, term) = match files.end {
                 Some(end) => (end.index, end.next_offset, end.term),
@@ -90,7 +90,7 @@ impl Repair<'_> {
         for location in located.values() {
             prefix.known_term = prefix.known_term.max(location.term);
         }
-        let mut sound = true;
+        let mut valid = true;
         for location in located.range(prefix.last.next()..).map(|(_, location)| location) {
             let entry = reader.read(name.group, location);
             let end = entry.as_ref().map_or(location.base_offset, chronik_wal::entry::LogEntry::next_offset);
@@ -98,16 +98,16 @@ impl Repair<'_> {
             let follows = location.index == prefix.last.next()
                 && location.term >= term
                 && location.base_offset >= prefix.next_offset;
-            sound &= follows && entry.is_ok();
-            if sound {
+            valid &= follows && entry.is_ok();
+            if valid {
                 (prefix.last, prefix.next_offset, term) = (location.index, end, location.term);
                 prefix.entries.push(*location);
-            } else if prefix.damage.is_none() {
-                let why = entry.err().map_or_else(
+            } else if prefix.corruption.is_none() {
+                let cause = entry.err().map_or_else(
                     || "does not follow the previous entry".to_owned(),
                     |error| error.to_string(),
                 );
-                prefix.damage = Some(format!("entry {}: {why}", location.index));
+                prefix.corruption = Some(format!("entry {}: {cause}", location.index));
             }
         }
         let last = found.entries.last().map(|entry| entry.index).or(found.flushed.map(|point| point.index));
@@ -131,9 +131,9 @@ impl Repair<'_> {
     ) -> Result<Option<Salvaged>, RepairError> {
         let start = state.log_start;
         let checkpoint = found.flushed.filter(|point| point.index > start.index);
-        let look = |to| PartitionLog::salvage(self.disk, &self.store, name, to, start);
+        let read = |to| PartitionLog::salvage(self.disk, &self.store, name, to, start);
         if in_wal {
-            let mut all = look(SalvageTo::End)?;
+            let mut all = read(SalvageTo::End)?;
             let end = all.end.unwrap_or_default();
             if end.index >= checkpoint.unwrap_or_default().index
                 && agrees_with_wal(name.group, &end, located, reader)
@@ -144,7 +144,7 @@ impl Repair<'_> {
             }
         }
         Ok(match checkpoint {
-            Some(point) => Some(look(SalvageTo::Checkpoint(point))?),
+            Some(point) => Some(read(SalvageTo::Checkpoint(point))?),
             None => None,
         })
     }

@@ -65,10 +65,10 @@ impl fmt::Display for Report {
         if self.damaged.is_empty() {
             return writeln!(f, "No corruption found: nothing to do.");
         }
-        let survives = |damage: &Damage| {
+        let survives = |corruption: &Damage| {
             format!(
                 "offsets {}..{} ({} entries in the WAL)",
-                damage.survives.0, damage.survives.1, damage.wal_entries
+                corruption.survives.0, corruption.survives.1, corruption.wal_entries
             )
         };
         let rows: Vec<[String; 5]> = self

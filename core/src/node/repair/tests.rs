@@ -69,9 +69,9 @@ fn state(term: u64) -> GroupState {
 }
 
 pub(super) fn flush(disk: &SimDisk, wal: &mut ShardWal) {
-    while let Some(turn) = wal.start_turn() {
-        write_turn_blocking(disk, &turn).unwrap();
-        wal.turn_done(turn.turn);
+    while let Some(wal_write) = wal.start_turn() {
+        write_turn_blocking(disk, &wal_write).unwrap();
+        wal.turn_done(wal_write.turn);
     }
 }
 
@@ -83,7 +83,7 @@ fn node_with(count: u64) -> SimDisk {
     let mut wal = ShardWal::open(&disk, wal_config(), &mut Recovered::nothing()).unwrap();
     let (first_group, first_peer) = MetadataState::default().next_ids();
     assert_eq!(first_group, GROUPS[0]);
-    let placed = |group: RaftGroupId| PartitionAssignment {
+    let assigned = |group: RaftGroupId| PartitionAssignment {
         group,
         replicas: vec![Replica { node: NODE, peer: PeerId(first_peer.0 + group.0 - first_group.0) }],
         first_leader: Some(NODE),
@@ -94,7 +94,7 @@ fn node_with(count: u64) -> SimDisk {
             id: Uuid::from_u128(5),
             name: "orders".to_owned(),
             configs: BTreeMap::new(),
-            partitions: GROUPS.iter().map(|group| placed(*group)).collect(),
+            partitions: GROUPS.iter().map(|group| assigned(*group)).collect(),
         },
     ];
     wal.put_state(RaftGroupId::METADATA, &state(1));
@@ -122,7 +122,7 @@ fn value(group: RaftGroupId, number: u64) -> Vec<u8> {
 }
 
 /// Corrupts the WAL by flipping a bit in the value of record `number` of the given Raft group.
-fn damage(disk: &SimDisk, group: RaftGroupId, number: u64) {
+fn corrupt(disk: &SimDisk, group: RaftGroupId, number: u64) {
     let path = slot_path(&shard_directory(Path::new(DATA), ShardId(0)), 0);
     let contents = disk.contents(&path).unwrap();
     let needle = value(group, number);
@@ -150,12 +150,15 @@ fn valid_directory_needs_no_repair() {
 #[test]
 fn partition_keeps_the_entries_before_the_corruption() {
     let disk = node_with(9);
-    damage(&disk, GROUPS[0], 4);
+    corrupt(&disk, GROUPS[0], 4);
     let report = run(&disk, false).unwrap();
     assert!(!report.is_sound());
-    let [damage] = &report.damaged[..] else { panic!("{report}") };
-    assert_eq!(damage.partition, "orders-0");
-    assert_eq!((damage.survives, damage.known_end), ((KafkaOffset(0), KafkaOffset(4)), KafkaOffset(9)));
+    let [corruption] = &report.damaged[..] else { panic!("{report}") };
+    assert_eq!(corruption.partition, "orders-0");
+    assert_eq!(
+        (corruption.survives, corruption.known_end),
+        ((KafkaOffset(0), KafkaOffset(4)), KafkaOffset(9))
+    );
     assert!(
         recovered(&disk).damage.reason(GROUPS[0]).is_some(),
         "without --accept-loss, nothing must be changed"
@@ -175,13 +178,13 @@ fn partition_keeps_the_entries_before_the_corruption() {
 #[test]
 fn repair_is_atomic_under_a_crash_at_any_write() {
     let before = node_with(6);
-    damage(&before, GROUPS[1], 3);
+    corrupt(&before, GROUPS[1], 3);
     for step in 1.. {
         let disk = before.crash(Survival::All);
         disk.crash_after(step);
         let done = run(&disk, true).is_ok();
-        let survival = [Survival::SyncedOnly, Survival::Random, Survival::All][(step % 3) as usize];
-        let disk = disk.crash(survival);
+        let crash_policy = [Survival::SyncedOnly, Survival::Random, Survival::All][(step % 3) as usize];
+        let disk = disk.crash(crash_policy);
         let report = run(&disk, true).unwrap();
         assert!(report.is_sound() && report.damaged.len() <= 1, "step {step}: {report}");
         let after = recovered(&disk);
@@ -215,7 +218,7 @@ fn repair_fails_if_the_metadata_log_has_lost_the_cluster_id() {
 #[test]
 fn report_is_printed_as_a_table() {
     let disk = node_with(3);
-    damage(&disk, GROUPS[0], 1);
+    corrupt(&disk, GROUPS[0], 1);
     let text = run(&disk, false).unwrap().to_string();
     let lines: Vec<&str> = text.lines().collect();
     assert_eq!(lines.len(), 3, "{text}");

@@ -143,7 +143,7 @@ impl IoScheduler {
         if !state.window.is_limited() {
             return Permit { scheduler: self, bytes: None, granted_at: now };
         }
-        let (own, asked_at) = (thread::current().id(), now);
+        let (own, requested_at) = (thread::current().id(), now);
         state.waiting.push_back(thread::current());
         loop {
             let wait = if state.waiting[0].id() == own { state.wait(now) } else { WAIT_MAX };
@@ -155,7 +155,7 @@ impl IoScheduler {
             (state, now) = self.lock();
         }
         state.waiting.pop_front();
-        self.loads[0].waited_us.fetch_add(micros(now - asked_at), Ordering::Relaxed);
+        self.loads[0].waited_us.fetch_add(micros(now - requested_at), Ordering::Relaxed);
         let bytes = state.window.piece_bytes();
         state.in_flight_bytes += bytes;
         state.granted_at = now;

@@ -55,13 +55,13 @@ fn pieces_are_aligned_and_never_tiny() {
 #[test]
 fn an_operation_that_never_ends_starves_no_other() {
     let (scheduler, granted) = (limited(), AtomicUsize::new(0));
-    let begun = Instant::now();
+    let started_at = Instant::now();
     let _stuck = scheduler.permit();
     thread::scope(|scope| {
         for _ in 0..4 {
             scope.spawn(|| {
                 let _permit = scheduler.permit();
-                assert!(begun.elapsed() >= WAIT_MAX, "the window was exceeded at once");
+                assert!(started_at.elapsed() >= WAIT_MAX, "the window was exceeded at once");
                 granted.fetch_add(1, Ordering::Relaxed);
             });
         }

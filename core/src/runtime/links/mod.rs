@@ -85,7 +85,7 @@ pub struct PeerNetwork {
     /// The Raft addresses of the peers in the node file, including this node's own.
     configured: BTreeMap<NodeId, Endpoint>,
     /// Whether a malformed frame has already been logged.
-    malformed_said: AtomicBool,
+    is_malformed_logged: AtomicBool,
     /// The console's requests to other nodes.
     relayed: relay::Pending,
 }
@@ -115,7 +115,7 @@ impl PeerNetwork {
             registry,
             config,
             configured,
-            malformed_said: AtomicBool::new(false),
+            is_malformed_logged: AtomicBool::new(false),
             relayed: relay::Pending::default(),
         })
     }
@@ -152,7 +152,7 @@ struct PeerStats {
 
 /// The state of a node as last reported to this shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Told {
+enum ReportedState {
     /// The node is reachable.
     Up,
     /// The node is unreachable, or nothing has been reported yet.
@@ -262,9 +262,9 @@ impl Peers {
                 _ => None,
             };
             wire::encode(message, shard_count, |frame| {
-                let Err(refused) = link.try_send(frame) else { return };
+                let Err(rejected) = link.try_send(frame) else { return };
                 unsent += 1;
-                match refused.reason {
+                match rejected.reason {
                     NotSentReason::Invalid(error) => {
                         tracing::error!(node = node.0, %error, "dropped a message that is too large for the peer connection");
                     }
@@ -371,12 +371,12 @@ impl Peers {
     }
 
     fn start_link(&self, network: &PeerNetwork, node: NodeId, address: &str) -> Link {
-        let (peers, told) = (self.own.clone(), Cell::new(Told::Down));
+        let (peers, reported) = (self.own.clone(), Cell::new(ReportedState::Down));
         let events = move |event| {
             let Some(peers) = peers.upgrade() else { return };
             if matches!(event, LinkEvent::Down { .. }) {
                 peers.forget_advertised_address(node);
-                if told.get() == Told::Up {
+                if reported.get() == ReportedState::Up {
                     peers.went_ms.borrow_mut().insert(node, clock::monotonic_ms());
                 }
             }
@@ -391,13 +391,13 @@ impl Peers {
                 _ => None,
             };
             let now = match event {
-                LinkEvent::Up(_) => Told::Up,
-                LinkEvent::Down { reason: DownReason::ConnectionRefused, .. } => Told::Gone,
+                LinkEvent::Up(_) => ReportedState::Up,
+                LinkEvent::Down { reason: DownReason::ConnectionRefused, .. } => ReportedState::Gone,
                 // Once the process is known to be down, other connection failures add no information.
-                LinkEvent::Down { .. } if told.get() == Told::Gone => Told::Gone,
-                LinkEvent::Down { .. } => Told::Down,
+                LinkEvent::Down { .. } if reported.get() == ReportedState::Gone => ReportedState::Gone,
+                LinkEvent::Down { .. } => ReportedState::Down,
             };
-            let before = told.replace(now);
+            let before = reported.replace(now);
             if before == now {
                 return;
             }
@@ -405,8 +405,10 @@ impl Peers {
                 peers.router.send(peers.shard, Message::Event(Event::OlderNode(node, version)));
             }
             let event = match now {
-                Told::Up => Event::NodeUp(node),
-                Told::Down | Told::Gone => Event::NodeDown { node, refused: now == Told::Gone },
+                ReportedState::Up => Event::NodeUp(node),
+                ReportedState::Down | ReportedState::Gone => {
+                    Event::NodeDown { node, refused: now == ReportedState::Gone }
+                }
             };
             peers.router.send(peers.shard, Message::Event(event));
         };
@@ -423,7 +425,7 @@ impl Peers {
             return;
         }
         if let Some(address) = address {
-            self.addresses.borrow_mut().hear(node, address);
+            self.addresses.borrow_mut().record_advertised(node, address);
             self.dial(network);
         }
         if let Some(outgoing) = self.outgoing.borrow().get(&node) {
@@ -444,7 +446,7 @@ impl Peers {
     pub fn resume(&self) {
         if let Some(incoming) = &*self.incoming.borrow()
             && incoming.has_paused()
-            && self.router.has_room(self.shard)
+            && self.router.has_capacity(self.shard)
         {
             incoming.resume();
         }
@@ -483,8 +485,9 @@ impl Peers {
 
     fn malformed(&self, from: &PeerInfo, kind: u8, error: wire::Malformed) {
         self.count(|stats| stats.malformed_frames += 1);
-        let said = self.network.as_ref().is_none_or(|n| n.malformed_said.swap(true, Ordering::Relaxed));
-        if !said {
+        let was_logged =
+            self.network.as_ref().is_none_or(|n| n.is_malformed_logged.swap(true, Ordering::Relaxed));
+        if !was_logged {
             tracing::warn!(node = from.node, kind, %error, "dropped a malformed frame from another node; further ones are counted but not logged");
         }
     }
@@ -492,8 +495,8 @@ impl Peers {
 
 /// Returns whether the other node reports that this node was removed from the cluster.
 fn is_expulsion(event: &LinkEvent) -> bool {
-    let LinkEvent::Down { reason: DownReason::RefusedByPeer(refusal), .. } = event else { return false };
-    refusal.code == RefusalCode::Removed
+    let LinkEvent::Down { reason: DownReason::RefusedByPeer(rejection), .. } = event else { return false };
+    rejection.code == RefusalCode::Removed
 }
 
 /// Receives the frames of incoming peer connections.
@@ -525,7 +528,7 @@ impl FrameSink for Sink {
             return Ok(());
         }
         let target = ShardId(frame.target_shard);
-        if !peers.router.has_room(target) {
+        if !peers.router.has_capacity(target) {
             return Err(frame);
         }
         match wire::decode(frame) {
@@ -553,6 +556,6 @@ impl FrameSink for Sink {
         let node = NodeId(from.node);
         peers.heard(node, from.address.clone());
         // Each shard has its own connection to that node.
-        peers.router.heard_of(node, from.address.as_ref());
+        peers.router.broadcast_connected(node, from.address.as_ref());
     }
 }

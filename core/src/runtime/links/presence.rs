@@ -23,11 +23,11 @@ pub trait NodeProbe {
 
 impl NodeProbe for Rc<Peers> {
     fn is_alive(&self, node: NodeId) -> Pin<Box<dyn Future<Output = bool>>> {
-        let answer = self.outgoing.borrow().get(&node).and_then(|outgoing| outgoing.link.probe());
+        let response = self.outgoing.borrow().get(&node).and_then(|outgoing| outgoing.link.probe());
         let went_ms = self.went_ms.borrow().get(&node).copied();
         Box::pin(async move {
-            match answer {
-                Some(answer) => answer.await.is_some(),
+            match response {
+                Some(response) => response.await.is_some(),
                 None => {
                     went_ms.is_none_or(|at_ms| clock::monotonic_ms().saturating_sub(at_ms) > JUST_GONE_MS)
                 }

@@ -75,7 +75,7 @@ struct Terms {
 #[derive(Debug)]
 enum State {
     /// No exchange is in progress: the client is either authenticated or has not started.
-    Rest,
+    Idle,
     /// SaslHandshake has named the mechanism.
     Exchange { exchange: Box<Exchange>, is_bare: bool },
     /// A password is being checked.
@@ -104,7 +104,7 @@ impl Client {
         Self {
             gate,
             identity: (!asks).then(Identity::anonymous),
-            state: State::Rest,
+            state: State::Idle,
             has_requested_versions: false,
             known_at_ms: 0,
             seen_changes: 0,
@@ -127,7 +127,7 @@ impl Client {
     /// Returns whether the client's requests may be pipelined, which requires completed authentication.
     #[must_use]
     pub fn may_pipeline(&self) -> bool {
-        self.identity.is_some() && matches!(self.state, State::Rest)
+        self.identity.is_some() && matches!(self.state, State::Idle)
     }
 
     fn has_sasl(&self) -> bool {
@@ -149,7 +149,7 @@ impl Client {
                 return Admission::Close("the client sent a request before its password was checked");
             };
             self.identity = Some(identity);
-            (self.state, self.known_at_ms) = (State::Rest, now_ms);
+            (self.state, self.known_at_ms) = (State::Idle, now_ms);
         }
         let api = key.and_then(ApiKey::from_key);
         match (&self.state, &self.identity) {
@@ -209,7 +209,7 @@ impl Client {
         match &self.state {
             State::Exchange { exchange, .. } => Some(exchange.mechanism()),
             State::Checking(pending) => Some(pending.terms.mechanism),
-            State::Rest => None,
+            State::Idle => None,
         }
     }
 
@@ -228,19 +228,19 @@ impl Client {
             before: self.identity.clone(),
         };
         Some(match exchange.step(token, verifiers, now_ms) {
-            Step::Continue(answer) => Progress::More(answer),
-            Step::Refused(refusal) => Progress::Refused(refusal),
+            Step::Continue(response) => Progress::More(response),
+            Step::Refused(rejection) => Progress::Refused(rejection),
             Step::CheckPassword(check) => {
                 let pending = Pending { terms, identity: Arc::default() };
                 self.state = State::Checking(pending.clone());
                 Progress::Check(check, pending)
             }
-            Step::Done { answer, login } => match terms.identify(&login, state, now_ms) {
-                Err(refusal) => Progress::Refused(refusal),
+            Step::Done { answer: response, login } => match terms.identify(&login, state, now_ms) {
+                Err(rejection) => Progress::Refused(rejection),
                 Ok((identity, lifetime_ms)) => {
                     self.identity = Some(identity);
-                    (self.state, self.known_at_ms) = (State::Rest, now_ms);
-                    Progress::Known(answer, lifetime_ms)
+                    (self.state, self.known_at_ms) = (State::Idle, now_ms);
+                    Progress::Known(response, lifetime_ms)
                 }
             },
         })

@@ -57,18 +57,18 @@ fn log_in(
     loop {
         assert_eq!(client.admit(key(ApiKey::SaslAuthenticate), state, now_ms), Admission::Authenticate);
         match client.take_token(&token, &Known(state), state, now_ms).expect("an exchange is under way") {
-            Progress::More(answer) => {
-                token = exchange.step(&answer).unwrap().expect("the client has another token to send")
+            Progress::More(response) => {
+                token = exchange.step(&response).unwrap().expect("the client has another token to send")
             }
-            Progress::Known(answer, lifetime_ms) => {
-                assert_eq!(exchange.step(&answer), Ok(None));
+            Progress::Known(response, lifetime_ms) => {
+                assert_eq!(exchange.step(&response), Ok(None));
                 return Ok(lifetime_ms);
             }
-            Progress::Refused(why) => return Err(why.to_string()),
+            Progress::Refused(reason) => return Err(reason.to_string()),
             Progress::Check(check, pending) => {
                 assert_eq!(client.is_stranger(), client.identity().is_none());
-                let login = check.run(&PasswordCache::new()).map_err(|why| why.to_string())?;
-                return pending.settle(&login, state, now_ms).map_err(|why| why.to_string());
+                let login = check.run(&PasswordCache::new()).map_err(|reason| reason.to_string())?;
+                return pending.settle(&login, state, now_ms).map_err(|reason| reason.to_string());
             }
         }
     }
@@ -124,8 +124,8 @@ fn only_the_correct_password_authenticates() {
 fn disabled_mechanism_is_rejected_with_the_list_of_enabled_ones() {
     let mut client = Client::new(gate(Protocol::SaslSsl, &[Mechanism::ScramSha512], 0));
     for mechanism in ["PLAIN", "GSSAPI", "scram-sha-512", ""] {
-        let answer = client.choose(mechanism, 1, NOW_MS);
-        assert_eq!(answer, (ErrorCode::UnsupportedSaslMechanism, vec!["SCRAM-SHA-512"]));
+        let response = client.choose(mechanism, 1, NOW_MS);
+        assert_eq!(response, (ErrorCode::UnsupportedSaslMechanism, vec!["SCRAM-SHA-512"]));
     }
 }
 
@@ -137,8 +137,8 @@ fn raw_tokens_are_never_treated_as_requests() {
     // With an empty user name, the token starts with two zero bytes, which looks like the API key of Produce.
     assert_eq!(client.admit(key(ApiKey::Produce), &state, NOW_MS), Admission::Token);
     assert!(!client.may_pipeline());
-    let refused = client.take_token(b"\0\0secret", &Known(&state), &state, NOW_MS);
-    assert!(matches!(refused, Some(Progress::Refused(_))), "{refused:?}");
+    let rejected = client.take_token(b"\0\0secret", &Known(&state), &state, NOW_MS);
+    assert!(matches!(rejected, Some(Progress::Refused(_))), "{rejected:?}");
 }
 
 #[test]
@@ -248,9 +248,10 @@ fn password_changed_during_authentication_is_rejected() {
             assert_eq!(client.choose(mechanism.name(), 1, NOW_MS).0, ErrorCode::None);
             let mut exchange = ClientExchange::new(mechanism, "alice", "secret");
             let first = client.take_token(&exchange.first(), &Known(&state), &state, NOW_MS);
-            let refused = match first.expect("an exchange is under way") {
-                Progress::More(answer) => {
-                    let last = exchange.step(&answer).unwrap().expect("the client has another token to send");
+            let rejected = match first.expect("an exchange is under way") {
+                Progress::More(response) => {
+                    let last =
+                        exchange.step(&response).unwrap().expect("the client has another token to send");
                     matches!(
                         client.take_token(&last, &Known(&changed), &changed, NOW_MS),
                         Some(Progress::Refused(_))
@@ -263,7 +264,7 @@ fn password_changed_during_authentication_is_rejected() {
                 }
                 other => panic!("{other:?}"),
             };
-            assert!(refused, "{mechanism}");
+            assert!(rejected, "{mechanism}");
             assert!(matches!(client.admit(key(ApiKey::Produce), &changed, NOW_MS), Admission::Close(_)));
         }
     }

@@ -102,13 +102,13 @@ pub(crate) fn run(cluster: &ClusterArgs, args: &RestoreArgs) -> Result<Outcome, 
             bucket.execute(&StoreRequest::Put(marker, vec![bucket.cluster.cluster_id.clone().into()]))?;
         }
     }
-    let refusals = workers::for_each(
+    let rejections = workers::for_each(
         "committing the offsets of groups",
         &plan.groups,
         || Brokers::new(access.clone()),
         |brokers, group| Ok(commit(brokers, group).unwrap_or_else(|failure| Some(failure.to_string()))),
     )?;
-    plan.groups.iter_mut().zip(refusals).for_each(|(group, refusal)| group.refusal = refusal);
+    plan.groups.iter_mut().zip(rejections).for_each(|(group, rejection)| group.rejection = rejection);
     // No client of a secured cluster works without its user, so one partition must not hold the users up.
     let served = wait_until_served(&mut brokers, &plan, deadline);
     send(

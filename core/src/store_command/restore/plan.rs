@@ -55,7 +55,7 @@ pub(super) struct GroupPlan {
     /// Whether the group may have committed offsets in transactions, whose output may not have been uploaded.
     pub(super) is_transactional: bool,
     /// Why the coordinator has rejected the offsets.
-    pub(super) refusal: Option<String>,
+    pub(super) rejection: Option<String>,
 }
 
 pub(super) struct Plan {
@@ -172,8 +172,8 @@ fn find_point(
     }
     let restored = source.state.store().restored.get(&topic.id).map(|restored| &**restored);
     let directory = Directory { topic_id: *topic.id.as_bytes(), partition: index };
-    let place = PartitionDirectory { bucket, cluster: &source.cluster_id, directory, restored };
-    let (mut listing, history) = place.list()?;
+    let fixture = PartitionDirectory { bucket, cluster: &source.cluster_id, directory, restored };
+    let (mut listing, history) = fixture.list()?;
     let term = listing.objects.keys().map(|key| key.id.term).max().unwrap_or_default();
     history.select(&mut listing);
     let mut cut = Vec::new();
@@ -182,14 +182,14 @@ fn find_point(
     if let Some(start) = restored.and_then(|restored| restored.partitions.get(usize::try_from(index).ok()?)) {
         let list = start.list().and_then(|list| ObjectList::from_bytes(&list).ok()?).unwrap_or_default();
         listing.objects.retain(|key, _| {
-            place.cluster_of(key) == source.cluster_id || (key.id <= list.last() && key.next <= list.end())
+            fixture.cluster_of(key) == source.cluster_id || (key.id <= list.last() && key.next <= list.end())
         });
         listing.start = listing.start.max(start.log_start);
         cut.extend(start.cut_transactions());
     }
     let mut point = match kind {
-        Kind::Compacted => find_verified(&place, listing)?,
-        _ => find_tiered(&place, listing)?,
+        Kind::Compacted => find_verified(&fixture, listing)?,
+        _ => find_tiered(&fixture, listing)?,
     };
     let found_end = point.skipped.as_ref().map_or(point.end(), |skipped| skipped.end);
     point.missing.extend(Some(found_end..history.end()).filter(|offsets| !offsets.is_empty()));
@@ -199,7 +199,7 @@ fn find_point(
     if source.has_transactions()
         || newest_ms.is_some_and(|ms| (0..METADATA_LAG_MS).contains(&ms.saturating_sub(source.wall_ms)))
     {
-        let found = transactions::find_cut(&place, &point, source.number("transaction.max.timeout.ms"))?;
+        let found = transactions::find_cut(&fixture, &point, source.number("transaction.max.timeout.ms"))?;
         let is_new = |new: &&(i64, _, _)| !cut.iter().any(|known: &(i64, _, _)| known.0 == new.0);
         let new: Vec<_> = found.iter().filter(is_new).copied().collect();
         cut.extend(new);
@@ -210,8 +210,8 @@ fn find_point(
 }
 
 /// Returns the restore point of a tiered partition. If its first objects are missing, it begins after them.
-fn find_tiered(place: &PartitionDirectory<'_>, mut listing: Listing) -> Result<RestorePoint, Failure> {
-    let read = &mut |key: &_, size| place.footer(key, size);
+fn find_tiered(directory: &PartitionDirectory<'_>, mut listing: Listing) -> Result<RestorePoint, Failure> {
+    let read = &mut |key: &_, size| directory.footer(key, size);
     let point = RestorePoint::find(&listing, false, read)?;
     if point.list.is_some() || point.skipped.is_none() {
         return Ok(point);
@@ -230,9 +230,9 @@ fn find_tiered(place: &PartitionDirectory<'_>, mut listing: Listing) -> Result<R
 
 /// Returns the restore point of a compacted partition. Its leader must read every object before it serves any record,
 /// so the objects are verified here, and a corrupt one counts as missing.
-fn find_verified(place: &PartitionDirectory<'_>, mut listing: Listing) -> Result<RestorePoint, Failure> {
+fn find_verified(directory: &PartitionDirectory<'_>, mut listing: Listing) -> Result<RestorePoint, Failure> {
     let (mut verified, mut end) = (BTreeSet::new(), KafkaOffset(0));
-    let read = &mut |key: &_, size| place.footer(key, size);
+    let read = &mut |key: &_, size| directory.footer(key, size);
     loop {
         let mut point = RestorePoint::find(&listing, true, read)?;
         end = end.max(point.skipped.as_ref().map_or(point.end(), |skipped| skipped.end));
@@ -243,7 +243,9 @@ fn find_verified(place: &PartitionDirectory<'_>, mut listing: Listing) -> Result
         let mut gaps: Vec<_> = audit.lost.iter().map(|key| key.from..key.next).collect();
         gaps.extend(audit.unreadable.iter().map(|run| run.end.plus(-1)..run.end));
         for row in audit.present.iter().filter(|row| verified.insert(row.key)) {
-            gaps.extend((!place.is_intact(&row.key, row.object_bytes())?).then_some(row.from..row.next()));
+            gaps.extend(
+                (!directory.is_intact(&row.key, row.object_bytes())?).then_some(row.from..row.next()),
+            );
         }
         listing.objects.retain(|key, _| {
             key.id > list.last() || !gaps.iter().any(|gap| key.from < gap.end && gap.start < key.next)
@@ -272,7 +274,7 @@ fn groups(offsets: &Offsets, topics: &[TopicPlan]) -> Vec<GroupPlan> {
             offsets: Vec::new(),
             lowered: 0,
             is_transactional: false,
-            refusal: None,
+            rejection: None,
         };
         let plan = groups.entry(group).or_insert_with(new);
         plan.is_transactional |= is_transactional;

@@ -120,13 +120,13 @@ fn topic_notes(topic: &TopicPlan, knows_defaults: bool, now_ms: i64) -> Vec<Stri
     if !topic.kept_defaults.is_empty() {
         let configs: Vec<_> =
             topic.kept_defaults.iter().map(|(name, value)| format!("{name}={value}")).collect();
-        let why = if knows_defaults {
+        let reason = if knows_defaults {
             "this cluster has other defaults than the lost one"
         } else {
             "the backup does not say what the lost cluster's defaults were"
         };
         notes.push(format!(
-            "{name} gets {}, because {why}; `topic alter` changes that",
+            "{name} gets {}, because {reason}; `topic alter` changes that",
             configs.join(" and ")
         ));
     }
@@ -159,9 +159,9 @@ fn notes(plan: &Plan, now_ms: i64) -> Vec<String> {
             group.id
         )
     });
-    let heirs = plan.source.heirs.iter().map(|heir| {
+    let heirs = plan.source.heirs.iter().map(|successor| {
         format!(
-            "cluster {heir} was restored from the same objects; what it has uploaded since is not restored, \
+            "cluster {successor} was restored from the same objects; what it has uploaded since is not restored, \
              and --take-over stops its uploads"
         )
     });
@@ -193,11 +193,11 @@ pub(super) fn report(bucket: &Bucket, plan: &Plan, args: &RestoreArgs, grace_ms:
         count(|item| matches!(item, RestoreItem::Quotas(..))),
     );
     let lowered: usize = plan.groups.iter().map(|group| group.lowered).sum();
-    let refused = plan.groups.iter().filter_map(|group| {
+    let rejected = plan.groups.iter().filter_map(|group| {
         Some(format!(
             "the offsets of group {} are not restored: {}; then run the command again",
             group.id,
-            group.refusal.as_ref()?
+            group.rejection.as_ref()?
         ))
     });
     let problems: Vec<String> = source
@@ -205,7 +205,7 @@ pub(super) fn report(bucket: &Bucket, plan: &Plan, args: &RestoreArgs, grace_ms:
         .iter()
         .cloned()
         .chain(plan.topics.iter().flat_map(TopicPlan::problems))
-        .chain(refused)
+        .chain(rejected)
         .collect();
     let (gone, notes) = (losses(plan), notes(plan, now_ms));
     let transactional: Vec<_> =

@@ -54,7 +54,7 @@ impl Source {
     pub(super) fn find(bucket: &Bucket, from: &str) -> Result<Self, Failure> {
         let (url, own) = (&bucket.cluster.url, &bucket.cluster.cluster_id);
         let from = StoreUrl::parse(&chronik_text::path::expand_home(from).to_string_lossy())
-            .map_err(|why| Failure::Refused(format!("--from {why}")))?
+            .map_err(|reason| Failure::Refused(format!("--from {reason}")))?
             .to_string();
         if from == *url {
             return Self::find_only(bucket);
@@ -74,16 +74,16 @@ impl Source {
         }
         let mut source = Self::read(bucket, cluster)?
             .ok_or_else(|| bucket.failure(&format!("it has no metadata backup of a cluster {cluster}")))?;
-        while let Some(heir) = heir(bucket, source.heirs.last().map_or(cluster, String::as_str))?
-            .filter(|heir| heir != cluster && !source.heirs.contains(heir))
+        while let Some(successor) = successor(bucket, source.heirs.last().map_or(cluster, String::as_str))?
+            .filter(|successor| successor != cluster && !source.heirs.contains(successor))
         {
-            if !is_in_grace_period(bucket, &heir)? {
+            if !is_in_grace_period(bucket, &successor)? {
                 return Err(bucket.failure(&format!(
-                    "cluster {cluster} was taken over by cluster {heir}, which may have deleted its objects \
-                     since; restore from {url}/{heir}"
+                    "cluster {cluster} was taken over by cluster {successor}, which may have deleted its objects \
+                     since; restore from {url}/{successor}"
                 )));
             }
-            source.heirs.push(heir);
+            source.heirs.push(successor);
         }
         Ok(source)
     }
@@ -111,7 +111,7 @@ impl Source {
     fn find_only(bucket: &Bucket) -> Result<Self, Failure> {
         let mut found = Vec::new();
         for cluster in bucket.directories("")?.iter().filter(|id| **id != bucket.cluster.cluster_id) {
-            if heir(bucket, cluster)?.is_none() {
+            if successor(bucket, cluster)?.is_none() {
                 found.extend(Self::read(bucket, cluster)?);
             }
         }
@@ -207,11 +207,12 @@ impl Source {
 }
 
 /// Returns the cluster that has taken over `cluster`, unless that is this one.
-fn heir(bucket: &Bucket, cluster: &str) -> Result<Option<String>, Failure> {
+fn successor(bucket: &Bucket, cluster: &str) -> Result<Option<String>, Failure> {
     let path = format!("{cluster}/{}", layout::TAKEN_OVER);
     let Some(bytes) = bucket.size(&path)? else { return Ok(None) };
-    let heir = String::from_utf8_lossy(&bucket.read(&path, 0..bytes.min(CLUSTER_ID_BYTES_MAX))?).into_owned();
-    Ok(Some(heir).filter(|heir| *heir != bucket.cluster.cluster_id))
+    let successor =
+        String::from_utf8_lossy(&bucket.read(&path, 0..bytes.min(CLUSTER_ID_BYTES_MAX))?).into_owned();
+    Ok(Some(successor).filter(|successor| *successor != bucket.cluster.cluster_id))
 }
 
 /// Returns whether a restored cluster has not begun to delete the objects that it has taken over.

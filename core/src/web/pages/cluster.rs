@@ -12,10 +12,10 @@ use crate::activity::{NodeActivity, Sample};
 use crate::shard::report::BUSIEST_MAX;
 use crate::web::charts::{self, Series};
 use crate::web::format::{UNKNOWN, byte_rate, count, known, latency, record_rate, size};
-use crate::web::layout::{Page, Tone, badge, figures, table};
+use crate::web::layout::{Page, Tone, badge, stat_row, table};
 use crate::web::params::topic_link;
 use crate::web::queries::Nodes;
-use crate::web::visit::{Problem, Visit};
+use crate::web::visit::{PageRequest, Problem};
 
 /// What one node has reported.
 struct Report {
@@ -26,11 +26,11 @@ struct Report {
 
 type Reports = BTreeMap<i32, Report>;
 
-pub(super) fn page(visit: &mut Visit<'_>) -> Result<Page, Problem> {
-    let nodes = visit.nodes()?;
+pub(super) fn page(page_request: &mut PageRequest<'_>) -> Result<Page, Problem> {
+    let nodes = page_request.nodes()?;
     let mut reports = Reports::new();
     if nodes.may_describe {
-        for (node, response) in visit.reports(&nodes, tags::ACTIVITY, &[])? {
+        for (node, response) in page_request.reports(&nodes, tags::ACTIVITY, &[])? {
             let json = response.unknown_tagged_fields.get(&tags::ACTIVITY);
             let disk =
                 response.results.first().map_or((-1, -1), |disk| (disk.total_bytes, disk.usable_bytes));
@@ -79,7 +79,7 @@ fn summary(nodes: &Nodes, reports: &Reports) -> Markup {
     let any = reports.values().next().map(|one| &one.activity);
     html! {
         @for (node, condition) in conditions() { p.banner.warn { "Node " (node) " reports: " (condition) "." } }
-        (figures(&[
+        (stat_row(&[
             ("Health", &health),
             ("Nodes up", &format!("{} of {}", reports.len(), nodes.all.len())),
             ("Topics", &known(any, |one| count(one.topics))),

@@ -15,7 +15,7 @@ use super::topic::framed;
 use crate::web::format::{duration, size};
 use crate::web::layout::{Page, Tone, badge, done, table};
 use crate::web::params::{link, topic_link};
-use crate::web::visit::{Problem, Visit};
+use crate::web::visit::{PageRequest, Problem};
 
 /// Kafka's resource type for a topic.
 const TOPIC: i8 = 2;
@@ -25,17 +25,17 @@ const SET_ON_TOPIC: i8 = 1;
 const SET: i8 = 0;
 const DELETE: i8 = 1;
 
-pub(super) fn page(visit: &mut Visit<'_>) -> Result<Page, Problem> {
+pub(super) fn page(page_request: &mut PageRequest<'_>) -> Result<Page, Problem> {
     let resource = DescribeConfigsResource::default()
         .with_resource_type(TOPIC)
-        .with_resource_name(visit.topic.to_owned().into())
+        .with_resource_name(page_request.topic.to_owned().into())
         .with_configuration_keys(None);
     let request = DescribeConfigsRequest::default().with_resources(vec![resource]);
-    let mut response: DescribeConfigsResponse = visit.ask(ApiKey::DescribeConfigs, &request)?;
+    let mut response: DescribeConfigsResponse = page_request.send(ApiKey::DescribeConfigs, &request)?;
     let mut result = response.results.pop().unwrap_or_default();
     Problem::check(result.error_code, result.error_message.as_ref())?;
     result.configs.sort_by_key(|config| (config.config_source != SET_ON_TOPIC, config.name.clone()));
-    let path = topic_link(visit.topic, "/configs");
+    let path = topic_link(page_request.topic, "/configs");
     let rows = html! {
         @for config in &result.configs {
             @let (name, value) = (config.name.as_str(), config.value.as_deref().unwrap_or_default());
@@ -43,27 +43,27 @@ pub(super) fn page(visit: &mut Visit<'_>) -> Result<Page, Problem> {
                 td { code { (name) } }
                 td.wrap { code { (value) } " " span.muted { (meaning(name, value).unwrap_or_default()) } }
                 td { (source(config.config_source)) }
-                @if !visit.is_read_only {
+                @if !page_request.is_read_only {
                     td { a href=(link(&path, &[("name", name), ("value", value)])) aria-label={ "Edit " (name) } { "Edit" } }
                 }
             }
         }
     };
-    let name = visit.params.get("name");
+    let name = page_request.params.get("name");
     let fields = html! {
         input type="hidden" name="name" value=(name);
-        label { code { (name) } input name="value" value=(visit.params.get("value")) autofocus spellcheck="false"; }
+        label { code { (name) } input name="value" value=(page_request.params.get("value")) autofocus spellcheck="false"; }
         div.actions {
             button.primary { "Save" } button name="reset" value="1" { "Reset to default" } a.button href=(path) { "Cancel" }
         }
     };
     let columns = ["Name", "Value", "Source", "Change"];
     let body = html! {
-        @if visit.params.has("saved") { (done("The config was changed.")) }
-        @if result.configs.iter().any(|config| config.name.as_str() == name) { section.card.narrow { (visit.form(&path, &fields)) } }
-        (table("Configs", &columns[..columns.len() - usize::from(visit.is_read_only)], &rows))
+        @if page_request.params.has("saved") { (done("The config was changed.")) }
+        @if result.configs.iter().any(|config| config.name.as_str() == name) { section.card.narrow { (page_request.form(&path, &fields)) } }
+        (table("Configs", &columns[..columns.len() - usize::from(page_request.is_read_only)], &rows))
     };
-    Ok(framed(visit, "Configs", body))
+    Ok(framed(page_request, "Configs", body))
 }
 
 /// Returns a long duration or a large size in a more readable unit.
@@ -86,22 +86,23 @@ fn source(code: i8) -> Markup {
     }
 }
 
-pub(super) fn change(visit: &mut Visit<'_>) -> Result<String, Problem> {
+pub(super) fn change(page_request: &mut PageRequest<'_>) -> Result<String, Problem> {
     let (text, is_reset) =
-        (|name| visit.params.get(name).trim().to_owned().into(), visit.params.has("reset"));
+        (|name| page_request.params.get(name).trim().to_owned().into(), page_request.params.has("reset"));
     let config = AlterableConfig::default()
         .with_name(text("name"))
         .with_value((!is_reset).then(|| text("value")))
         .with_config_operation(if is_reset { DELETE } else { SET });
     let resource = AlterConfigsResource::default()
         .with_resource_type(TOPIC)
-        .with_resource_name(visit.topic.to_owned().into())
+        .with_resource_name(page_request.topic.to_owned().into())
         .with_configs(vec![config]);
     let request = IncrementalAlterConfigsRequest::default().with_resources(vec![resource]);
-    let response: IncrementalAlterConfigsResponse = visit.ask(ApiKey::IncrementalAlterConfigs, &request)?;
+    let response: IncrementalAlterConfigsResponse =
+        page_request.send(ApiKey::IncrementalAlterConfigs, &request)?;
     response
         .responses
         .iter()
         .try_for_each(|row| Problem::check(row.error_code, row.error_message.as_ref()))?;
-    Ok(topic_link(visit.topic, "/configs?saved=1"))
+    Ok(topic_link(page_request.topic, "/configs?saved=1"))
 }

@@ -11,18 +11,18 @@ use maud::{Markup, html};
 
 use super::groups::{ends, state, total_lag, type_name};
 use crate::web::format::{UNKNOWN, count, counted, known, list};
-use crate::web::layout::{Page, done, empty, figures, paginate, table, tabs};
+use crate::web::layout::{Page, done, empty, paginate, stat_row, table, tabs};
 use crate::web::params::{group_link, link, topic_link};
 use crate::web::queries::ByPartition;
-use crate::web::visit::{Problem, Visit};
+use crate::web::visit::{PageRequest, Problem};
 
-fn describe(visit: &mut Visit<'_>) -> Result<(Coordinator, Group), Problem> {
-    let id = visit.params.get("id");
+fn describe(page_request: &mut PageRequest<'_>) -> Result<(Coordinator, Group), Problem> {
+    let id = page_request.params.get("id");
     if id.len() > chronik_net::codec::STRING_BYTES_MAX {
         return Err(Problem::new(400, "The group id is too long."));
     }
     let mut coordinator = Coordinator::new(id);
-    let group = coordinator.describe(&mut visit.brokers)?;
+    let group = coordinator.describe(&mut page_request.brokers)?;
     if !group.exists() {
         return Err(Problem::new(404, format!("There is no group '{id}'.")));
     }
@@ -30,11 +30,11 @@ fn describe(visit: &mut Visit<'_>) -> Result<(Coordinator, Group), Problem> {
 }
 
 /// Returns a page with the group's heading and tabs.
-fn framed(visit: &Visit<'_>, tab: &str, body: Markup) -> Page {
-    let id = visit.params.get("id");
+fn framed(page_request: &PageRequest<'_>, tab: &str, body: Markup) -> Page {
+    let id = page_request.params.get("id");
     let mut links =
         vec![(group_link(id), "Offsets"), (link("/group", &[("id", id), ("members", "1")]), "Members")];
-    if !visit.is_read_only {
+    if !page_request.is_read_only {
         links.extend(
             [("/group/reset", "Reset offsets"), ("/group/delete", "Delete")]
                 .map(|(path, name)| (link(path, &[("id", id)]), name)),
@@ -43,25 +43,25 @@ fn framed(visit: &Visit<'_>, tab: &str, body: Markup) -> Page {
     Page::new(if id.is_empty() { "Group with an empty id" } else { id }, &html! {}, &tabs(&links, tab), body)
 }
 
-pub(super) fn page(visit: &mut Visit<'_>) -> Result<Page, Problem> {
-    let (_, group) = describe(visit)?;
+pub(super) fn page(page_request: &mut PageRequest<'_>) -> Result<Page, Problem> {
+    let (_, group) = describe(page_request)?;
     let offsets: ByPartition = group.offsets.iter().cloned().collect();
-    let ends = ends(visit, offsets.keys().chain(group.readers().keys()))?;
-    let shows_members = visit.params.has("members");
+    let ends = ends(page_request, offsets.keys().chain(group.readers().keys()))?;
+    let shows_members = page_request.params.has("members");
     let body = html! {
-        @if visit.params.has("reset") { (done("The offsets were reset.")) }
-        (figures(&[
+        @if page_request.params.has("reset") { (done("The offsets were reset.")) }
+        (stat_row(&[
             ("State", &state(&group.description.group_state)),
             ("Type", &type_name(&group.kind)),
             ("Members", &count(group.description.members.len())),
             ("Total lag", &known(total_lag(&offsets, &ends), count)),
         ]))
-        @if shows_members { (members(visit, &group)) } @else { (lags(visit, &group, &offsets, &ends)) }
+        @if shows_members { (members(page_request, &group)) } @else { (lags(page_request, &group, &offsets, &ends)) }
     };
-    Ok(framed(visit, if shows_members { "Members" } else { "Offsets" }, body))
+    Ok(framed(page_request, if shows_members { "Members" } else { "Offsets" }, body))
 }
 
-fn lags(visit: &Visit<'_>, group: &Group, offsets: &ByPartition, ends: &ByPartition) -> Markup {
+fn lags(page_request: &PageRequest<'_>, group: &Group, offsets: &ByPartition, ends: &ByPartition) -> Markup {
     let readers = group.readers();
     let mut partitions: Vec<_> =
         offsets.keys().chain(readers.keys()).collect::<BTreeSet<_>>().into_iter().collect();
@@ -73,7 +73,7 @@ fn lags(visit: &Visit<'_>, group: &Group, offsets: &ByPartition, ends: &ByPartit
     }
     let lag = |key: &TopicPartition| Some(ends.get(key)?.saturating_sub(*offsets.get(key)?).max(0));
     let most = partitions.iter().filter_map(|key| lag(key)).max().unwrap_or(0).max(1);
-    let pager = paginate(&mut partitions, &visit.params, &["id"]);
+    let pager = paginate(&mut partitions, &page_request.params, &["id"]);
     let rows = html! {
         @for key in partitions { tr {
             td.name { a href=(topic_link(&key.0, "")) { (key.0) } }
@@ -89,12 +89,12 @@ fn lags(visit: &Visit<'_>, group: &Group, offsets: &ByPartition, ends: &ByPartit
     html! { (table("Offsets", &["Topic", "#Partition", "#Lag", "Relative lag", offset, "#End offset", "Client"], &rows)) (pager) }
 }
 
-fn members(visit: &Visit<'_>, group: &Group) -> Markup {
+fn members(page_request: &PageRequest<'_>, group: &Group) -> Markup {
     let mut members: Vec<_> = group.description.members.iter().collect();
     if members.is_empty() {
         return empty("No members", &html! { "No consumer of this group is running." });
     }
-    let pager = paginate(&mut members, &visit.params, &["id", "members"]);
+    let pager = paginate(&mut members, &page_request.params, &["id", "members"]);
     let rows = html! {
         @for member in members { tr {
             td.wrap { bdi { (member.client_id.as_str()) } }
@@ -107,13 +107,15 @@ fn members(visit: &Visit<'_>, group: &Group) -> Markup {
     html! { (table("Members", &["Client", "Host", "Member id", "Instance id", "Partitions"], &rows)) (pager) }
 }
 
-pub(super) fn preview(visit: &mut Visit<'_>) -> Result<Page, Problem> {
-    let (_, group) = describe(visit)?;
-    let plan = match visit.params.has("to") {
-        true => plan(visit, &group).map_err(|problem| visit.failure = Some(problem)).unwrap_or_default(),
+pub(super) fn preview(page_request: &mut PageRequest<'_>) -> Result<Page, Problem> {
+    let (_, group) = describe(page_request)?;
+    let plan = match page_request.params.has("to") {
+        true => plan(page_request, &group)
+            .map_err(|problem| page_request.failure = Some(problem))
+            .unwrap_or_default(),
         false => html! {},
     };
-    let value = |name| visit.params.get(name);
+    let value = |name| page_request.params.get(name);
     let topics: BTreeSet<&String> = group.offsets.iter().map(|((topic, _), _)| topic).collect();
     let body = html! {
         @if group.is_active() {
@@ -132,22 +134,22 @@ pub(super) fn preview(visit: &mut Visit<'_>) -> Result<Page, Problem> {
         }
         (plan)
     };
-    Ok(framed(visit, "Reset offsets", body))
+    Ok(framed(page_request, "Reset offsets", body))
 }
 
 /// Shows the offsets that a reset would set. The form carries exactly these, because the ends may move meanwhile.
-fn plan(visit: &mut Visit<'_>, group: &Group) -> Result<Markup, Problem> {
-    let place = Place::parse_in_utc(visit.params.get("to"))
-        .map_err(|why| Problem::new(400, format!("The position {why}.")))?;
+fn plan(page_request: &mut PageRequest<'_>, group: &Group) -> Result<Markup, Problem> {
+    let position = Place::parse_in_utc(page_request.params.get("to"))
+        .map_err(|reason| Problem::new(400, format!("The position {reason}.")))?;
     let current: BTreeMap<_, _> = group.offsets.iter().cloned().collect();
-    let topics: BTreeSet<&str> = match visit.params.get("topic").trim() {
+    let topics: BTreeSet<&str> = match page_request.params.get("topic").trim() {
         "" => current.keys().map(|(topic, _)| topic.as_str()).collect(),
         topic => BTreeSet::from([topic]),
     };
     if topics.is_empty() {
         return Err(Problem::new(400, "The group has no committed offsets, so name a topic."));
     }
-    let offsets = resolve_topics(&mut visit.brokers, topics, place)?;
+    let offsets = resolve_topics(&mut page_request.brokers, topics, position)?;
     let rows = html! {
         @for (key, offset) in &offsets { tr {
             td.name { (key.0) } td.num { (key.1) } td.num { (known(current.get(key), i64::to_string)) } td.num { b { (offset) } }
@@ -161,11 +163,11 @@ fn plan(visit: &mut Visit<'_>, group: &Group) -> Result<Markup, Problem> {
         button.danger { "Reset " (counted(offsets.len(), "offset")) }
     };
     Ok(
-        html! { (table("Preview", &["Topic", "#Partition", "#Now", "#After the reset", "#Change"], &rows)) (visit.form("", &fields)) },
+        html! { (table("Preview", &["Topic", "#Partition", "#Now", "#After the reset", "#Change"], &rows)) (page_request.form("", &fields)) },
     )
 }
 
-pub(super) fn reset(visit: &mut Visit<'_>) -> Result<String, Problem> {
+pub(super) fn reset(page_request: &mut PageRequest<'_>) -> Result<String, Problem> {
     let offset = |text: &str| {
         let mut parts = text.split(':');
         Some((
@@ -174,30 +176,30 @@ pub(super) fn reset(visit: &mut Visit<'_>) -> Result<String, Problem> {
         ))
     };
     let offsets: Option<Vec<(TopicPartition, i64)>> =
-        visit.params.get("offsets").split(' ').map(offset).collect();
+        page_request.params.get("offsets").split(' ').map(offset).collect();
     let offsets = offsets
         .ok_or_else(|| Problem::new(400, "The form has no valid offsets. Preview the reset again."))?;
-    let (mut coordinator, group) = describe(visit)?;
+    let (mut coordinator, group) = describe(page_request)?;
     if group.is_active() {
         return Err(Problem::new(409, "The offsets were not reset, because the group has members."));
     }
-    coordinator.reset(&mut visit.brokers, &group, &offsets)?;
-    Ok(link("/group", &[("id", visit.params.get("id")), ("reset", "1")]))
+    coordinator.reset(&mut page_request.brokers, &group, &offsets)?;
+    Ok(link("/group", &[("id", page_request.params.get("id")), ("reset", "1")]))
 }
 
-pub(super) fn deletion(visit: &mut Visit<'_>) -> Result<Page, Problem> {
-    describe(visit)?;
+pub(super) fn deletion(page_request: &mut PageRequest<'_>) -> Result<Page, Problem> {
+    describe(page_request)?;
     let fields = html! {
         p { "This permanently deletes the group and its offsets. Its members must be stopped first." }
         label { "Type the group's id to confirm" input name="confirm" autocomplete="off" spellcheck="false"; }
         button.danger { "Delete group" }
     };
-    Ok(framed(visit, "Delete", html! { section.card.narrow { (visit.form("", &fields)) } }))
+    Ok(framed(page_request, "Delete", html! { section.card.narrow { (page_request.form("", &fields)) } }))
 }
 
-pub(super) fn delete(visit: &mut Visit<'_>) -> Result<String, Problem> {
-    let id = visit.params.get("id");
-    visit.confirm(id)?;
-    Problem::check(Coordinator::new(id).delete(&mut visit.brokers)?, None)?;
+pub(super) fn delete(page_request: &mut PageRequest<'_>) -> Result<String, Problem> {
+    let id = page_request.params.get("id");
+    page_request.confirm(id)?;
+    Problem::check(Coordinator::new(id).delete(&mut page_request.brokers)?, None)?;
     Ok("/groups?deleted=1".to_owned())
 }

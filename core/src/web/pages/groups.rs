@@ -21,7 +21,7 @@ use crate::web::format::{UNKNOWN, count, counted, known};
 use crate::web::layout::{Page, Tone, badge, done, empty, filter, matcher, menu, paginate, table};
 use crate::web::params::{group_link, topic_link};
 use crate::web::queries::{ByPartition, LATEST};
-use crate::web::visit::{Problem, Visit};
+use crate::web::visit::{PageRequest, Problem};
 
 /// Number of groups whose offsets are requested at once.
 const GROUPS_PER_REQUEST: usize = 200;
@@ -45,20 +45,20 @@ struct Listed {
 /// The committed offsets, or a share group's start offsets, by group.
 type Offsets = BTreeMap<String, ByPartition>;
 
-pub(super) fn list(visit: &mut Visit<'_>) -> Result<Page, Problem> {
-    let mut groups = all(visit)?;
-    let (matches, kind) = (matcher(&visit.params), visit.params.get("type"));
+pub(super) fn list(page_request: &mut PageRequest<'_>) -> Result<Page, Problem> {
+    let mut groups = all(page_request)?;
+    let (matches, kind) = (matcher(&page_request.params), page_request.params.get("type"));
     groups.retain(|one| {
         matches(&one.group.group_id) && (kind.is_empty() || one.group.group_type.as_str() == kind)
     });
-    let (number, is_filtered) = (groups.len(), visit.params.has("q") || !kind.is_empty());
-    let pager = paginate(&mut groups, &visit.params, &["q", "type"]);
-    let offsets = offsets(visit, &groups);
-    let rows = rows(visit, &groups, &offsets)?;
-    let types = html! { label { span.hidden { "Type" } (menu(&visit.params, "type", &TYPES)) } };
+    let (number, is_filtered) = (groups.len(), page_request.params.has("q") || !kind.is_empty());
+    let pager = paginate(&mut groups, &page_request.params, &["q", "type"]);
+    let offsets = offsets(page_request, &groups);
+    let rows = rows(page_request, &groups, &offsets)?;
+    let types = html! { label { span.hidden { "Type" } (menu(&page_request.params, "type", &TYPES)) } };
     let body = html! {
-        @if visit.params.has("deleted") { (done("The group was deleted.")) }
-        (filter(&visit.params, "Group id", &types))
+        @if page_request.params.has("deleted") { (done("The group was deleted.")) }
+        (filter(&page_request.params, "Group id", &types))
         @if number > 0 {
             (rows) (pager)
         } @else if is_filtered {
@@ -70,38 +70,38 @@ pub(super) fn list(visit: &mut Visit<'_>) -> Result<Page, Problem> {
     Ok(Page::new("Groups", &html! { span.muted { (counted(number, "group")) } }, &html! {}, body))
 }
 
-pub(super) fn of_topic(visit: &mut Visit<'_>) -> Result<Page, Problem> {
-    visit.own_topic()?;
-    let (mut groups, mut readers) = (all(visit)?, BTreeSet::new());
+pub(super) fn of_topic(page_request: &mut PageRequest<'_>) -> Result<Page, Problem> {
+    page_request.own_topic()?;
+    let (mut groups, mut readers) = (all(page_request)?, BTreeSet::new());
     for chunk in groups.chunks(GROUPS_PER_REQUEST) {
-        let reading = offsets(visit, chunk)
+        let reading = offsets(page_request, chunk)
             .into_iter()
-            .filter(|(_, offsets)| offsets.keys().any(|key| key.0 == visit.topic));
+            .filter(|(_, offsets)| offsets.keys().any(|key| key.0 == page_request.topic));
         readers.extend(reading.map(|(group, _)| group));
     }
     groups.retain(|one| readers.contains(one.group.group_id.as_str()));
-    let pager = paginate(&mut groups, &visit.params, &[]);
-    let mut offsets = offsets(visit, &groups);
-    offsets.values_mut().for_each(|offsets| offsets.retain(|key, _| key.0 == visit.topic));
+    let pager = paginate(&mut groups, &page_request.params, &[]);
+    let mut offsets = offsets(page_request, &groups);
+    offsets.values_mut().for_each(|offsets| offsets.retain(|key, _| key.0 == page_request.topic));
     let body = match groups.is_empty() {
         true => empty(
             "No group reads this topic",
             &html! { "A group appears here once it has committed an offset for the topic." },
         ),
-        false => html! { (rows(visit, &groups, &offsets)?) (pager) },
+        false => html! { (rows(page_request, &groups, &offsets)?) (pager) },
     };
-    Ok(framed(visit, "Groups", body))
+    Ok(framed(page_request, "Groups", body))
 }
 
 /// Returns the groups that the user may describe, sorted by id.
-fn all(visit: &mut Visit<'_>) -> Result<Vec<Listed>, Problem> {
+fn all(page_request: &mut PageRequest<'_>) -> Result<Vec<Listed>, Problem> {
     let mut groups = Vec::new();
-    for node in visit.nodes()?.up() {
+    for node in page_request.nodes()?.up() {
         let response: Option<ListGroupsResponse> =
-            visit.ask_node(node, ApiKey::ListGroups, &ListGroupsRequest::default());
+            page_request.send_to_node(node, ApiKey::ListGroups, &ListGroupsRequest::default());
         let Some(response) = response else { continue };
         if response.error_code != 0 {
-            visit.warn_missing(&format!("node {node}: {}", said(response.error_code, None)));
+            page_request.warn_missing(&format!("node {node}: {}", said(response.error_code, None)));
         }
         groups.extend(response.groups.into_iter().map(|group| Listed { node, group }));
     }
@@ -111,7 +111,7 @@ fn all(visit: &mut Visit<'_>) -> Result<Vec<Listed>, Problem> {
 }
 
 /// Returns the offsets of these groups, as far as their coordinators provide them.
-fn offsets(visit: &mut Visit<'_>, groups: &[Listed]) -> Offsets {
+fn offsets(page_request: &mut PageRequest<'_>, groups: &[Listed]) -> Offsets {
     let mut batches: BTreeMap<(i32, bool), Vec<&ListedGroup>> = BTreeMap::new();
     for Listed { node, group } in groups {
         batches.entry((*node, group.group_type.as_str() == SHARE)).or_default().push(group);
@@ -124,13 +124,13 @@ fn offsets(visit: &mut Visit<'_>, groups: &[Listed]) -> Offsets {
     };
     for ((node, is_share), groups) in batches {
         if is_share {
-            let asked = groups.iter().map(|one| DescribeShareOffsetsGroup {
+            let is_requested = groups.iter().map(|one| DescribeShareOffsetsGroup {
                 group_id: one.group_id.as_str().into(),
                 topics: None,
             });
-            let request = Versioned::<_, 0>(DescribeShareOffsets { groups: asked.collect() });
+            let request = Versioned::<_, 0>(DescribeShareOffsets { groups: is_requested.collect() });
             let response: Option<Versioned<Described<GroupStarts>, 0>> =
-                visit.ask_node(node, ApiKey::DescribeShareGroupOffsets, &request);
+                page_request.send_to_node(node, ApiKey::DescribeShareGroupOffsets, &request);
             for group in response.iter().flat_map(|response| &response.0.groups) {
                 for topic in &group.topics {
                     topic.partitions.iter().for_each(|row| {
@@ -140,11 +140,12 @@ fn offsets(visit: &mut Visit<'_>, groups: &[Listed]) -> Offsets {
             }
             continue;
         }
-        let asked = |one: &&ListedGroup| {
+        let is_requested = |one: &&ListedGroup| {
             OffsetFetchRequestGroup::default().with_group_id(one.group_id.clone()).with_topics(None)
         };
-        let request = OffsetFetchRequest::default().with_groups(groups.iter().map(asked).collect());
-        let response: Option<OffsetFetchResponse> = visit.ask_node(node, ApiKey::OffsetFetch, &request);
+        let request = OffsetFetchRequest::default().with_groups(groups.iter().map(is_requested).collect());
+        let response: Option<OffsetFetchResponse> =
+            page_request.send_to_node(node, ApiKey::OffsetFetch, &request);
         for group in response.iter().flat_map(|response| &response.groups) {
             for topic in &group.topics {
                 topic.partitions.iter().for_each(|row| {
@@ -158,14 +159,14 @@ fn offsets(visit: &mut Visit<'_>, groups: &[Listed]) -> Offsets {
 
 /// Returns the end offsets of all partitions of the topics in `partitions`.
 pub(super) fn ends<'a>(
-    visit: &mut Visit<'_>,
+    page_request: &mut PageRequest<'_>,
     partitions: impl Iterator<Item = &'a (String, i32)>,
 ) -> Result<ByPartition, Problem> {
     // A member's assignment may name anything.
     let names = partitions.map(|(topic, _)| topic.as_str()).filter(|name| check_topic_name(name).is_ok());
     let names: Vec<&str> = names.collect::<BTreeSet<_>>().into_iter().collect();
-    let topics = visit.topics(Some(&names))?;
-    Ok(visit.offsets(&topics, LATEST, false))
+    let topics = page_request.topics(Some(&names))?;
+    Ok(page_request.offsets(&topics, LATEST, false))
 }
 
 /// Returns a group's total lag, if it has offsets and the ends of all its partitions are known.
@@ -189,8 +190,8 @@ pub(super) fn type_name(kind: &str) -> &str {
     TYPES[1..].iter().find(|(value, _)| *value == kind).map_or(kind, |(_, name)| name)
 }
 
-fn rows(visit: &mut Visit<'_>, groups: &[Listed], offsets: &Offsets) -> Result<Markup, Problem> {
-    let (ends, none) = (ends(visit, offsets.values().flat_map(BTreeMap::keys))?, ByPartition::new());
+fn rows(page_request: &mut PageRequest<'_>, groups: &[Listed], offsets: &Offsets) -> Result<Markup, Problem> {
+    let (ends, none) = (ends(page_request, offsets.values().flat_map(BTreeMap::keys))?, ByPartition::new());
     Ok(table(
         "Groups",
         &["Group", "State", "Type", "Topics", "#Coordinator", "#Lag"],

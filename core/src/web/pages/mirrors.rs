@@ -9,26 +9,27 @@ use crate::mirror::view::View;
 use crate::web::format::{UNKNOWN, count, counted, duration, known, list, size};
 use crate::web::layout::{Page, Tone, badge, empty, filter, matcher, paginate, table};
 use crate::web::params::topic_link;
-use crate::web::visit::{Problem, Visit};
+use crate::web::visit::{PageRequest, Problem};
 
-pub(super) fn page(visit: &mut Visit<'_>) -> Result<Page, Problem> {
-    let nodes = visit.nodes()?;
-    let statuses = visit.reports(&nodes, tags::MIRROR, &[])?.into_iter().filter_map(|(node, response)| {
-        Some((node, serde_json::from_slice(response.unknown_tagged_fields.get(&tags::MIRROR)?).ok()?))
-    });
-    let (view, matches) = (View::merge(statuses.collect()), matcher(&visit.params));
+pub(super) fn page(page_request: &mut PageRequest<'_>) -> Result<Page, Problem> {
+    let nodes = page_request.nodes()?;
+    let statuses =
+        page_request.reports(&nodes, tags::MIRROR, &[])?.into_iter().filter_map(|(node, response)| {
+            Some((node, serde_json::from_slice(response.unknown_tagged_fields.get(&tags::MIRROR)?).ok()?))
+        });
+    let (view, matches) = (View::merge(statuses.collect()), matcher(&page_request.params));
     if view.links.is_empty() && view.topics.is_empty() {
         let advice = html! { "A mirror topic copies a topic of another cluster, with the same offsets. Start one with " code { "chronik-server mirror start" } "." };
         return Ok(Page::titled("Mirrors", empty("No mirror topics", &advice)));
     }
     let mut topics: Vec<_> = view.topics.iter().filter(|(name, _)| matches(name)).collect();
     let number = counted(topics.len(), "mirror topic");
-    let pager = paginate(&mut topics, &visit.params, &["q"]);
+    let pager = paginate(&mut topics, &page_request.params, &["q"]);
     let rows = html! { @for (name, topic) in topics { (topic_row(name, topic)) } };
     let body = html! {
         (sources(&view))
         h2 { "Topics" }
-        (filter(&visit.params, "Topic name", &html! {}))
+        (filter(&page_request.params, "Topic name", &html! {}))
         (table("Mirror topics", &["Topic", "Source", "State", "#Partitions", "#Lag in offsets", "#Lag in time", "Problem"], &rows))
         (pager)
     };

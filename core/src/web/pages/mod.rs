@@ -14,11 +14,11 @@ mod topics;
 mod transactions;
 
 use super::layout::Page;
-use super::visit::{Action, Problem, Visit};
+use super::visit::{Action, PageRequest, Problem};
 use crate::metadata::names::check_topic_name;
 
 /// Renders a page.
-type Render = fn(&mut Visit<'_>) -> Result<Page, Problem>;
+type Render = fn(&mut PageRequest<'_>) -> Result<Page, Problem>;
 
 /// The handlers of a path.
 pub(super) struct Route<'a> {

@@ -17,7 +17,7 @@ use crate::web::records::fetch::TopicLog;
 use crate::web::records::scan::{Detail, Filter, Scanner};
 use crate::web::records::search::{Found, Ranges, Search, TIME_MAX};
 use crate::web::records::view::{self, Encoding};
-use crate::web::visit::{Problem, Visit};
+use crate::web::visit::{PageRequest, Problem};
 
 /// Number of records on a page.
 const RECORDS_PER_PAGE: usize = 50;
@@ -28,13 +28,13 @@ const SEARCH: [&str; 7] = ["from", "at", "partition", "q", "regex", "committed",
 const STARTS: [(&str, &str); 4] =
     [("", "Newest"), ("oldest", "Oldest"), ("offset", "From offset"), ("time", "From time")];
 
-pub(super) fn list(visit: &mut Visit<'_>) -> Result<Page, Problem> {
-    let topic = visit.own_topic()?;
-    let results = results(visit, topic).unwrap_or_else(|problem| {
-        visit.failure = Some(problem);
+pub(super) fn list(page_request: &mut PageRequest<'_>) -> Result<Page, Problem> {
+    let topic = page_request.own_topic()?;
+    let results = results(page_request, topic).unwrap_or_else(|problem| {
+        page_request.failure = Some(problem);
         html! {}
     });
-    let params = &visit.params;
+    let params = &page_request.params;
     let sent = params
         .get("sent")
         .split_once(':')
@@ -45,7 +45,7 @@ pub(super) fn list(visit: &mut Visit<'_>) -> Result<Page, Problem> {
         (search_form(params))
         (results)
     };
-    Ok(framed(visit, "Records", body))
+    Ok(framed(page_request, "Records", body))
 }
 
 fn search_form(params: &Params) -> Markup {
@@ -65,12 +65,12 @@ fn search_form(params: &Params) -> Markup {
     }
 }
 
-fn results(visit: &mut Visit<'_>, mut topic: Topic) -> Result<Markup, Problem> {
-    let params = visit.params.clone();
+fn results(page_request: &mut PageRequest<'_>, mut topic: Topic) -> Result<Markup, Problem> {
+    let params = page_request.params.clone();
     let filter = Filter::new(params.get("q"), params.has("regex"))?;
     select_partition(&params, &mut topic)?;
     let is_backward = !STARTS[1..].iter().any(|(value, _)| *value == params.get("from"));
-    let mut ranges = ranges(visit, &topic)?;
+    let mut ranges = ranges(page_request, &topic)?;
     let unanswered = |index: &i32| {
         topic.partitions.iter().any(|row| row.partition_index == *index) && !ranges.contains_key(index)
     };
@@ -95,7 +95,7 @@ fn results(visit: &mut Visit<'_>, mut topic: Topic) -> Result<Markup, Problem> {
         ranges.entry(index).and_modify(|range| range.start = range.start.max(seen.end));
     }
     let mut scanner = Scanner::new(filter, Detail::ROW, Instant::now() + TIME_MAX);
-    let mut found = search(visit, &topic, ranges, &mut scanner, is_backward, RECORDS_PER_PAGE)?;
+    let mut found = search(page_request, &topic, ranges, &mut scanner, is_backward, RECORDS_PER_PAGE)?;
     found.rest.extend(postponed);
     let has_failed = |index: &i32| found.failures.iter().any(|(failed, _)| failed == index);
     let ends = ends.into_iter().filter(|(index, _)| !has_failed(index));
@@ -103,9 +103,9 @@ fn results(visit: &mut Visit<'_>, mut topic: Topic) -> Result<Markup, Problem> {
     let seen: Ranges = parse_position(params.get("since"))?.into_iter().chain(ends).collect();
     let follow =
         (is_backward && !params.has("rest")).then(|| params.link(&SEARCH, &[("since", &position(&seen))]));
-    let turn = found.paused_at.unwrap_or(0).to_string();
+    let paused_at = found.paused_at.unwrap_or(0).to_string();
     let more = (!found.rest.is_empty())
-        .then(|| params.link(&SEARCH, &[("rest", &position(&found.rest)), ("turn", &turn)]));
+        .then(|| params.link(&SEARCH, &[("rest", &position(&found.rest)), ("turn", &paused_at)]));
     Ok(html! {
         div.status {
             span.muted #count {
@@ -116,7 +116,7 @@ fn results(visit: &mut Visit<'_>, mut topic: Topic) -> Result<Markup, Problem> {
         }
         div.records {
             div.columns aria-hidden="true" { span { "Time (UTC)" } span { "Partition" } span { "Offset" } span { "Key" } span { "Value" } }
-            div #rows data-follow=[follow] data-skipped[!found.rest.keys().all(has_failed)] { (view::rows(visit.topic, &found.hits, Encoding::parse(params.get("as")))) }
+            div #rows data-follow=[follow] data-skipped[!found.rest.keys().all(has_failed)] { (view::rows(page_request.topic, &found.hits, Encoding::parse(params.get("as")))) }
             @if found.hits.is_empty() {
                 div #nothing {
                     @if is_empty { (empty("No records yet", &html! { "Send a record, or follow the topic while a producer starts." })) }
@@ -144,9 +144,9 @@ fn select_partition(params: &Params, topic: &mut Topic) -> Result<(), Problem> {
 }
 
 /// Returns the offsets from the requested start to the end of each partition.
-fn ranges(visit: &mut Visit<'_>, topic: &Topic) -> Result<Ranges, Problem> {
+fn ranges(page_request: &mut PageRequest<'_>, topic: &Topic) -> Result<Ranges, Problem> {
     let (mut timestamp, mut least) = (EARLIEST, 0);
-    match (visit.params.get("from"), visit.params.get("at").trim().parse()) {
+    match (page_request.params.get("from"), page_request.params.get("at").trim().parse()) {
         ("offset", Ok(Place::Offset(offset))) => least = offset,
         ("offset", _) => {
             return Err(Problem::new(
@@ -155,20 +155,22 @@ fn ranges(visit: &mut Visit<'_>, topic: &Topic) -> Result<Ranges, Problem> {
             ));
         }
         // A further page has its own offsets. An age would mean a later time by now.
-        ("time", _) if !visit.params.has("rest") => match Place::parse_in_utc(visit.params.get("at")) {
-            Ok(Place::Time(ms) | Place::Offset(ms)) => timestamp = ms.max(0),
-            _ => {
-                return Err(Problem::new(
-                    400,
-                    "The time must look like 2026-01-31T12:00, or be an age such as 15m, 2h or 1d.",
-                ));
+        ("time", _) if !page_request.params.has("rest") => {
+            match Place::parse_in_utc(page_request.params.get("at")) {
+                Ok(Place::Time(ms) | Place::Offset(ms)) => timestamp = ms.max(0),
+                _ => {
+                    return Err(Problem::new(
+                        400,
+                        "The time must look like 2026-01-31T12:00, or be an age such as 15m, 2h or 1d.",
+                    ));
+                }
             }
-        },
+        }
         _ => {}
     }
-    let is_committed = visit.params.has("committed");
+    let is_committed = page_request.params.has("committed");
     let [starts, ends] = [timestamp, LATEST]
-        .map(|timestamp| visit.offsets(std::slice::from_ref(topic), timestamp, is_committed));
+        .map(|timestamp| page_request.offsets(std::slice::from_ref(topic), timestamp, is_committed));
     // The offset for a time is negative if no record is that recent.
     let range = |(key, end): (&(String, i32), &i64)| {
         let start = Some(*starts.get(key)?).filter(|start| *start >= 0).unwrap_or(*end);
@@ -179,7 +181,7 @@ fn ranges(visit: &mut Visit<'_>, topic: &Topic) -> Result<Ranges, Problem> {
         ranges.iter().filter(|(_, range)| !range.is_empty()).nth(PARTITIONS_MAX)
     {
         ranges.split_off(&first_left_out);
-        visit.warn_missing(&format!(
+        page_request.warn_missing(&format!(
             "a search covers {PARTITIONS_MAX} partitions; select those from {first_left_out} on one by one"
         ));
     }
@@ -187,27 +189,32 @@ fn ranges(visit: &mut Visit<'_>, topic: &Topic) -> Result<Ranges, Problem> {
 }
 
 fn search(
-    visit: &mut Visit<'_>,
+    page_request: &mut PageRequest<'_>,
     topic: &Topic,
     ranges: Ranges,
     scanner: &mut Scanner,
     is_backward: bool,
     count: usize,
 ) -> Result<Found, Problem> {
-    let _permit = visit.searches.permit()?;
+    let _permit = page_request.searches.permit()?;
     let leaders = topic.partitions.iter().map(|row| (row.partition_index, row.leader_id.0)).collect();
     let log = &mut TopicLog {
-        tunnel: &visit.tunnel,
-        topic: visit.topic,
+        tunnel: &page_request.tunnel,
+        topic: page_request.topic,
         leaders,
-        is_committed: visit.params.has("committed"),
+        is_committed: page_request.params.has("committed"),
     };
-    let found =
-        Search { log, scanner, is_backward, count, first: visit.params.get("turn").parse().unwrap_or(0) }
-            .run(ranges);
+    let found = Search {
+        log,
+        scanner,
+        is_backward,
+        count,
+        first: page_request.params.get("turn").parse().unwrap_or(0),
+    }
+    .run(ranges);
     match found.failures.first() {
         Some((_, problem)) if problem.status == 403 => return Err(problem.clone()),
-        Some((index, problem)) => visit.warn_missing(&format!(
+        Some((index, problem)) => page_request.warn_missing(&format!(
             "{} could not be read, among them partition {index} ({})",
             counted(found.failures.len(), "partition"),
             problem.text
@@ -236,17 +243,17 @@ fn parse_position(text: &str) -> Result<Ranges, Problem> {
         .ok_or_else(|| Problem::new(400, "The position in this address is invalid. Start the search again."))
 }
 
-pub(super) fn one(visit: &mut Visit<'_>) -> Result<Page, Problem> {
-    let topic = visit.own_topic()?;
+pub(super) fn one(page_request: &mut PageRequest<'_>) -> Result<Page, Problem> {
+    let topic = page_request.own_topic()?;
     let last = topic.partitions.last().map_or(0, |row| row.partition_index);
-    let index = visit.params.number("partition", 0, last)?.unwrap_or(0);
-    let offset = visit.params.number("offset", 0, i64::MAX - 1)?.unwrap_or(0);
+    let index = page_request.params.number("partition", 0, last)?.unwrap_or(0);
+    let offset = page_request.params.number("offset", 0, i64::MAX - 1)?.unwrap_or(0);
     let mut own = topic.clone();
     own.partitions.retain(|row| row.partition_index == index);
-    let is_stored = ranges(visit, &own)?.get(&index).is_some_and(|range| range.contains(&offset));
+    let is_stored = ranges(page_request, &own)?.get(&index).is_some_and(|range| range.contains(&offset));
     let wanted = Ranges::from_iter(is_stored.then_some((index, offset..offset + 1)));
     let found = search(
-        visit,
+        page_request,
         &topic,
         wanted,
         &mut Scanner::new(Filter::All, Detail::PAGE, Instant::now() + TIME_MAX),
@@ -256,17 +263,17 @@ pub(super) fn one(visit: &mut Visit<'_>) -> Result<Page, Problem> {
     let Some(hit) = found.hits.first() else {
         return Err(Problem::new(
             404,
-            format!("Partition {index} of '{}' has no record at offset {offset}.", visit.topic),
+            format!("Partition {index} of '{}' has no record at offset {offset}.", page_request.topic),
         ));
     };
     let body = html! {
-        form.toolbar action=(topic_link(visit.topic, "/record")) {
+        form.toolbar action=(topic_link(page_request.topic, "/record")) {
             label.short { "Partition" input name="partition" value=(index) inputmode="numeric"; }
             label { "Offset" input name="offset" value=(offset) inputmode="numeric"; }
-            label { "Show as" (menu(&visit.params, "as", &Encoding::OPTIONS)) }
+            label { "Show as" (menu(&page_request.params, "as", &Encoding::OPTIONS)) }
             button { "Show" }
         }
-        section.card.detail { (view::details(hit, Encoding::parse(visit.params.get("as")))) }
+        section.card.detail { (view::details(hit, Encoding::parse(page_request.params.get("as")))) }
     };
-    Ok(framed(visit, "Records", body))
+    Ok(framed(page_request, "Records", body))
 }

@@ -11,22 +11,22 @@ use maud::{Markup, html};
 use crate::web::format::{UNKNOWN, count, counted};
 use crate::web::layout::{Page, Tone, badge, empty, filter, matcher, paginate, table, tabs};
 use crate::web::params::link;
-use crate::web::visit::{Problem, Visit};
+use crate::web::visit::{PageRequest, Problem};
 
 fn framed(tab: &str, number: &str, body: Markup) -> Page {
     let links = [("/security".to_owned(), "Users"), ("/security/acls".to_owned(), "ACLs")];
     Page::new("Users and ACLs", &html! { span.muted { (number) } }, &tabs(&links, tab), body)
 }
 
-pub(super) fn users(visit: &mut Visit<'_>) -> Result<Page, Problem> {
+pub(super) fn users(page_request: &mut PageRequest<'_>) -> Result<Page, Problem> {
     let request = DescribeUserScramCredentialsRequest::default().with_users(None);
     let response: DescribeUserScramCredentialsResponse =
-        visit.ask(ApiKey::DescribeUserScramCredentials, &request)?;
+        page_request.send(ApiKey::DescribeUserScramCredentials, &request)?;
     Problem::check(response.error_code, response.error_message.as_ref())?;
-    let (mut users, matches) = (response.results, matcher(&visit.params));
+    let (mut users, matches) = (response.results, matcher(&page_request.params));
     users.retain(|user| matches(&user.user));
     let number = counted(users.len(), "user");
-    let pager = paginate(&mut users, &visit.params, &["q"]);
+    let pager = paginate(&mut users, &page_request.params, &["q"]);
     let rows = html! {
         @for user in &users { tr {
             td.name { bdi { (user.user.as_str()) } }
@@ -38,7 +38,7 @@ pub(super) fn users(visit: &mut Visit<'_>) -> Result<Page, Problem> {
         } }
     };
     let body = html! {
-        (filter(&visit.params, "User name", &html! {}))
+        (filter(&page_request.params, "User name", &html! {}))
         @if users.is_empty() {
             (empty("No users found", &html! { "Users with a password are listed here. " code { "chronik-server security init" } " sets up a cluster with users and ACLs." }))
         } @else {
@@ -48,21 +48,21 @@ pub(super) fn users(visit: &mut Visit<'_>) -> Result<Page, Problem> {
     Ok(framed("Users", &number, body))
 }
 
-pub(super) fn acls(visit: &mut Visit<'_>) -> Result<Page, Problem> {
-    let response: DescribeAclsResponse = visit.ask(ApiKey::DescribeAcls, &all_acls())?;
+pub(super) fn acls(page_request: &mut PageRequest<'_>) -> Result<Page, Problem> {
+    let response: DescribeAclsResponse = page_request.send(ApiKey::DescribeAcls, &all_acls())?;
     if response.error_code == ErrorCode::SecurityDisabled.code() {
         let advice = html! { "Every client may do everything. The table " code { "[authorization]" } " in the node file turns ACLs on." };
         return Ok(framed("ACLs", "", empty("ACLs are off", &advice)));
     }
     Problem::check(response.error_code, response.error_message.as_ref())?;
-    let matches = matcher(&visit.params);
+    let matches = matcher(&page_request.params);
     let all =
         response.resources.iter().flat_map(|resource| resource.acls.iter().map(move |acl| (resource, acl)));
     let mut acls: Vec<_> =
         all.filter(|(resource, acl)| matches(&acl.principal) || matches(&resource.resource_name)).collect();
     acls.sort_by_key(|(_, acl)| &acl.principal);
     let number = counted(acls.len(), "ACL");
-    let pager = paginate(&mut acls, &visit.params, &["q"]);
+    let pager = paginate(&mut acls, &page_request.params, &["q"]);
     let rows = html! {
         @for (resource, acl) in &acls { tr {
             td.name { bdi { (acl.principal.as_str()) } }
@@ -77,7 +77,7 @@ pub(super) fn acls(visit: &mut Visit<'_>) -> Result<Page, Problem> {
         } }
     };
     let body = html! {
-        (filter(&visit.params, "Principal or resource name", &html! {}))
+        (filter(&page_request.params, "Principal or resource name", &html! {}))
         @if acls.is_empty() {
             (empty("No ACLs found", &html! { "Super users need none. " code { "chronik-server acl" } " grants permissions to other users." }))
         } @else {

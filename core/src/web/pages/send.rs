@@ -11,11 +11,11 @@ use maud::html;
 use super::topic::framed;
 use crate::web::layout::Page;
 use crate::web::params::{Params, topic_link};
-use crate::web::visit::{CHANGE_TIMEOUT_MS, Problem, Visit};
+use crate::web::visit::{CHANGE_TIMEOUT_MS, PageRequest, Problem};
 
-pub(super) fn page(visit: &mut Visit<'_>) -> Result<Page, Problem> {
-    visit.own_topic()?;
-    let value = |name| visit.params.get(name);
+pub(super) fn page(page_request: &mut PageRequest<'_>) -> Result<Page, Problem> {
+    page_request.own_topic()?;
+    let value = |name| page_request.params.get(name);
     let fields = html! {
         div.pair {
             label { "Key" input name="key" value=(value("key")) placeholder="No key" spellcheck="false"; }
@@ -23,20 +23,24 @@ pub(super) fn page(visit: &mut Visit<'_>) -> Result<Page, Problem> {
         }
         // HTML drops a line break that directly follows the tag.
         label { "Value" textarea name="value" rows="8" autofocus spellcheck="false" { "\n" (value("value")) } }
-        label.check { input type="checkbox" name="tombstone" checked[visit.params.has("tombstone")]; "Send a null value (a tombstone)" }
+        label.check { input type="checkbox" name="tombstone" checked[page_request.params.has("tombstone")]; "Send a null value (a tombstone)" }
         label {
             span { "Headers " small { "one name=value per line" } }
             textarea name="headers" rows="2" spellcheck="false" { (value("headers")) }
         }
         button.primary { "Send" }
     };
-    Ok(framed(visit, "", html! { section.card.narrow { h2 { "Send a record" } (visit.form("", &fields)) } }))
+    Ok(framed(
+        page_request,
+        "",
+        html! { section.card.narrow { h2 { "Send a record" } (page_request.form("", &fields)) } },
+    ))
 }
 
-pub(super) fn send(visit: &mut Visit<'_>) -> Result<String, Problem> {
-    let partitions = visit.own_topic()?.partitions;
+pub(super) fn send(page_request: &mut PageRequest<'_>) -> Result<String, Problem> {
+    let partitions = page_request.own_topic()?.partitions;
     let last = partitions.last().map_or(0, |row| row.partition_index);
-    let index = match (visit.params.number("partition", 0, last)?, visit.params.get("key")) {
+    let index = match (page_request.params.number("partition", 0, last)?, page_request.params.get("key")) {
         (Some(index), _) => index.unsigned_abs() as usize,
         (None, "") => rand::random_range(0..partitions.len().max(1)),
         (None, key) => partition_of_key(key.as_bytes(), partitions.len().max(1)),
@@ -49,20 +53,20 @@ pub(super) fn send(visit: &mut Visit<'_>) -> Result<String, Problem> {
     };
     let data = PartitionProduceData::default()
         .with_index(partition.partition_index)
-        .with_records(Some(batch(&visit.params)?));
+        .with_records(Some(batch(&page_request.params)?));
     let topic =
-        TopicProduceData::default().with_name(topic_name(visit.topic)).with_partition_data(vec![data]);
+        TopicProduceData::default().with_name(topic_name(page_request.topic)).with_partition_data(vec![data]);
     let request = ProduceRequest::default()
         .with_acks(-1)
         .with_timeout_ms(CHANGE_TIMEOUT_MS)
         .with_topic_data(vec![topic]);
-    let response: ProduceResponse = visit.brokers.ask(partition.leader_id.0, ApiKey::Produce, &request).map_err(|error| {
+    let response: ProduceResponse = page_request.brokers.ask(partition.leader_id.0, ApiKey::Produce, &request).map_err(|error| {
         Problem::new(503, format!("The record may or may not have been stored ({error}). Look for it before you send it again."))
     })?;
     let row =
         response.responses.into_iter().flat_map(|topic| topic.partition_responses).next().unwrap_or_default();
     Problem::check(row.error_code, row.error_message.as_ref())?;
-    Ok(topic_link(visit.topic, &format!("?sent={index}:{}", row.base_offset)))
+    Ok(topic_link(page_request.topic, &format!("?sent={index}:{}", row.base_offset)))
 }
 
 fn batch(params: &Params) -> Result<bytes::Bytes, Problem> {

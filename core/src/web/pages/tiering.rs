@@ -5,19 +5,20 @@ use chronik_net::codec::tags;
 use maud::html;
 
 use crate::web::format::{UNKNOWN, count, size};
-use crate::web::layout::{Page, Tone, badge, empty, figures, filter, matcher, paginate, table};
+use crate::web::layout::{Page, Tone, badge, empty, filter, matcher, paginate, stat_row, table};
 use crate::web::params::topic_link;
 use crate::web::queries::name_of;
-use crate::web::visit::{Problem, Visit};
+use crate::web::visit::{PageRequest, Problem};
 
 const TITLE: &str = "Tiered storage";
 
-pub(super) fn page(visit: &mut Visit<'_>) -> Result<Page, Problem> {
-    let (nodes, mut topics, matches) = (visit.nodes()?, visit.topics(None)?, matcher(&visit.params));
+pub(super) fn page(page_request: &mut PageRequest<'_>) -> Result<Page, Problem> {
+    let (nodes, mut topics, matches) =
+        (page_request.nodes()?, page_request.topics(None)?, matcher(&page_request.params));
     topics.retain(|topic| !topic.is_internal && matches(name_of(topic)));
-    let pager = paginate(&mut topics, &visit.params, &["q"]);
+    let pager = paginate(&mut topics, &page_request.params, &["q"]);
     let mut view = StoreView::default();
-    visit
+    page_request
         .reports(&nodes, tags::STORE, &topics)?
         .iter()
         .for_each(|(node, response)| view.add(*node, response));
@@ -43,12 +44,12 @@ pub(super) fn page(visit: &mut Visit<'_>) -> Result<Page, Problem> {
         if warnings.is_empty() { badge(Tone::Good, "Working") } else { badge(Tone::Warn, "Has problems") };
     let body = html! {
         @for warning in &warnings { p.banner.warn { (warning) } }
-        (figures(&[
+        (stat_row(&[
             ("State", &state),
             ("Store", &html! { code { (store.url) } }),
             ("Endpoint", &html! { code { (store.endpoint.as_deref().unwrap_or(UNKNOWN)) } }),
         ]))
-        (filter(&visit.params, "Topic name", &html! {}))
+        (filter(&page_request.params, "Topic name", &html! {}))
         @if topics.is_empty() {
             (empty("No topics found", &html! { "A topic uses the store if it has " code { "remote.storage.enable=true" } "." }))
         } @else {

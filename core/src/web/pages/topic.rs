@@ -12,10 +12,10 @@ use maud::{Markup, html};
 
 use super::topics::wait_for_leaders;
 use crate::web::format::{count, known, list, size};
-use crate::web::layout::{Page, Tone, badge, done, figures, paginate, table, tabs};
+use crate::web::layout::{Page, Tone, badge, done, paginate, stat_row, table, tabs};
 use crate::web::params::topic_link;
 use crate::web::queries::{ByPartition, EARLIEST, LATEST, Topic, total};
-use crate::web::visit::{CHANGE_TIMEOUT_MS, Problem, Visit};
+use crate::web::visit::{CHANGE_TIMEOUT_MS, PageRequest, Problem};
 
 const TABS: [(&str, &str); 5] = [
     ("", "Records"),
@@ -26,11 +26,11 @@ const TABS: [(&str, &str); 5] = [
 ];
 
 /// Returns a page with the topic's heading and tabs. The form that sends a record has no tab.
-pub(super) fn framed(visit: &Visit<'_>, tab: &str, body: Markup) -> Page {
-    let shown = TABS.into_iter().filter(|(_, name)| !visit.is_read_only || *name != "Delete");
-    let links: Vec<_> = shown.map(|(path, name)| (topic_link(visit.topic, path), name)).collect();
-    let send = html! { @if !visit.is_read_only && !tab.is_empty() { a.button.primary href=(topic_link(visit.topic, "/send")) { "Send a record" } } };
-    Page::new(visit.topic, &send, &tabs(&links, tab), body)
+pub(super) fn framed(page_request: &PageRequest<'_>, tab: &str, body: Markup) -> Page {
+    let shown = TABS.into_iter().filter(|(_, name)| !page_request.is_read_only || *name != "Delete");
+    let links: Vec<_> = shown.map(|(path, name)| (topic_link(page_request.topic, path), name)).collect();
+    let send = html! { @if !page_request.is_read_only && !tab.is_empty() { a.button.primary href=(topic_link(page_request.topic, "/send")) { "Send a record" } } };
+    Page::new(page_request.topic, &send, &tabs(&links, tab), body)
 }
 
 /// Returns the worst state of these partitions.
@@ -55,24 +55,24 @@ pub(super) fn record_span(topic: &Topic, starts: &ByPartition, ends: &ByPartitio
     })
 }
 
-pub(super) fn partitions(visit: &mut Visit<'_>) -> Result<Page, Problem> {
-    let (nodes, mut topic) = (visit.nodes()?, visit.own_topic()?);
+pub(super) fn partitions(page_request: &mut PageRequest<'_>) -> Result<Page, Problem> {
+    let (nodes, mut topic) = (page_request.nodes()?, page_request.own_topic()?);
     let topics = std::slice::from_ref(&topic);
-    let [starts, ends] = [EARLIEST, LATEST].map(|timestamp| visit.offsets(topics, timestamp, false));
-    let (sizes, number) = (visit.sizes(&nodes, topics), topic.partitions.len());
-    let summary = figures(&[
+    let [starts, ends] = [EARLIEST, LATEST].map(|timestamp| page_request.offsets(topics, timestamp, false));
+    let (sizes, number) = (page_request.sizes(&nodes, topics), topic.partitions.len());
+    let summary = stat_row(&[
         ("State", &state(&topic.partitions)),
         ("Partitions", &count(number)),
         ("Replicas", &replication_factor(&topic)),
         ("Records", &record_span(&topic, &starts, &ends)),
         ("On disk", &known(total(&topic, &sizes), size)),
     ]);
-    let pager = paginate(&mut topic.partitions, &visit.params, &[]);
+    let pager = paginate(&mut topic.partitions, &page_request.params, &[]);
     let rows = html! {
         @for row in &topic.partitions {
-            @let key = (visit.topic.to_owned(), row.partition_index);
+            @let key = (page_request.topic.to_owned(), row.partition_index);
             tr {
-                td { a href=(topic_link(visit.topic, &format!("?partition={}", key.1))) { (key.1) } }
+                td { a href=(topic_link(page_request.topic, &format!("?partition={}", key.1))) { (key.1) } }
                 td { (state(std::slice::from_ref(row))) }
                 td { (known(Some(row.leader_id.0).filter(|id| *id >= 0), count)) }
                 td { (list(row.replica_nodes.iter().map(|node| node.0))) }
@@ -87,46 +87,46 @@ pub(super) fn partitions(visit: &mut Visit<'_>) -> Result<Page, Problem> {
         ["Partition", "State", "Leader", "Replicas", "ISR", "#Start offset", "#End offset", "#On disk"];
     let fields = html! {
         p.muted { "Partitions cannot be removed. After the change, most keys belong to another partition than before." }
-        label { "New number of partitions" input type="number" name="partitions" min=(number + 1) value=(visit.params.get("partitions")) required; }
+        label { "New number of partitions" input type="number" name="partitions" min=(number + 1) value=(page_request.params.get("partitions")) required; }
         button { "Add partitions" }
     };
     let body = html! {
-        @if visit.params.has("added") { (done("The partitions were added.")) }
+        @if page_request.params.has("added") { (done("The partitions were added.")) }
         (summary) (table("Partitions", &columns, &rows)) (pager)
-        section.card.narrow { h2 { "Add partitions" } (visit.form(&topic_link(visit.topic, "/partitions"), &fields)) }
+        section.card.narrow { h2 { "Add partitions" } (page_request.form(&topic_link(page_request.topic, "/partitions"), &fields)) }
     };
-    Ok(framed(visit, "Partitions", body))
+    Ok(framed(page_request, "Partitions", body))
 }
 
-pub(super) fn add_partitions(visit: &mut Visit<'_>) -> Result<String, Problem> {
-    let number = visit.params.number("partitions", 1, i32::MAX)?.unwrap_or(1);
+pub(super) fn add_partitions(page_request: &mut PageRequest<'_>) -> Result<String, Problem> {
+    let number = page_request.params.number("partitions", 1, i32::MAX)?.unwrap_or(1);
     let topic = CreatePartitionsTopic::default()
-        .with_name(topic_name(visit.topic))
+        .with_name(topic_name(page_request.topic))
         .with_count(number)
         .with_assignments(None);
     let request =
         CreatePartitionsRequest::default().with_topics(vec![topic]).with_timeout_ms(CHANGE_TIMEOUT_MS);
-    let response: CreatePartitionsResponse = visit.ask(ApiKey::CreatePartitions, &request)?;
+    let response: CreatePartitionsResponse = page_request.send(ApiKey::CreatePartitions, &request)?;
     response.results.iter().try_for_each(|row| Problem::check(row.error_code, row.error_message.as_ref()))?;
-    wait_for_leaders(visit, visit.topic, number.unsigned_abs() as usize);
-    Ok(topic_link(visit.topic, "/partitions?added=1"))
+    wait_for_leaders(page_request, page_request.topic, number.unsigned_abs() as usize);
+    Ok(topic_link(page_request.topic, "/partitions?added=1"))
 }
 
-pub(super) fn deletion(visit: &mut Visit<'_>) -> Result<Page, Problem> {
-    visit.own_topic()?;
+pub(super) fn deletion(page_request: &mut PageRequest<'_>) -> Result<Page, Problem> {
+    page_request.own_topic()?;
     let fields = html! {
         p { "This permanently deletes the topic and all its records, including those in tiered storage." }
         label { "Type the topic's name to confirm" input name="confirm" required autocomplete="off" spellcheck="false"; }
         button.danger { "Delete topic" }
     };
-    Ok(framed(visit, "Delete", html! { section.card.narrow { (visit.form("", &fields)) } }))
+    Ok(framed(page_request, "Delete", html! { section.card.narrow { (page_request.form("", &fields)) } }))
 }
 
-pub(super) fn delete(visit: &mut Visit<'_>) -> Result<String, Problem> {
-    visit.confirm(visit.topic)?;
-    let topic = DeleteTopicState::default().with_name(Some(topic_name(visit.topic)));
+pub(super) fn delete(page_request: &mut PageRequest<'_>) -> Result<String, Problem> {
+    page_request.confirm(page_request.topic)?;
+    let topic = DeleteTopicState::default().with_name(Some(topic_name(page_request.topic)));
     let request = DeleteTopicsRequest::default().with_topics(vec![topic]).with_timeout_ms(CHANGE_TIMEOUT_MS);
-    let response: DeleteTopicsResponse = visit.ask(ApiKey::DeleteTopics, &request)?;
+    let response: DeleteTopicsResponse = page_request.send(ApiKey::DeleteTopics, &request)?;
     response
         .responses
         .iter()

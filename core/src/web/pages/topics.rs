@@ -14,20 +14,20 @@ use crate::web::format::{count, counted, known, size};
 use crate::web::layout::{Page, Tone, badge, done, empty, filter, matcher, paginate, table};
 use crate::web::params::topic_link;
 use crate::web::queries::{EARLIEST, LATEST, name_of, total};
-use crate::web::visit::{CHANGE_TIMEOUT_MS, Problem, Visit};
+use crate::web::visit::{CHANGE_TIMEOUT_MS, PageRequest, Problem};
 
 /// How often, and at which interval, a change checks whether the new partitions have leaders.
 const LEADER_CHECKS_MAX: usize = 60;
 const LEADER_CHECK_PAUSE: Duration = Duration::from_millis(50);
 
-pub(super) fn list(visit: &mut Visit<'_>) -> Result<Page, Problem> {
-    let (nodes, mut topics) = (visit.nodes()?, visit.topics(None)?);
-    let (matches, shows_internal) = (matcher(&visit.params), visit.params.has("internal"));
+pub(super) fn list(page_request: &mut PageRequest<'_>) -> Result<Page, Problem> {
+    let (nodes, mut topics) = (page_request.nodes()?, page_request.topics(None)?);
+    let (matches, shows_internal) = (matcher(&page_request.params), page_request.params.has("internal"));
     topics.retain(|topic| (shows_internal || !topic.is_internal) && matches(name_of(topic)));
     let number = topics.len();
-    let pager = paginate(&mut topics, &visit.params, &["q", "internal"]);
-    let [starts, ends] = [EARLIEST, LATEST].map(|timestamp| visit.offsets(&topics, timestamp, false));
-    let sizes = visit.sizes(&nodes, &topics);
+    let pager = paginate(&mut topics, &page_request.params, &["q", "internal"]);
+    let [starts, ends] = [EARLIEST, LATEST].map(|timestamp| page_request.offsets(&topics, timestamp, false));
+    let sizes = page_request.sizes(&nodes, &topics);
     let rows = html! {
         @for topic in &topics { tr {
             td.name {
@@ -43,12 +43,12 @@ pub(super) fn list(visit: &mut Visit<'_>) -> Result<Page, Problem> {
     };
     let internal = html! { label.check { input type="checkbox" name="internal" checked[shows_internal]; "Internal topics" } };
     let body = html! {
-        @if visit.params.has("deleted") { (done("The topic was deleted.")) }
-        (filter(&visit.params, "Topic name", &internal))
+        @if page_request.params.has("deleted") { (done("The topic was deleted.")) }
+        (filter(&page_request.params, "Topic name", &internal))
         @if number > 0 {
             (table("Topics", &["Name", "State", "#Partitions", "#Replicas", "#Records", "#On disk"], &rows))
             (pager)
-        } @else if visit.params.has("q") {
+        } @else if page_request.params.has("q") {
             (empty("No topic matches the filter", &html! { "The filter matches any part of a name, in any case." }))
         } @else {
             (empty("No topics yet", &html! { "A topic holds the records that producers send. Create the first one, or run " code { "chronik-server topic create NAME" } "." }))
@@ -56,13 +56,13 @@ pub(super) fn list(visit: &mut Visit<'_>) -> Result<Page, Problem> {
     };
     let beside = html! {
         span.muted { (counted(number, "topic")) }
-        @if !visit.is_read_only { a.button.primary href="/new-topic" { "Create topic" } }
+        @if !page_request.is_read_only { a.button.primary href="/new-topic" { "Create topic" } }
     };
     Ok(Page::new("Topics", &beside, &html! {}, body))
 }
 
-pub(super) fn creation(visit: &mut Visit<'_>) -> Result<Page, Problem> {
-    let value = |name| visit.params.get(name);
+pub(super) fn creation(page_request: &mut PageRequest<'_>) -> Result<Page, Problem> {
+    let value = |name| page_request.params.get(name);
     let fields = html! {
         label { "Name" input name="name" value=(value("name")) required autofocus maxlength="249" spellcheck="false"; }
         div.pair {
@@ -75,11 +75,11 @@ pub(super) fn creation(visit: &mut Visit<'_>) -> Result<Page, Problem> {
         }
         button.primary { "Create topic" }
     };
-    Ok(Page::titled("Create a topic", html! { section.card.narrow { (visit.form("", &fields)) } }))
+    Ok(Page::titled("Create a topic", html! { section.card.narrow { (page_request.form("", &fields)) } }))
 }
 
-pub(super) fn create(visit: &mut Visit<'_>) -> Result<String, Problem> {
-    let name = visit.params.get("name").trim().to_owned();
+pub(super) fn create(page_request: &mut PageRequest<'_>) -> Result<String, Problem> {
+    let name = page_request.params.get("name").trim().to_owned();
     let config = |(name, value): (&str, &str)| {
         CreatableTopicConfig::default()
             .with_name(name.to_owned().into())
@@ -87,21 +87,21 @@ pub(super) fn create(visit: &mut Visit<'_>) -> Result<String, Problem> {
     };
     let topic = CreatableTopic::default()
         .with_name(topic_name(&name))
-        .with_num_partitions(visit.params.number("partitions", 1, i32::MAX)?.unwrap_or(-1))
-        .with_replication_factor(visit.params.number("replicas", 1, i16::MAX)?.unwrap_or(-1))
-        .with_configs(visit.params.pairs("configs")?.into_iter().map(config).collect());
+        .with_num_partitions(page_request.params.number("partitions", 1, i32::MAX)?.unwrap_or(-1))
+        .with_replication_factor(page_request.params.number("replicas", 1, i16::MAX)?.unwrap_or(-1))
+        .with_configs(page_request.params.pairs("configs")?.into_iter().map(config).collect());
     let request = CreateTopicsRequest::default().with_topics(vec![topic]).with_timeout_ms(CHANGE_TIMEOUT_MS);
-    let response: CreateTopicsResponse = visit.ask(ApiKey::CreateTopics, &request)?;
+    let response: CreateTopicsResponse = page_request.send(ApiKey::CreateTopics, &request)?;
     response.topics.iter().try_for_each(|row| Problem::check(row.error_code, row.error_message.as_ref()))?;
-    wait_for_leaders(visit, &name, 1);
+    wait_for_leaders(page_request, &name, 1);
     Ok(topic_link(&name, "?created=1"))
 }
 
 /// Waits briefly until a topic has at least `least` partitions and all have leaders, so that the next page shows
 /// no transient warning.
-pub(super) fn wait_for_leaders(visit: &mut Visit<'_>, topic: &str, least: usize) {
+pub(super) fn wait_for_leaders(page_request: &mut PageRequest<'_>, topic: &str, least: usize) {
     for _ in 0..LEADER_CHECKS_MAX {
-        let Ok(topics) = visit.topics(Some(&[topic])) else { return };
+        let Ok(topics) = page_request.topics(Some(&[topic])) else { return };
         let partitions = topics.first().map_or(&[][..], |topic| &topic.partitions);
         if partitions.len() >= least && partitions.iter().all(|row| row.leader_id.0 >= 0) {
             return;

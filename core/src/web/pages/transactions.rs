@@ -14,25 +14,27 @@ use maud::html;
 use crate::web::format::{counted, duration, list};
 use crate::web::layout::{Page, Tone, badge, empty, filter, matcher, paginate, table};
 use crate::web::params::topic_link;
-use crate::web::visit::{Problem, Visit};
+use crate::web::visit::{PageRequest, Problem};
 
 /// The states in which a transaction holds back `read_committed` consumers.
 const OPEN: [&str; 4] = ["Ongoing", "PrepareCommit", "PrepareAbort", "PrepareEpochFence"];
 
-pub(super) fn page(visit: &mut Visit<'_>) -> Result<Page, Problem> {
+pub(super) fn page(page_request: &mut PageRequest<'_>) -> Result<Page, Problem> {
     let (request, matches) = (
         ListTransactionsRequest::default().with_state_filters(OPEN.map(Into::into).into()),
-        matcher(&visit.params),
+        matcher(&page_request.params),
     );
     let mut open = Vec::new();
-    for node in visit.nodes()?.up() {
-        let Some(response) =
-            visit.ask_node::<_, ListTransactionsResponse>(node, ApiKey::ListTransactions, &request)
-        else {
+    for node in page_request.nodes()?.up() {
+        let Some(response) = page_request.send_to_node::<_, ListTransactionsResponse>(
+            node,
+            ApiKey::ListTransactions,
+            &request,
+        ) else {
             continue;
         };
         if response.error_code != 0 {
-            visit.warn_missing(&format!("node {node}: {}", said(response.error_code, None)));
+            page_request.warn_missing(&format!("node {node}: {}", said(response.error_code, None)));
         }
         open.extend(
             response
@@ -44,14 +46,14 @@ pub(super) fn page(visit: &mut Visit<'_>) -> Result<Page, Problem> {
     }
     open.sort();
     let number = open.len();
-    let pager = paginate(&mut open, &visit.params, &["q"]);
+    let pager = paginate(&mut open, &page_request.params, &["q"]);
     let mut by_node: BTreeMap<i32, Vec<_>> = BTreeMap::new();
     open.into_iter().for_each(|(id, node)| by_node.entry(node).or_default().push(id));
     let mut described = Vec::new();
     for (node, ids) in by_node {
         let request = DescribeTransactionsRequest::default().with_transactional_ids(ids);
         let response: Option<DescribeTransactionsResponse> =
-            visit.ask_node(node, ApiKey::DescribeTransactions, &request);
+            page_request.send_to_node(node, ApiKey::DescribeTransactions, &request);
         described.extend(
             response
                 .into_iter()
@@ -75,7 +77,7 @@ pub(super) fn page(visit: &mut Visit<'_>) -> Result<Page, Problem> {
     let columns =
         ["Transactional id", "State", "#Open for", "#Timeout", "#Producer id", "#Epoch", "Partitions"];
     let body = html! {
-        (filter(&visit.params, "Transactional id", &html! {}))
+        (filter(&page_request.params, "Transactional id", &html! {}))
         @if number > 0 {
             (table("Open transactions", &columns, &rows)) (pager)
         } @else {

@@ -135,8 +135,9 @@ fn a_huge_batch_and_a_decompression_bomb_are_named_and_passed() {
     for is_backward in [false, true] {
         let (mut hits, _) = log.all("small", is_backward, 50);
         hits.sort_by_key(|hit| hit.offsets.start);
-        let told: Vec<_> = hits.iter().map(|hit| (hit.offsets.clone(), hit.unreadable.is_some())).collect();
-        assert_eq!(told, [(0..1, false), (1..3, true), (3..4, true), (4..5, false)]);
+        let reported: Vec<_> =
+            hits.iter().map(|hit| (hit.offsets.clone(), hit.unreadable.is_some())).collect();
+        assert_eq!(reported, [(0..1, false), (1..3, true), (3..4, true), (4..5, false)]);
     }
 }
 

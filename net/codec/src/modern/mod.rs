@@ -134,8 +134,8 @@ impl ModernRequest {
 
     /// Creates a response that fails the whole request with `fault`.
     #[must_use]
-    pub fn refused(&self, fault: impl Into<Fault>) -> ModernResponse {
-        self.empty_response().refusal(self.groups(), &fault.into())
+    pub fn rejected(&self, fault: impl Into<Fault>) -> ModernResponse {
+        self.empty_response().rejection(self.groups(), &fault.into())
     }
 }
 
@@ -152,7 +152,7 @@ impl ModernResponse {
             }
             _ => Vec::new(),
         };
-        self.refusal(groups, &fault.into())
+        self.rejection(groups, &fault.into())
     }
 
     /// Appends the groups of another response of the same API.
@@ -172,7 +172,7 @@ impl ModernResponse {
         }
     }
 
-    fn refusal(&self, groups: Vec<Name>, fault: &Fault) -> Self {
+    fn rejection(&self, groups: Vec<Name>, fault: &Fault) -> Self {
         macro_rules! whole {
             ($answer:ident $(, $field:ident)*) => {
                 $answer { fault: fault.clone(), $($field,)* ..Default::default() }

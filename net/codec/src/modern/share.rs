@@ -227,8 +227,8 @@ impl Delivery {
     /// acknowledgements if `acknowledges` is set.
     #[must_use]
     pub fn refused(error: ErrorCode, is_fetched: bool, acknowledges: bool) -> Self {
-        let told = |is_asked: bool| if is_asked { error.into() } else { Fault::default() };
-        Self { fault: told(is_fetched), acknowledge_fault: told(acknowledges), ..Self::empty() }
+        let reported = |is_requested: bool| if is_requested { error.into() } else { Fault::default() };
+        Self { fault: reported(is_fetched), acknowledge_fault: reported(acknowledges), ..Self::empty() }
     }
 
     /// Whether the entry has records or an error.

@@ -196,8 +196,8 @@ fn a_body_cut_anywhere_is_refused() {
     for (api, version) in cold_versions() {
         let body = random_body(api, version, 5);
         for length in 0..body.len() {
-            let refused = check_request(api, version, &body[..length]);
-            assert!(refused.is_err(), "{} v{version} cut at {length} of {}", api.name(), body.len());
+            let rejected = check_request(api, version, &body[..length]);
+            assert!(rejected.is_err(), "{} v{version} cut at {length} of {}", api.name(), body.len());
         }
     }
 }

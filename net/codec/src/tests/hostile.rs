@@ -218,8 +218,8 @@ fn elements_and_tags_are_limited_over_the_whole_frame() {
     body.extend_from_slice(&payload(&writer.finish().unwrap()));
     body.extend_from_slice(&vec![1; elements]);
     body.extend_from_slice(&[1, 0]);
-    let refused = check_request(ApiKey::ListGroups, 5, &body);
-    assert_eq!(refused, Err(ShapeError { field: "StatesFilter", cause: WireError::TooManyElements }));
+    let rejected = check_request(ApiKey::ListGroups, 5, &body);
+    assert_eq!(rejected, Err(ShapeError { field: "StatesFilter", cause: WireError::TooManyElements }));
 
     // Heartbeat 4: more unknown tagged fields than a frame may hold, each empty.
     let tags = UNKNOWN_TAGS_MAX + 1;
@@ -234,8 +234,8 @@ fn elements_and_tags_are_limited_over_the_whole_frame() {
         writer.unsigned_varint(0);
     }
     let body = payload(&writer.finish().unwrap());
-    let refused = check_request(ApiKey::Heartbeat, 4, &body);
-    assert_eq!(refused, Err(ShapeError { field: "Heartbeat", cause: WireError::TooManyElements }));
+    let rejected = check_request(ApiKey::Heartbeat, 4, &body);
+    assert_eq!(rejected, Err(ShapeError { field: "Heartbeat", cause: WireError::TooManyElements }));
 }
 
 /// CreateTopics produces the largest structs from the fewest bytes. Even a request with the maximum number of

@@ -192,7 +192,7 @@ fn records_are_split_off_the_frame_uncopied() {
 fn wrong_kind_of_topic_reference_is_an_encode_error() {
     let topic = ProduceTopicResponse { topic: TopicRef::Name(text("t")), partitions: Vec::new() };
     let response = ProduceResponse { topics: vec![topic], ..ProduceResponse::default() };
-    let refused = response.encode(&header(ApiKey::Produce, 13));
-    assert_eq!(refused, Err(EncodeError::WrongTopicReference));
+    let rejected = response.encode(&header(ApiKey::Produce, 13));
+    assert_eq!(rejected, Err(EncodeError::WrongTopicReference));
     let _: Bytes = response.encode(&header(ApiKey::Produce, 12)).unwrap().to_contiguous();
 }

@@ -77,7 +77,7 @@ impl fmt::Display for Reason {
 }
 
 /// A borrowed form of [`Decision`], because the hot path does not need an owned reason.
-enum Verdict<'a> {
+enum DecisionRef<'a> {
     SuperUser,
     Denied(&'a Rule),
     Allowed(&'a Rule),
@@ -121,8 +121,8 @@ impl Authorizer {
         resource: ResourceType,
         name: &str,
     ) -> bool {
-        let verdict = self.judge(who, from, operation, resource, name);
-        matches!(verdict, Verdict::SuperUser | Verdict::Allowed(_) | Verdict::OpenName)
+        let decision = self.evaluate(who, from, operation, resource, name);
+        matches!(decision, DecisionRef::SuperUser | DecisionRef::Allowed(_) | DecisionRef::OpenName)
     }
 
     /// As [`allows`](Self::allows), with the reason.
@@ -135,13 +135,13 @@ impl Authorizer {
         resource: ResourceType,
         name: &str,
     ) -> Decision {
-        let (allowed, by) = match self.judge(who, from, operation, resource, name) {
-            Verdict::SuperUser => (true, Reason::SuperUser),
-            Verdict::Denied(rule) => (false, Reason::Binding(Arc::clone(&rule.binding))),
-            Verdict::Allowed(rule) => (true, Reason::Binding(Arc::clone(&rule.binding))),
-            Verdict::NoBinding => (false, Reason::NoBinding),
-            Verdict::OpenName => (true, Reason::OpenName),
-            Verdict::Outdated => (false, Reason::Outdated),
+        let (allowed, by) = match self.evaluate(who, from, operation, resource, name) {
+            DecisionRef::SuperUser => (true, Reason::SuperUser),
+            DecisionRef::Denied(rule) => (false, Reason::Binding(Arc::clone(&rule.binding))),
+            DecisionRef::Allowed(rule) => (true, Reason::Binding(Arc::clone(&rule.binding))),
+            DecisionRef::NoBinding => (false, Reason::NoBinding),
+            DecisionRef::OpenName => (true, Reason::OpenName),
+            DecisionRef::Outdated => (false, Reason::Outdated),
         };
         Decision { allowed, by }
     }
@@ -163,8 +163,8 @@ impl Authorizer {
         let Some(names) = self.index.names(resource) else { return self.open_without_binding };
         let from = from.to_canonical();
         let says = |rules: &Rules, deny: bool| {
-            let asked = |rule: &Rule| rule.operations & operation.bit() != 0 && rule.denies() == deny;
-            rules.concerning(who.name(), from).any(asked)
+            let applies = |rule: &Rule| rule.operations & operation.bit() != 0 && rule.denies() == deny;
+            rules.concerning(who.name(), from).any(applies)
         };
         match &names.every {
             Some(every) if says(every, true) => return false,
@@ -183,9 +183,9 @@ impl Authorizer {
     /// Returns the `authorized_operations` bit field of `who` for a resource. Operation N is bit N.
     #[must_use]
     pub fn operations(&self, who: &Principal, from: IpAddr, resource: ResourceType, name: &str) -> i32 {
-        let told = resource.operations().iter().fold(0, |bits, operation| bits | operation.bit());
+        let reported = resource.operations().iter().fold(0, |bits, operation| bits | operation.bit());
         if self.is_super_user(who) {
-            return told;
+            return reported;
         }
         let (mut allowed, mut denied, mut has_binding) = (0, 0, false);
         let from = from.to_canonical();
@@ -196,42 +196,43 @@ impl Authorizer {
                 *decided |= rule.operations;
             }
         }
-        if !has_binding && self.open_without_binding { told } else { told & allowed & !denied }
+        if !has_binding && self.open_without_binding { reported } else { reported & allowed & !denied }
     }
 
-    fn judge(
+    fn evaluate(
         &self,
         who: &Principal,
         from: IpAddr,
         operation: Operation,
         resource: ResourceType,
         name: &str,
-    ) -> Verdict<'_> {
+    ) -> DecisionRef<'_> {
         if self.is_super_user(who) {
-            return Verdict::SuperUser;
+            return DecisionRef::SuperUser;
         }
         if self.is_outdated {
-            return Verdict::Outdated;
+            return DecisionRef::Outdated;
         }
-        let mut verdict = if self.open_without_binding { Verdict::OpenName } else { Verdict::NoBinding };
+        let mut decision =
+            if self.open_without_binding { DecisionRef::OpenName } else { DecisionRef::NoBinding };
         let from = from.to_canonical();
         for rules in self.index.fitting(resource, name) {
-            if let Verdict::OpenName = verdict {
-                verdict = Verdict::NoBinding;
+            if let DecisionRef::OpenName = decision {
+                decision = DecisionRef::NoBinding;
             }
             for rule in rules.concerning(who.name(), from) {
                 if rule.operations & operation.bit() == 0 {
                     continue;
                 }
                 if rule.denies() {
-                    return Verdict::Denied(rule);
+                    return DecisionRef::Denied(rule);
                 }
-                if let Verdict::NoBinding = verdict {
-                    verdict = Verdict::Allowed(rule);
+                if let DecisionRef::NoBinding = decision {
+                    decision = DecisionRef::Allowed(rule);
                 }
             }
         }
-        verdict
+        decision
     }
 
     /// Returns whether `who` may do everything, regardless of the ACLs.

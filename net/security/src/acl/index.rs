@@ -81,7 +81,7 @@ impl Names {
     fn rules_of_prefix(&mut self, text: &str) -> &mut Rules {
         let last = self.prefixes.len().checked_sub(1);
         if last.is_none_or(|last| *self.prefixes[last].text != *text) {
-            let shorter = self.chain(last).find(|place| text.starts_with(&*self.prefixes[*place].text));
+            let shorter = self.chain(last).find(|index| text.starts_with(&*self.prefixes[*index].text));
             self.prefixes.push(Prefix { text: text.into(), rules: Rules::default(), shorter });
         }
         let last = self.prefixes.len() - 1;
@@ -90,7 +90,7 @@ impl Names {
 
     /// Iterates over the indexes of a prefix and of the prefixes that it starts with, longest first.
     fn chain(&self, from: Option<usize>) -> impl Iterator<Item = usize> {
-        std::iter::successors(from, |place| self.prefixes[*place].shorter)
+        std::iter::successors(from, |index| self.prefixes[*index].shorter)
     }
 
     /// Returns the rules of every pattern that matches all the names that the given pattern matches. This
@@ -101,7 +101,7 @@ impl Names {
         // the name is in the chain of this one, because any string that sorts between a name and a prefix of
         // that name also starts with that prefix.
         let nearest = self.prefixes.partition_point(|prefix| *prefix.text <= *name).checked_sub(1);
-        let prefixes = self.chain(nearest).map(|place| &self.prefixes[place]);
+        let prefixes = self.chain(nearest).map(|index| &self.prefixes[index]);
         let fitting = prefixes.filter(move |prefix| name.starts_with(&*prefix.text));
         literal.into_iter().chain(fitting.map(|prefix| &prefix.rules))
     }

@@ -206,7 +206,7 @@ mod tests {
         }
     }
 
-    fn refusal(change: impl FnOnce(&mut Binding)) -> String {
+    fn rejection(change: impl FnOnce(&mut Binding)) -> String {
         let mut changed = binding();
         change(&mut changed);
         changed.check().expect_err("must be refused")
@@ -228,17 +228,17 @@ mod tests {
     #[test]
     fn impossible_bindings_are_refused() {
         assert_eq!(binding().check(), Ok(()));
-        assert!(refusal(|b| b.name.clear()).contains("empty"));
-        assert!(refusal(|b| b.name = "x".repeat(1_025)).contains("1025 bytes"));
-        assert!(refusal(|b| b.name = "a\nb".into()).contains("control"));
-        assert!(refusal(|b| b.name = "*".into()).contains("literal '*'"));
+        assert!(rejection(|b| b.name.clear()).contains("empty"));
+        assert!(rejection(|b| b.name = "x".repeat(1_025)).contains("1025 bytes"));
+        assert!(rejection(|b| b.name = "a\nb".into()).contains("control"));
+        assert!(rejection(|b| b.name = "*".into()).contains("literal '*'"));
         for principal in ["", "alice", ":alice", "User:"] {
-            assert!(refusal(|b| b.principal = principal.into()).contains("principal"), "{principal}");
+            assert!(rejection(|b| b.principal = principal.into()).contains("principal"), "{principal}");
         }
         for host in ["", "example.com", "10.0.0.0/33", "10.0.0/8", "10.0.0.1:9092", "10.0.0"] {
-            assert!(refusal(|b| b.host = host.into()).contains("host"), "{host}");
+            assert!(rejection(|b| b.host = host.into()).contains("host"), "{host}");
         }
-        assert!(refusal(|b| b.operation = Operation::Read).contains("no operation READ"));
+        assert!(rejection(|b| b.operation = Operation::Read).contains("no operation READ"));
     }
 
     #[test]

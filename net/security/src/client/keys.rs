@@ -104,7 +104,7 @@ fn distance(left: &str, right: &str) -> usize {
 mod tests {
     use super::*;
 
-    fn refusal(key: &str) -> Option<String> {
+    fn rejection(key: &str) -> Option<String> {
         let property = Property { line: None, key: key.to_owned(), value: String::new() };
         check(&property).err().map(|error| error.to_string())
     }
@@ -117,9 +117,12 @@ mod tests {
             ("ssl.ca.file", "ssl.ca.pem"),
             ("security.protocoll", "security.protocol"),
         ] {
-            assert_eq!(refusal(key), Some(format!("{key} is not known; the nearest known key is {nearest}")));
+            assert_eq!(
+                rejection(key),
+                Some(format!("{key} is not known; the nearest known key is {nearest}"))
+            );
         }
-        assert!(refusal(&format!("ssl.{}", "ä".repeat(1 << 20))).is_some_and(|text| text.len() < 400));
+        assert!(rejection(&format!("ssl.{}", "ä".repeat(1 << 20))).is_some_and(|text| text.len() < 400));
     }
 
     #[test]
@@ -127,7 +130,7 @@ mod tests {
         for key in
             ["bootstrap.servers", "client.id", "", "ssl", "sasl.login.refresh.window.factor", "ssl.protocol"]
         {
-            assert_eq!(refusal(key), None);
+            assert_eq!(rejection(key), None);
         }
     }
 

@@ -120,8 +120,8 @@ impl ClientSecurity {
 
     fn with_token((mut security, source): (Self, Option<TokenSource>)) -> Result<Self, PropertiesError> {
         if let Some(source) = source {
-            let failed = |why| {
-                PropertiesError::new(None, why, "check the provider's URL and the client's credentials")
+            let failed = |reason| {
+                PropertiesError::new(None, reason, "check the provider's URL and the client's credentials")
             };
             security.login = Some(source.login().map_err(failed)?);
         }

@@ -131,7 +131,7 @@ impl TokenSource {
                 Ok((token, lifetime)) => {
                     *state = State { token: Some((token, requested_at, lifetime)), failure: None }
                 }
-                Err(why) => state.failure = Some((why, Instant::now())),
+                Err(reason) => state.failure = Some((reason, Instant::now())),
             }
         }
         match &state.token {
@@ -139,8 +139,12 @@ impl TokenSource {
                 Ok(ClientLogin::Bearer { token: format!("{token}{}", self.extensions) })
             }
             _ => {
-                let why = state.failure.as_ref().map_or("its token has expired already", |(why, _)| why);
-                Err(format!("cannot get an OAuth token from {}: {why}", self.url.host().unwrap_or_default()))
+                let reason =
+                    state.failure.as_ref().map_or("its token has expired already", |(reason, _)| reason);
+                Err(format!(
+                    "cannot get an OAuth token from {}: {reason}",
+                    self.url.host().unwrap_or_default()
+                ))
             }
         }
     }

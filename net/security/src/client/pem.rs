@@ -63,16 +63,16 @@ mod tests {
 
     #[test]
     fn one_long_line_becomes_pem() {
-        let Ok(made) = rcgen::generate_simple_self_signed(["localhost".to_owned()]) else {
+        let Ok(created) = rcgen::generate_simple_self_signed(["localhost".to_owned()]) else {
             panic!("no certificate")
         };
         let flat = |pem: String| pem.replace('\n', " ");
-        let certificates = flat(made.cert.pem().repeat(2));
+        let certificates = flat(created.cert.pem().repeat(2));
         let Ok(tidied) = tidy(&certificates, Content::Certificates) else { panic!("refused") };
         let read: Vec<_> = CertificateDer::pem_slice_iter(tidied.as_bytes()).flatten().collect();
-        assert_eq!(read, [made.cert.der().clone(), made.cert.der().clone()]);
+        assert_eq!(read, [created.cert.der().clone(), created.cert.der().clone()]);
 
-        let key = flat(made.signing_key.serialize_pem());
+        let key = flat(created.signing_key.serialize_pem());
         let Ok(tidied) = tidy(&key, Content::Key) else { panic!("refused") };
         assert!(PrivateKeyDer::from_pem_slice(tidied.as_bytes()).is_ok());
         assert_eq!(tidy(&key, Content::Certificates), Err("it holds no certificate"));

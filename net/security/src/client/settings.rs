@@ -47,7 +47,7 @@ impl Settings {
             ));
         }
         if security.protocol.has_tls() {
-            self.refuse_lost_protection()?;
+            self.reject_lost_protection()?;
             security.trusted = self.trusted()?;
             security.identity = self.identity()?;
             security.verify_host = self.verify_host()?;
@@ -107,13 +107,13 @@ impl Settings {
     }
 
     /// Rejects settings that would protect the connection in other clients but are not supported here.
-    fn refuse_lost_protection(&self) -> Result<(), PropertiesError> {
-        let refused = [
+    fn reject_lost_protection(&self) -> Result<(), PropertiesError> {
+        let rejected = [
             ("ssl.crl.location", "checking for revoked certificates is not supported"),
             ("ssl.engine.factory.class", "loading a Java class is not supported"),
             ("ssl.engine.location", "loading an OpenSSL module is not supported"),
         ];
-        for (key, problem) in refused {
+        for (key, problem) in rejected {
             if let Some(property) = self.get(key) {
                 return Err(wrong(
                     property,
@@ -202,7 +202,7 @@ impl Settings {
             })
             .transpose()?;
         let stated = self.first(&["sasl.mechanism", "sasl.mechanisms"]);
-        self.refuse_unsupported_login(stated, module.as_ref())?;
+        self.reject_unsupported_login(stated, module.as_ref())?;
         let mechanism = match (stated, module.as_ref().map(|module| module.class.as_str())) {
             (Some(stated), _) => stated.value.to_ascii_uppercase(),
             (None, Some("PlainLoginModule")) => "PLAIN".to_owned(),
@@ -232,7 +232,7 @@ impl Settings {
         }
     }
 
-    fn refuse_unsupported_login(
+    fn reject_unsupported_login(
         &self,
         mechanism: Option<&Property>,
         module: Option<&LoginModule>,

@@ -10,7 +10,7 @@ fn read(text: &str) -> ClientSecurity {
     ClientSecurity::from_properties(text).unwrap_or_else(|error| panic!("{text}\n{error}"))
 }
 
-fn refusal(text: &str) -> String {
+fn rejection(text: &str) -> String {
     match ClientSecurity::from_properties(text) {
         Ok(security) => panic!("{text} was accepted: {security:?}"),
         Err(error) => error.to_string(),
@@ -131,31 +131,31 @@ fn errors_name_the_problem_and_a_fix() {
         ("security.protocol=SSL\nssl.crl.location=x", "revoked", "as files"),
         ("security.protocol=SSL\nconfig.providers=env", "elsewhere", "write the values"),
     ] {
-        let refusal = refusal(text);
-        assert!(refusal.contains(problem) && refusal.contains(remedy), "{text}\n{refusal}");
+        let rejection = rejection(text);
+        assert!(rejection.contains(problem) && rejection.contains(remedy), "{text}\n{rejection}");
     }
 }
 
 #[test]
 fn a_token_comes_out_of_a_file() {
-    let Ok(mut place) = tempfile::NamedTempFile::new() else { panic!("no file") };
-    let text = |place: &str| {
+    let Ok(mut file) = tempfile::NamedTempFile::new() else { panic!("no file") };
+    let text = |file: &str| {
         format!(
             "security.protocol=SASL_SSL\nsasl.mechanism=OAUTHBEARER\n\
              sasl.login.callback.handler.class=org.apache.kafka.OAuthBearerLoginCallbackHandler\n\
              sasl.jaas.config=org.apache.kafka.common.security.oauthbearer.OAuthBearerLoginModule required ;\n\
-             sasl.oauthbearer.token.endpoint.url={place}\n"
+             sasl.oauthbearer.token.endpoint.url={file}\n"
         )
     };
-    let url = format!("file://{}", place.path().display());
-    assert!(refusal(&text(&url)).contains("does not contain exactly one token"));
-    assert!(std::io::Write::write_all(&mut place, b"abc.def.ghi\n").is_ok());
+    let url = format!("file://{}", file.path().display());
+    assert!(rejection(&text(&url)).contains("does not contain exactly one token"));
+    assert!(std::io::Write::write_all(&mut file, b"abc.def.ghi\n").is_ok());
     let security = read(&text(&url));
     assert_eq!(security.login, Some(ClientLogin::Bearer { token: "abc.def.ghi".to_owned() }));
     assert!(!format!("{security:?}").contains("abc"));
-    assert!(refusal(&text("https://login.example/token")).contains("has no client id"));
-    assert!(refusal(&text("file:///no/such/file")).contains("cannot be read"));
-    assert!(refusal(&text("")).contains("no token"));
+    assert!(rejection(&text("https://login.example/token")).contains("has no client id"));
+    assert!(rejection(&text("file:///no/such/file")).contains("cannot be read"));
+    assert!(rejection(&text("")).contains("no token"));
 }
 
 #[test]

@@ -61,11 +61,11 @@ mod tests {
         let rate = Rate::new(QuotaKey::ConsumerByteRate);
         let mut consumers: Vec<(Reservation, u64, u64)> = sizes.iter().map(|_| Default::default()).collect();
         for now_ms in 0..RUN_MS {
-            for (place, (reservation, next_ms, count)) in consumers.iter_mut().enumerate() {
+            for (index, (reservation, next_ms, count)) in consumers.iter_mut().enumerate() {
                 if *next_ms <= now_ms {
-                    let wait_ms = reservation.admit(&rate, LIMIT as f64, sizes[place], now_ms);
+                    let wait_ms = reservation.admit(&rate, LIMIT as f64, sizes[index], now_ms);
                     *count += u64::from(wait_ms == 0);
-                    *next_ms = now_ms + wait_ms + 1 + 7 * place as u64;
+                    *next_ms = now_ms + wait_ms + 1 + 7 * index as u64;
                 }
             }
         }

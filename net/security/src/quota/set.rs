@@ -268,10 +268,10 @@ mod tests {
             (&user, "consumer_byte_rate", 1e19, "too large"),
             (&ip, "connection_creation_rate", 3e9, "too large"),
         ] {
-            let refusal = QuotaSet::check(entity, &[(key.to_owned(), Some(value))]);
+            let rejection = QuotaSet::check(entity, &[(key.to_owned(), Some(value))]);
             assert!(
-                refusal.as_ref().is_err_and(|error| error.contains(text)),
-                "{entity:?} {key}: {refusal:?}"
+                rejection.as_ref().is_err_and(|error| error.contains(text)),
+                "{entity:?} {key}: {rejection:?}"
             );
         }
         let change = |key: QuotaKey, value| (key.name().to_owned(), value);

@@ -1,7 +1,7 @@
 //! Validates OAuth bearer tokens (JWTs) and extracts their user name.
 //!
 //! The node owns one [`Keys`], which all shards read. A background thread refreshes the identity provider's
-//! public keys (`keeper`). Validation uses the current keys and never waits.
+//! public keys (`refresher`). Validation uses the current keys and never waits.
 //!
 //! # Invariants
 //! - Nothing in a token is trusted before its signature has been verified, except the choice of key.
@@ -109,7 +109,7 @@ pub enum TokenError {
 pub struct Keys {
     settings: Settings,
     shared: Arc<Shared>,
-    keeper: Thread,
+    refresher: Thread,
 }
 
 #[derive(Deserialize)]
@@ -148,8 +148,8 @@ impl Keys {
         let source = Source::new(&settings.jwks, trusted.map(|file| (file, passwords.clone())))
             .ok_or(SettingsError::Jwks)?;
         let shared = Arc::new(Shared::default());
-        let keeper = keeper::start(source, &shared)?;
-        Ok(Self { settings, shared, keeper })
+        let refresher = keeper::start(source, &shared)?;
+        Ok(Self { settings, shared, refresher })
     }
 
     /// Validates a token and returns its user. `now_ms` is Unix time.
@@ -179,7 +179,7 @@ impl Keys {
     /// can trigger them.
     fn request_key_refresh(&self, error: TokenError) -> TokenError {
         if !self.shared.is_wanted.swap(true, Ordering::Relaxed) {
-            self.keeper.unpark();
+            self.refresher.unpark();
         }
         error
     }
@@ -244,7 +244,7 @@ fn time_ms(claims: &Map<String, Value>, name: &str) -> Result<u64, TokenError> {
 impl Drop for Keys {
     fn drop(&mut self) {
         self.shared.is_over.store(true, Ordering::Relaxed);
-        self.keeper.unpark();
+        self.refresher.unpark();
     }
 }
 

@@ -105,15 +105,15 @@ impl ClientExchange {
 
     /// Processes the server's response. Returns the next token to send, or `None` once the client is
     /// authenticated.
-    pub fn step(&mut self, answer: &[u8]) -> Result<Option<Vec<u8>>, ClientError> {
+    pub fn step(&mut self, response: &[u8]) -> Result<Option<Vec<u8>>, ClientError> {
         match (std::mem::replace(&mut self.state, State::Over), self.mechanism) {
             (State::Begin, Mechanism::Plain) => Ok(None),
-            (State::Begin, Mechanism::OauthBearer) if answer.is_empty() => Ok(None),
+            (State::Begin, Mechanism::OauthBearer) if response.is_empty() => Ok(None),
             // The token is invalid. After this acknowledgement, the server sends its error message.
             (State::Begin, Mechanism::OauthBearer) => Ok(Some(ERROR_ACKNOWLEDGEMENT.to_vec())),
-            (State::Begin, _) => self.prove(answer).map(Some),
+            (State::Begin, _) => self.prove(response).map(Some),
             (State::Proved(signature), _) => {
-                let given = scram::server_final(answer).map_err(ClientError::Malformed)?;
+                let given = scram::server_final(response).map_err(ClientError::Malformed)?;
                 if hash::is_equal(&given, &signature) { Ok(None) } else { Err(ClientError::Server) }
             }
             (State::Over, _) => Err(ClientError::Over),
@@ -125,8 +125,8 @@ impl ClientExchange {
         format!("n={},r={}{extension}", scram::escaped(&self.user), self.nonce)
     }
 
-    fn prove(&mut self, answer: &[u8]) -> Result<Vec<u8>, ClientError> {
-        let first = scram::server_first(answer).map_err(ClientError::Malformed)?;
+    fn prove(&mut self, response: &[u8]) -> Result<Vec<u8>, ClientError> {
+        let first = scram::server_first(response).map_err(ClientError::Malformed)?;
         if !first.nonce.starts_with(&self.nonce) || first.nonce.len() == self.nonce.len() {
             return Err(ClientError::OtherExchange);
         }
@@ -140,7 +140,7 @@ impl ClientExchange {
 
         let without_proof = format!("c={},r={}", scram::encode(b"n,,"), first.nonce);
         let mut messages = format!("{},", self.scram_first()).into_bytes();
-        messages.extend_from_slice(answer);
+        messages.extend_from_slice(response);
         messages.extend_from_slice(format!(",{without_proof}").as_bytes());
 
         let signature = hash::hmac(mechanism, &hash::digest(mechanism, &client_key), &messages);
@@ -169,7 +169,7 @@ mod tests {
 
     #[test]
     fn rejects_unsafe_iteration_counts_and_foreign_nonces() {
-        let step = |answer: &str| client().step(answer.as_bytes()).map(|token| token.is_some());
+        let step = |response: &str| client().step(response.as_bytes()).map(|token| token.is_some());
         assert_eq!(step("r=abcd,s=c2FsdA==,i=4096"), Ok(true));
         assert_eq!(step("r=abcd,s=c2FsdA==,i=1000001"), Err(ClientError::Iterations(1_000_001)));
         assert_eq!(step("r=abcd,s=c2FsdA==,i=1"), Err(ClientError::Iterations(1)));

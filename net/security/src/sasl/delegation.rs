@@ -82,7 +82,7 @@ impl Secret {
     pub fn read(path: &Path) -> Result<Self, String> {
         let bytes = std::fs::read(path).map_err(|error| error.to_string());
         // Do not decode the bytes: they are the key for stored tokens, and a secret need not be text.
-        bytes.and_then(|bytes| Self::new(&bytes)).map_err(|why| format!("{}: {why}", path.display()))
+        bytes.and_then(|bytes| Self::new(&bytes)).map_err(|reason| format!("{}: {reason}", path.display()))
     }
 
     /// Like [`Self::read`], from the file's contents.

@@ -60,7 +60,7 @@ impl Schedule {
 }
 
 /// Reads the key set on schedule and publishes it when it has changed.
-struct Keeper<Read> {
+struct Refresher<Read> {
     read: Read,
     schedule: Schedule,
     /// The last key set as raw bytes, kept to detect whether a refresh changed anything.
@@ -75,13 +75,13 @@ enum Failure {
     Set(#[from] SetError),
 }
 
-impl<Read: FnMut() -> Result<Vec<u8>, ReadError>> Keeper<Read> {
+impl<Read: FnMut() -> Result<Vec<u8>, ReadError>> Refresher<Read> {
     fn new(read: Read, period_ms: u64) -> Self {
         Self { read, schedule: Schedule::new(period_ms), last: Vec::new() }
     }
 
     /// Refreshes the keys if that is due, and returns how long to wait next.
-    fn turn(&mut self, shared: &Shared, now_ms: u64) -> u64 {
+    fn refresh_if_due(&mut self, shared: &Shared, now_ms: u64) -> u64 {
         let wait_ms = self.schedule.wait_ms(now_ms, shared.is_wanted.load(Ordering::Relaxed));
         if wait_ms > 0 {
             return wait_ms;
@@ -119,10 +119,10 @@ pub(crate) fn start(source: Source, shared: &Arc<Shared>) -> Result<Thread, Sett
     let shared = Arc::clone(shared);
     let run = move || {
         let start = Instant::now();
-        let mut keeper = Keeper::new(|| source.read(), period_ms);
+        let mut refresher = Refresher::new(|| source.read(), period_ms);
         while !shared.is_over.load(Ordering::Relaxed) {
             let now_ms = u64::try_from(start.elapsed().as_millis()).unwrap_or(u64::MAX);
-            thread::park_timeout(Duration::from_millis(keeper.turn(&shared, now_ms)));
+            thread::park_timeout(Duration::from_millis(refresher.refresh_if_due(&shared, now_ms)));
         }
     };
     let handle = thread::Builder::new().name("jwks".into()).spawn(run)?;
@@ -150,10 +150,10 @@ mod tests {
             Ok(SET.into())
         };
         let shared = Shared::default();
-        let mut keeper = Keeper::new(read, HOUR_MS);
-        assert_eq!((keeper.turn(&shared, 5), count.get()), (HOUR_MS, 1));
+        let mut refresher = Refresher::new(read, HOUR_MS);
+        assert_eq!((refresher.refresh_if_due(&shared, 5), count.get()), (HOUR_MS, 1));
         assert_eq!(
-            (keeper.turn(&shared, 6), count.get()),
+            (refresher.refresh_if_due(&shared, 6), count.get()),
             (HOUR_MS - 1, 1),
             "a spurious wake-up must not cause a refresh"
         );
@@ -161,35 +161,38 @@ mod tests {
         for number in 0..1000 {
             shared.is_wanted.store(true, Ordering::Relaxed);
             assert_eq!(
-                (keeper.turn(&shared, 5 + number), count.get()),
+                (refresher.refresh_if_due(&shared, 5 + number), count.get()),
                 (EARLY_REFRESH_INTERVAL_MS - number, 1)
             );
         }
-        assert_eq!((keeper.turn(&shared, 5 + EARLY_REFRESH_INTERVAL_MS), count.get()), (HOUR_MS, 2));
         assert_eq!(
-            (keeper.turn(&shared, 5 + 2 * EARLY_REFRESH_INTERVAL_MS), count.get()),
+            (refresher.refresh_if_due(&shared, 5 + EARLY_REFRESH_INTERVAL_MS), count.get()),
+            (HOUR_MS, 2)
+        );
+        assert_eq!(
+            (refresher.refresh_if_due(&shared, 5 + 2 * EARLY_REFRESH_INTERVAL_MS), count.get()),
             (HOUR_MS - EARLY_REFRESH_INTERVAL_MS, 2)
         );
         assert_eq!(
-            (keeper.turn(&shared, 5 + EARLY_REFRESH_INTERVAL_MS + HOUR_MS), count.get()),
+            (refresher.refresh_if_due(&shared, 5 + EARLY_REFRESH_INTERVAL_MS + HOUR_MS), count.get()),
             (HOUR_MS, 3)
         );
     }
 
     #[test]
     fn known_keys_stay_while_the_provider_is_down() {
-        let answer = RefCell::new(Ok(SET.into()));
+        let response = RefCell::new(Ok(SET.into()));
         let shared = Shared::default();
-        let mut keeper = Keeper::new(|| answer.replace(Err(ReadError::TooLong)), HOUR_MS);
+        let mut refresher = Refresher::new(|| response.replace(Err(ReadError::TooLong)), HOUR_MS);
         assert_eq!(shown(&shared), "None");
-        keeper.turn(&shared, 0);
+        refresher.refresh_if_due(&shared, 0);
         assert_eq!(shown(&shared), r#"Some(["one"])"#);
-        assert_eq!(keeper.turn(&shared, HOUR_MS), RETRY_MS);
-        *answer.borrow_mut() = Ok(b"<html>503</html>".to_vec());
-        assert_eq!(keeper.turn(&shared, HOUR_MS + RETRY_MS), RETRY_MS);
+        assert_eq!(refresher.refresh_if_due(&shared, HOUR_MS), RETRY_MS);
+        *response.borrow_mut() = Ok(b"<html>503</html>".to_vec());
+        assert_eq!(refresher.refresh_if_due(&shared, HOUR_MS + RETRY_MS), RETRY_MS);
         assert_eq!(shown(&shared), r#"Some(["one"])"#);
-        *answer.borrow_mut() = Ok(SET.replace("one", "two").into());
-        assert_eq!(keeper.turn(&shared, HOUR_MS + 2 * RETRY_MS), HOUR_MS);
+        *response.borrow_mut() = Ok(SET.replace("one", "two").into());
+        assert_eq!(refresher.refresh_if_due(&shared, HOUR_MS + 2 * RETRY_MS), HOUR_MS);
         assert_eq!(shown(&shared), r#"Some(["two"])"#);
     }
 }

@@ -145,7 +145,7 @@ enum State {
     /// SCRAM: the server has sent salt and nonce.
     Proof(Box<ExpectedProof>),
     /// OAUTHBEARER: the error has been sent, and the client must acknowledge it.
-    Told(bearer::TokenError),
+    ErrorSent(bearer::TokenError),
     Over,
 }
 
@@ -189,8 +189,8 @@ impl Exchange {
             (State::Begin, Mechanism::OauthBearer) => self.check_token(token, verifiers, now_ms),
             (State::Begin, _) => self.challenge(token, verifiers, now_ms),
             (State::Proof(expected), mechanism) => expected.check(mechanism, token),
-            (State::Told(error), _) if token == ERROR_ACKNOWLEDGEMENT => Err(Refusal::Token(error)),
-            (State::Told(_), _) => Err(Refusal::Malformed("it does not acknowledge the error")),
+            (State::ErrorSent(error), _) if token == ERROR_ACKNOWLEDGEMENT => Err(Refusal::Token(error)),
+            (State::ErrorSent(_), _) => Err(Refusal::Malformed("it does not acknowledge the error")),
             (State::Over, _) => Err(Refusal::Over),
         };
         step.unwrap_or_else(Step::Refused)
@@ -205,7 +205,7 @@ impl Exchange {
             }
             Ok(login) => Ok(Step::Done { answer: Vec::new(), login }),
             Err(error) => {
-                self.state = State::Told(error);
+                self.state = State::ErrorSent(error);
                 Ok(Step::Continue(INVALID_TOKEN.to_vec()))
             }
         }
@@ -238,7 +238,8 @@ impl Exchange {
         let (credential, user, expires_at_ms) = found.unwrap_or_else(|| (decoy, name.clone(), None));
 
         let nonce = format!("{}{}", first.nonce, self.nonce);
-        let answer = format!("r={nonce},s={},i={}", scram::encode(credential.salt()), credential.iterations);
+        let response =
+            format!("r={nonce},s={},i={}", scram::encode(credential.salt()), credential.iterations);
         self.state = State::Proof(Box::new(ExpectedProof {
             login: Login { user, token: first.by_token.then(|| name.clone()), expires_at_ms, shown },
             name,
@@ -246,9 +247,9 @@ impl Exchange {
             is_known,
             header: header.to_owned(),
             nonce,
-            messages: format!("{rest},{answer},"),
+            messages: format!("{rest},{response},"),
         }));
-        Ok(Step::Continue(answer.into_bytes()))
+        Ok(Step::Continue(response.into_bytes()))
     }
 }
 
@@ -286,7 +287,7 @@ impl fmt::Debug for Step {
             Self::Continue(_) => f.write_str("Continue([hidden])"),
             Self::Done { login, .. } => f.debug_struct("Done").field("login", login).finish_non_exhaustive(),
             Self::CheckPassword(check) => f.debug_tuple("CheckPassword").field(check).finish(),
-            Self::Refused(refusal) => f.debug_tuple("Refused").field(refusal).finish(),
+            Self::Refused(rejection) => f.debug_tuple("Refused").field(rejection).finish(),
         }
     }
 }

@@ -53,20 +53,20 @@ fn log_in(node: &Node, mut client: ClientExchange) -> Result<Login, Refusal> {
     let mut token = client.first();
     loop {
         match server.step(&token, node, NOW_MS) {
-            Step::Continue(answer) => token = client.step(&answer).unwrap().expect("more to send"),
-            Step::Done { answer, login } => {
-                assert_eq!(client.step(&answer), Ok(None));
+            Step::Continue(response) => token = client.step(&response).unwrap().expect("more to send"),
+            Step::Done { answer: response, login } => {
+                assert_eq!(client.step(&response), Ok(None));
                 return Ok(login);
             }
             Step::CheckPassword(check) => return check.run(&PasswordCache::new()),
-            Step::Refused(refusal) => return Err(refusal),
+            Step::Refused(rejection) => return Err(rejection),
         }
     }
 }
 
-fn refused(step: Step) -> Refusal {
+fn rejected(step: Step) -> Refusal {
     match step {
-        Step::Refused(refusal) => refusal,
+        Step::Refused(rejection) => rejection,
         other => panic!("{other:?}"),
     }
 }
@@ -74,7 +74,7 @@ fn refused(step: Step) -> Refusal {
 /// Returns the server's challenge as text.
 fn continued(step: Step) -> String {
     match step {
-        Step::Continue(answer) => String::from_utf8(answer).unwrap(),
+        Step::Continue(response) => String::from_utf8(response).unwrap(),
         other => panic!("{other:?}"),
     }
 }
@@ -116,12 +116,14 @@ fn the_example_exchange_gives_the_known_numbers() {
         assert_eq!(challenge, format!("r={nonce},s=W22ZaJ0SNY7soEsUEjb6gQ==,i=4096"));
         let last = client.step(challenge.as_bytes()).unwrap().unwrap();
         assert_eq!(String::from_utf8_lossy(&last), format!("c=biws,r={nonce},p={proof}"));
-        let Step::Done { answer, login } = server.step(&last, &node, NOW_MS) else { panic!("refused") };
-        assert_eq!(String::from_utf8_lossy(&answer), format!("v={signature}"));
+        let Step::Done { answer: response, login } = server.step(&last, &node, NOW_MS) else {
+            panic!("refused")
+        };
+        assert_eq!(String::from_utf8_lossy(&response), format!("v={signature}"));
         let shown = node.credential(mechanism, "user");
         assert_eq!(login, Login { user: "user".into(), token: None, expires_at_ms: None, shown });
-        assert_eq!(client.step(&answer), Ok(None));
-        assert_eq!(refused(server.step(&last, &node, NOW_MS)), Refusal::Over);
+        assert_eq!(client.step(&response), Ok(None));
+        assert_eq!(rejected(server.step(&last, &node, NOW_MS)), Refusal::Over);
     }
 }
 
@@ -134,8 +136,8 @@ fn each_password_mechanism_accepts_only_the_correct_password() {
         let shown = node.credential(if mechanism == SHA_256 { SHA_256 } else { SHA_512 }, name);
         assert_eq!(login, Login { user: name.into(), token: None, expires_at_ms: None, shown });
         for (user, password) in [(name, "pass,word"), ("nobody", "pass,word=")] {
-            let refusal = log_in(&node, ClientExchange::new(mechanism, user, password)).unwrap_err();
-            assert_eq!(refusal, Refusal::Credentials(user.into()));
+            let rejection = log_in(&node, ClientExchange::new(mechanism, user, password)).unwrap_err();
+            assert_eq!(rejection, Refusal::Credentials(user.into()));
         }
     }
 }
@@ -163,8 +165,8 @@ fn unknown_user_gets_a_stable_unique_salt() {
     }
     let challenge = |cluster: Cluster, mechanism, user: &str| {
         let first = format!("n,,n={user},r=abc");
-        let answer = continued(Exchange::new(mechanism).step(first.as_bytes(), &cluster, NOW_MS));
-        answer.split_once(',').unwrap().1.to_owned()
+        let response = continued(Exchange::new(mechanism).step(first.as_bytes(), &cluster, NOW_MS));
+        response.split_once(',').unwrap().1.to_owned()
     };
     let once = challenge(Cluster(b"one"), SHA_512, "alice");
     assert!(once.ends_with(",i=8192"), "{once}");
@@ -190,8 +192,8 @@ fn nobody_acts_as_another_user() {
     let node = Node::with(&[(SHA_512, "alice", "secret"), (SHA_512, "bob", "other")]);
     let step = |mechanism, token: &[u8]| Exchange::new(mechanism).step(token, &node, NOW_MS);
     let as_other = Refusal::ActAsOther("alice".into());
-    assert_eq!(refused(step(Mechanism::Plain, b"bob\0alice\0secret")), as_other);
-    assert_eq!(refused(step(SHA_512, b"n,a=bob,n=alice,r=abc")), as_other);
+    assert_eq!(rejected(step(Mechanism::Plain, b"bob\0alice\0secret")), as_other);
+    assert_eq!(rejected(step(SHA_512, b"n,a=bob,n=alice,r=abc")), as_other);
     assert!(matches!(step(Mechanism::Plain, b"alice\0alice\0secret"), Step::CheckPassword(_)));
     assert!(matches!(step(SHA_512, b"n,a=alice,n=alice,r=abc"), Step::Continue(_)));
 }
@@ -211,8 +213,8 @@ fn plain_has_three_parts_with_user_and_password() {
         b"\0\xff\0secret",
     ];
     for token in bad {
-        let refusal = refused(Exchange::new(Mechanism::Plain).step(token, &node, NOW_MS));
-        assert!(matches!(refusal, Refusal::Malformed(_)), "{token:?}: {refusal:?}");
+        let rejection = rejected(Exchange::new(Mechanism::Plain).step(token, &node, NOW_MS));
+        assert!(matches!(rejection, Refusal::Malformed(_)), "{token:?}: {rejection:?}");
     }
 }
 
@@ -232,7 +234,7 @@ fn the_last_message_belongs_to_its_exchange() {
     assert!(matches!(server.step(last.as_bytes(), &node, NOW_MS), Step::Done { .. }));
 
     let (mut later, _) = before_the_end(&node);
-    assert_eq!(refused(later.step(last.as_bytes(), &node, NOW_MS)), Refusal::OtherExchange, "replayed");
+    assert_eq!(rejected(later.step(last.as_bytes(), &node, NOW_MS)), Refusal::OtherExchange, "replayed");
 
     let changes: [fn(&str) -> String; 5] = [
         |last| last.replacen(",p=", "x,p=", 1),
@@ -249,11 +251,11 @@ fn the_last_message_belongs_to_its_exchange() {
         let changed = change(&last);
         assert_ne!(changed, last);
         assert_eq!(
-            refused(server.step(changed.as_bytes(), &node, NOW_MS)),
+            rejected(server.step(changed.as_bytes(), &node, NOW_MS)),
             Refusal::OtherExchange,
             "{number}"
         );
-        assert_eq!(refused(server.step(last.as_bytes(), &node, NOW_MS)), Refusal::Over, "{number}");
+        assert_eq!(rejected(server.step(last.as_bytes(), &node, NOW_MS)), Refusal::Over, "{number}");
     }
 }
 
@@ -263,7 +265,7 @@ fn an_extension_in_the_last_message_is_covered_by_the_proof() {
     let (mut server, last) = before_the_end(&node);
     let extended = last.replacen(",p=", ",x=1,p=", 1);
     assert_eq!(
-        refused(server.step(extended.as_bytes(), &node, NOW_MS)),
+        rejected(server.step(extended.as_bytes(), &node, NOW_MS)),
         Refusal::Credentials("alice".into())
     );
 }
@@ -311,10 +313,10 @@ fn long_messages_are_refused_unread() {
     let node = Node::default();
     for mechanism in Mechanism::ALL {
         let token = vec![b'a'; mechanism.token_bytes_max() + 1];
-        assert_eq!(refused(Exchange::new(mechanism).step(&token, &node, NOW_MS)), Refusal::TooLong);
+        assert_eq!(rejected(Exchange::new(mechanism).step(&token, &node, NOW_MS)), Refusal::TooLong);
     }
-    let refusal = Refusal::credentials(&"x".repeat(8000));
-    assert!(refusal.to_string().len() < 200);
+    let rejection = Refusal::credentials(&"x".repeat(8000));
+    assert!(rejection.to_string().len() < 200);
 }
 
 #[test]
@@ -327,8 +329,8 @@ fn what_is_logged_has_no_secret() {
         let step = server.step(&client.first(), &node, NOW_MS);
         shown += &format!("{client:?} {server:?} {step:?} {:?}", node.users);
     }
-    let refusal = log_in(&node, ClientExchange::new(Mechanism::Plain, "alice", "s3cret!")).unwrap_err();
-    shown += &format!("{refusal} {refusal:?}");
+    let rejection = log_in(&node, ClientExchange::new(Mechanism::Plain, "alice", "s3cret!")).unwrap_err();
+    shown += &format!("{rejection} {rejection:?}");
     let salt = encode(SALT);
     assert!(!shown.contains("s3cret") && !shown.contains(&salt), "{shown}");
     assert!(!Refusal::credentials("a\nb").to_string().contains('\n'), "a name cannot start a new log line");

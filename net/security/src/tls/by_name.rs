@@ -45,29 +45,29 @@ pub(super) fn cover(names: &[String], host: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::super::identity::shake_hands;
-    use super::super::tests::{HOST, Place};
+    use super::super::tests::{Fixture, HOST};
     use super::super::{ClientAuth, Keeper};
 
     #[test]
     fn a_client_is_shown_the_certificate_of_the_host_that_it_asks_for() {
-        let place = Place::new();
+        let directory = Fixture::new();
         let write = |days| {
-            let issued = place.authority.node(&["outside.example".to_owned()], days).unwrap();
-            place.write("outside.pem", &format!("{}{}", issued.key_pem, issued.certificate_pem))
+            let issued = directory.authority.node(&["outside.example".to_owned()], days).unwrap();
+            directory.write("outside.pem", &format!("{}{}", issued.key_pem, issued.certificate_pem))
         };
-        let mut settings = place.settings(ClientAuth::None);
+        let mut settings = directory.settings(ClientAuth::None);
         settings.files.by_name = vec![write(1)];
-        let mut keeper = Keeper::new(settings).unwrap();
-        let first = keeper.current().load_full();
+        let mut reloader = Keeper::new(settings).unwrap();
+        let first = reloader.current().load_full();
         for (host, gets_in) in
             [(HOST, true), ("OUTSIDE.example", true), ("10.0.0.1", true), ("no.example", false)]
         {
-            let shaken = shake_hands(place.client(None), first.config.clone(), host.try_into().unwrap());
+            let shaken = shake_hands(directory.client(None), first.config.clone(), host.try_into().unwrap());
             assert_eq!((shaken.is_ok(), first.serves(host)), (gets_in, gets_in), "{host}");
         }
         write(3);
         assert!(
-            keeper.look().unwrap().unwrap().expires_at_s > first.expires_at_s,
+            reloader.look().unwrap().unwrap().expires_at_s > first.expires_at_s,
             "the earliest expiry is reported"
         );
     }

@@ -32,7 +32,7 @@ impl Default for ClientSettings {
 
 /// Reads the files and builds the configuration.
 pub fn client(settings: &ClientSettings) -> Result<Arc<ClientConfig>, TlsError> {
-    let file = |path: &PathBuf| Ok::<_, TlsError>(Pem { bytes: pem::read(path)?, place: path.clone() });
+    let file = |path: &PathBuf| Ok::<_, TlsError>(Pem { bytes: pem::read(path)?, path: path.clone() });
     let trusted = settings.trusted.as_ref().map(file).transpose()?;
     let identity = match &settings.identity {
         Some((certificate, key)) => Some((file(certificate)?, file(key)?)),
@@ -45,8 +45,8 @@ pub fn client(settings: &ClientSettings) -> Result<Arc<ClientConfig>, TlsError> 
 /// inline.
 pub fn client_of(security: &ClientSecurity) -> Result<Arc<ClientConfig>, TlsError> {
     let read = |source: &PemSource, property: &str| match source {
-        PemSource::File(path) => Ok::<_, TlsError>(Pem { bytes: pem::read(path)?, place: path.clone() }),
-        PemSource::Text(text) => Ok(Pem { bytes: text.clone().into_bytes(), place: property.into() }),
+        PemSource::File(path) => Ok::<_, TlsError>(Pem { bytes: pem::read(path)?, path: path.clone() }),
+        PemSource::Text(text) => Ok(Pem { bytes: text.clone().into_bytes(), path: property.into() }),
     };
     let trusted =
         security.trusted.as_ref().map(|pem| read(pem, "ssl.truststore.certificates")).transpose()?;
@@ -61,7 +61,7 @@ pub fn client_of(security: &ClientSecurity) -> Result<Arc<ClientConfig>, TlsErro
 
 /// PEM data and its origin, a file or a property. It has no `Debug`, because it may be a key.
 struct Pem {
-    place: PathBuf,
+    path: PathBuf,
     bytes: Vec<u8>,
 }
 
@@ -78,7 +78,7 @@ fn configuration(
         ));
     };
     let provider = Arc::new(super::cryptography::fastest());
-    let trust = Arc::new(Trust::of(&trusted.place, pem::certificates(&trusted.place, &trusted.bytes)?)?);
+    let trust = Arc::new(Trust::of(&trusted.path, pem::certificates(&trusted.path, &trusted.bytes)?)?);
     let host_check = if verify_host { HostCheck::OrCommonName } else { HostCheck::Off };
     let builder = ClientConfig::builder_with_provider(Arc::clone(&provider))
         .with_safe_default_protocol_versions()
@@ -90,8 +90,8 @@ fn configuration(
         return Ok(Arc::new(builder.with_no_client_auth()));
     };
     let identity = Identity::load(
-        (&certificate.place, &certificate.bytes),
-        (&key.place, &key.bytes),
+        (&certificate.path, &certificate.bytes),
+        (&key.path, &key.bytes),
         &provider,
         UnixTime::now(),
     )?;

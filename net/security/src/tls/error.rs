@@ -12,9 +12,9 @@ pub struct TlsError {
 }
 
 impl TlsError {
-    /// Creates an error. `place` is a file or a setting. No argument may contain any part of a private key.
-    pub fn new(place: impl Display, wrong: impl Display, remedy: impl Display) -> Self {
-        Self { place: one_line(place), wrong: one_line(wrong), remedy: one_line(remedy) }
+    /// Creates an error. `location` is a file or a setting. No argument may contain any part of a private key.
+    pub fn new(location: impl Display, wrong: impl Display, remedy: impl Display) -> Self {
+        Self { place: one_line(location), wrong: one_line(wrong), remedy: one_line(remedy) }
     }
 
     /// Returns the location with the problem, and the remedy.

@@ -9,7 +9,7 @@ const SOON_S: i64 = 14 * DAY_S;
 
 /// Returns the warning for a certificate with this expiry time, or `None` if it does not expire soon.
 #[must_use]
-pub fn warning(place: &str, expires_at_s: i64, now_s: i64) -> Option<String> {
+pub fn warning(location: &str, expires_at_s: i64, now_s: i64) -> Option<String> {
     let left_s = expires_at_s.saturating_sub(now_s);
     let end = match left_s {
         ..=0 => "has expired and is rejected".to_owned(),
@@ -18,7 +18,7 @@ pub fn warning(place: &str, expires_at_s: i64, now_s: i64) -> Option<String> {
         _ => return None,
     };
     Some(format!(
-        "the certificate for {place} {end}; replace its files, which are reloaded without a restart"
+        "the certificate for {location} {end}; replace its files, which are reloaded without a restart"
     ))
 }
 
@@ -28,14 +28,16 @@ mod tests {
 
     #[test]
     fn warns_from_two_weeks_before_expiry_onwards() {
-        let told = |left_s| warning("links", 1_000 + left_s, 1_000);
-        assert_eq!(told(SOON_S), None);
-        let text = told(SOON_S - 1).unwrap();
+        let reported = |left_s| warning("links", 1_000 + left_s, 1_000);
+        assert_eq!(reported(SOON_S), None);
+        let text = reported(SOON_S - 1).unwrap();
         assert!(
             text.starts_with("the certificate for links expires in 13 days; replace its files"),
             "{text}"
         );
-        assert!(told(DAY_S - 1).unwrap().contains("expires within a day"));
-        assert!(told(0).unwrap().contains("has expired") && told(-DAY_S).unwrap().contains("has expired"));
+        assert!(reported(DAY_S - 1).unwrap().contains("expires within a day"));
+        assert!(
+            reported(0).unwrap().contains("has expired") && reported(-DAY_S).unwrap().contains("has expired")
+        );
     }
 }

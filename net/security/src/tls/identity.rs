@@ -63,11 +63,11 @@ impl Identity {
         trusted: Option<&Trust>,
         now: UnixTime,
     ) -> Result<Option<String>, TlsError> {
-        let place = path.display();
+        let location = path.display();
         let (leaf, others) = (&self.chain[0], &self.chain[1..]);
         if others.is_empty() && self.facts.is_self_issued {
             return Ok(Some(format!(
-                "{place}: is self-signed; each client must be configured to trust this exact file"
+                "{location}: is self-signed; each client must be configured to trust this exact file"
             )));
         }
         // A listener's certificate may come from a CA that is not in `trusted`, because that CA must not be
@@ -77,7 +77,7 @@ impl Identity {
             trusted.into_iter().flat_map(Trust::certificates).chain(others.last()).cloned().collect();
         if anchors.is_empty() {
             return Ok(Some(format!(
-                "{place}: holds no intermediate certificate; clients must trust '{}' itself",
+                "{location}: holds no intermediate certificate; clients must trust '{}' itself",
                 self.facts.issuer
             )));
         }
@@ -129,10 +129,10 @@ fn date(at_s: i64) -> String {
 
 /// Builds the error that explains why peers would reject this node's own certificate.
 pub(super) fn unfit(path: &Path, leaf: &CertificateFields, rejection: &Rejection) -> TlsError {
-    let place = path.display();
+    let location = path.display();
     match &rejection.problem {
         Problem::UnknownIssuer(_) => TlsError::new(
-            place,
+            location,
             format!(
                 "an intermediate certificate is missing: there is no chain from the issuer '{}' to a \
                  trusted CA",
@@ -141,10 +141,10 @@ pub(super) fn unfit(path: &Path, leaf: &CertificateFields, rejection: &Rejection
             "append that issuer's certificate to the file",
         ),
         Problem::Revoked(subject) if *subject == rejection.subject => {
-            TlsError::new(place, "the certificate is revoked", "have a new one issued")
+            TlsError::new(location, "the certificate is revoked", "have a new one issued")
         }
         Problem::Purpose(_) => TlsError::new(
-            place,
+            location,
             "the certificate is not meant for this use (extended key usage)",
             format!(
                 "have it issued for server authentication, and also for client authentication if it is used \
@@ -152,7 +152,7 @@ pub(super) fn unfit(path: &Path, leaf: &CertificateFields, rejection: &Rejection
             ),
         ),
         problem => TlsError::new(
-            place,
+            location,
             format!("peers would reject it: {problem}"),
             format!("issue a valid one: {ISSUE_COMMAND}"),
         ),
@@ -197,65 +197,66 @@ mod tests {
 
     use rcgen::{CertificateParams, ExtendedKeyUsagePurpose, Issuer, KeyPair, KeyUsagePurpose};
 
-    use super::super::tests::{HOST, Place, connect};
+    use super::super::tests::{Fixture, HOST, connect};
     use super::super::{Authority, ClientAuth, links, server};
 
     /// Returns the error message for an identity with invalid files.
-    fn fault(place: &Place) -> String {
-        let fault = server(&place.settings(ClientAuth::None)).unwrap_err().to_string();
-        fault.replace(&format!("{}/", place.folder.path().display()), "")
+    fn fault(location: &Fixture) -> String {
+        let fault = server(&location.settings(ClientAuth::None)).unwrap_err().to_string();
+        fault.replace(&format!("{}/", location.folder.path().display()), "")
     }
 
     #[test]
     fn each_fault_of_an_identity_is_one_clear_line() {
-        let place = Place::new();
-        place.write("node.key", &place.authority.key_pem());
+        let location = Fixture::new();
+        location.write("node.key", &location.authority.key_pem());
         assert_eq!(
-            fault(&place),
+            fault(&location),
             "node.key: is not the key of the certificate in node.pem; specify a certificate and a key that \
              were issued together"
         );
 
-        place.issue(&place.odd(|params| params.not_after = rcgen::date_time_ymd(2020, 1, 1)));
+        location.issue(&location.odd(|params| params.not_after = rcgen::date_time_ymd(2020, 1, 1)));
         assert_eq!(
-            fault(&place),
+            fault(&location),
             "node.pem: the certificate has expired on Jan  1 00:00:00 2020 +00:00; have it renewed"
         );
-        place.issue(&place.odd(|params| params.not_before = rcgen::date_time_ymd(3000, 1, 1)));
-        assert!(fault(&place).contains("is not valid before Jan  1 00:00:00 3000"));
-        place.issue(
-            &place.odd(|params| params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth]),
+        location.issue(&location.odd(|params| params.not_before = rcgen::date_time_ymd(3000, 1, 1)));
+        assert!(fault(&location).contains("is not valid before Jan  1 00:00:00 3000"));
+        location.issue(
+            &location.odd(|params| params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth]),
         );
-        assert!(fault(&place).contains("not meant for this use"));
+        assert!(fault(&location).contains("not meant for this use"));
 
-        let node = place.authority.node(&[HOST.to_owned()], 1).unwrap();
-        place.issue(&node);
-        place.write("node.pem", &format!("{}{}", place.authority.certificate_pem(), node.certificate_pem));
+        let node = location.authority.node(&[HOST.to_owned()], 1).unwrap();
+        location.issue(&node);
+        location
+            .write("node.pem", &format!("{}{}", location.authority.certificate_pem(), node.certificate_pem));
         assert_eq!(
-            fault(&place),
+            fault(&location),
             "node.pem: the certificate for the key node.key is not the first one in the file; put it first, \
              then the intermediates"
         );
-        place.write("node.pem", "");
-        assert_eq!(fault(&place), "node.pem: is empty; write a certificate into it, as PEM");
+        location.write("node.pem", "");
+        assert_eq!(fault(&location), "node.pem: is empty; write a certificate into it, as PEM");
     }
 
     /// Kubernetes mounts secrets with mode 0644.
     #[test]
     fn a_key_that_others_can_read_is_used_with_a_warning() {
-        let place = Place::new();
-        std::fs::set_permissions(place.path("node.key"), Permissions::from_mode(0o644)).unwrap();
-        let warnings = server(&place.settings(ClientAuth::None)).unwrap().warnings;
+        let location = Fixture::new();
+        std::fs::set_permissions(location.path("node.key"), Permissions::from_mode(0o644)).unwrap();
+        let warnings = server(&location.settings(ClientAuth::None)).unwrap().warnings;
         assert!(
             warnings[0].contains("node.key: others can read this private key (mode 0644); run: chmod 600"),
             "{warnings:?}"
         );
-        assert!(links(&place.files()).is_ok());
+        assert!(links(&location.files()).is_ok());
     }
 
     #[test]
     fn a_missing_intermediate_is_named_and_accepted_once_it_is_there() {
-        let place = Place::new();
+        let location = Fixture::new();
         let mut params = CertificateParams::default();
         params.distinguished_name.push(rcgen::DnType::CommonName, "Middle CA");
         params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
@@ -264,22 +265,22 @@ mod tests {
         let mut root = CertificateParams::default();
         root.distinguished_name.push(rcgen::DnType::CommonName, "Root CA");
         root.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
-        place.write("ca.pem", &root.self_signed(&root_key).unwrap().pem());
+        location.write("ca.pem", &root.self_signed(&root_key).unwrap().pem());
         let key = KeyPair::generate().unwrap();
         let middle = params.signed_by(&key, &Issuer::new(root, root_key)).unwrap();
 
         let authority = Authority::load(&middle.pem(), &key.serialize_pem()).unwrap();
         let node = authority.node(&[HOST.to_owned()], 1).unwrap();
-        place.issue(&node);
-        let identity = server(&place.settings(ClientAuth::None)).unwrap();
-        assert!(connect(&place.client(None), &identity.config).is_ok());
-        assert!(links(&place.files()).is_ok());
+        location.issue(&node);
+        let identity = server(&location.settings(ClientAuth::None)).unwrap();
+        assert!(connect(&location.client(None), &identity.config).is_ok());
+        assert!(links(&location.files()).is_ok());
 
         let leaf = node.certificate_pem.split_inclusive("-----END CERTIFICATE-----").next().unwrap();
-        place.write("node.pem", leaf);
+        location.write("node.pem", leaf);
         let missing = "node.pem: an intermediate certificate is missing: there is no chain from the issuer 'CN=Middle \
              CA' to a trusted CA; append that issuer's certificate to the file";
-        assert_eq!(fault(&place), missing);
-        assert!(links(&place.files()).unwrap_err().to_string().ends_with(missing));
+        assert_eq!(fault(&location), missing);
+        assert!(links(&location.files()).unwrap_err().to_string().ends_with(missing));
     }
 }

@@ -56,8 +56,8 @@ impl Keeper<ServerIdentity> {
             if let Some(old) = old {
                 succeeds(&settings, old, &new)?;
             }
-            let told = Reloaded { expires_at_s: new.expires_at_s, warnings: new.warnings.clone() };
-            Ok((new, told))
+            let reported = Reloaded { expires_at_s: new.expires_at_s, warnings: new.warnings.clone() };
+            Ok((new, reported))
         })
     }
 }
@@ -73,8 +73,8 @@ impl Keeper<LinkIdentity> {
         let paths = files.clone();
         Self::of(files, passwords, move |contents, _| {
             let new = links::from_contents(&paths, contents, UnixTime::now())?;
-            let told = Reloaded { expires_at_s: new.expires_at_s, warnings: new.warnings.clone() };
-            Ok((new, told))
+            let reported = Reloaded { expires_at_s: new.expires_at_s, warnings: new.warnings.clone() };
+            Ok((new, reported))
         })
     }
 }
@@ -106,13 +106,13 @@ impl<T> Keeper<T> {
     /// Reloads the files if their contents have changed. Returns `None` if there is nothing to report: the
     /// files are unchanged, or still have the same error.
     pub fn look(&mut self) -> Option<Result<Reloaded, TlsError>> {
-        let answer = Contents::read(&self.files, &self.passwords).and_then(|contents| {
+        let response = Contents::read(&self.files, &self.passwords).and_then(|contents| {
             if contents.fingerprint() == self.fingerprint {
                 return Ok(None);
             }
             self.take_over(&contents).map(Some)
         });
-        match answer {
+        match response {
             Ok(news) => {
                 self.fault = None;
                 news.map(Ok)
@@ -127,28 +127,28 @@ impl<T> Keeper<T> {
 
     /// Reloads the files unconditionally and always returns the result. Cached sessions are dropped.
     pub fn reload(&mut self) -> Result<Reloaded, TlsError> {
-        let answer =
+        let response =
             Contents::read(&self.files, &self.passwords).and_then(|contents| self.take_over(&contents));
-        self.fault = answer.as_ref().err().cloned();
-        answer
+        self.fault = response.as_ref().err().cloned();
+        response
     }
 
     fn take_over(&mut self, contents: &Contents) -> Result<Reloaded, TlsError> {
-        let (new, told) = (self.build)(contents, Some(&self.current.load()))?;
+        let (new, reported) = (self.build)(contents, Some(&self.current.load()))?;
         self.current.store(Arc::new(new));
         self.fingerprint = contents.fingerprint();
-        Ok(told)
+        Ok(reported)
     }
 }
 
 /// Checks that the new certificate may replace the old one. A changed subject or a missing host name is
 /// rejected by default, because it is more often caused by a wrong file than by an intended change.
 fn succeeds(settings: &TlsSettings, old: &ServerIdentity, new: &ServerIdentity) -> Result<(), TlsError> {
-    let place = settings.files.certificate.display();
+    let location = settings.files.certificate.display();
     if !settings.allow_dn_changes && old.subject != new.subject {
         let wrong = format!("is now for '{}', not for '{}'", new.subject, old.subject);
         return Err(TlsError::new(
-            place,
+            location,
             wrong,
             "set ssl.allow.dn.changes=true if this is intended, or restart",
         ));
@@ -157,7 +157,7 @@ fn succeeds(settings: &TlsSettings, old: &ServerIdentity, new: &ServerIdentity) 
     if let Some(lost) = lost.filter(|_| !settings.allow_san_changes) {
         let wrong = format!("is no longer for the host '{lost}'");
         return Err(TlsError::new(
-            place,
+            location,
             wrong,
             "set ssl.allow.san.changes=true if this is intended, or restart",
         ));
@@ -167,43 +167,43 @@ fn succeeds(settings: &TlsSettings, old: &ServerIdentity, new: &ServerIdentity) 
 
 #[cfg(test)]
 mod tests {
-    use super::super::tests::{HOST, Place, connect, revocations, talk};
+    use super::super::tests::{Fixture, HOST, connect, revocations, talk};
     use super::super::{ClientAuth, Issued};
     use super::*;
 
-    fn node(place: &Place, hosts: &[&str]) -> Issued {
+    fn node(fixture: &Fixture, hosts: &[&str]) -> Issued {
         let hosts: Vec<String> = hosts.iter().map(ToString::to_string).collect();
-        place.authority.node(&hosts, 3).unwrap()
+        fixture.authority.node(&hosts, 3).unwrap()
     }
 
     /// Returns the certificate that the server presents to a new client.
-    fn seen(place: &Place, current: &ArcSwap<ServerIdentity>) -> Vec<u8> {
-        let (client, _) = connect(&place.client(None), &current.load().config).unwrap();
+    fn seen(fixture: &Fixture, current: &ArcSwap<ServerIdentity>) -> Vec<u8> {
+        let (client, _) = connect(&fixture.client(None), &current.load().config).unwrap();
         client.peer_certificates().unwrap()[0].to_vec()
     }
 
     #[test]
     fn new_files_serve_new_clients_and_leave_the_others_alone() {
-        let place = Place::new();
-        let mut keeper = Keeper::new(place.settings(ClientAuth::None)).unwrap();
-        let current = keeper.current();
-        let before = seen(&place, &current);
-        let (mut client, mut server) = connect(&place.client(None), &current.load().config).unwrap();
-        assert_eq!(keeper.look(), None);
+        let fixture = Fixture::new();
+        let mut reloader = Keeper::new(fixture.settings(ClientAuth::None)).unwrap();
+        let current = reloader.current();
+        let before = seen(&fixture, &current);
+        let (mut client, mut server) = connect(&fixture.client(None), &current.load().config).unwrap();
+        assert_eq!(reloader.look(), None);
 
-        place.issue(&node(&place, &[HOST, "10.0.0.1", "more.example"]));
-        let told = keeper.look().unwrap().unwrap();
-        assert_eq!(told.expires_at_s, current.load().expires_at_s);
-        assert_eq!(keeper.look(), None);
-        assert_ne!(seen(&place, &current), before);
+        fixture.issue(&node(&fixture, &[HOST, "10.0.0.1", "more.example"]));
+        let reported = reloader.look().unwrap().unwrap();
+        assert_eq!(reported.expires_at_s, current.load().expires_at_s);
+        assert_eq!(reloader.look(), None);
+        assert_ne!(seen(&fixture, &current), before);
         assert_eq!(talk(&mut client, &mut server, b"still here"), b"still here");
     }
 
     #[test]
     fn no_connection_fails_while_certificates_are_replaced() {
-        let place = Place::new();
-        let mut keeper = Keeper::new(place.settings(ClientAuth::None)).unwrap();
-        let (current, client) = (keeper.current(), place.client(None));
+        let fixture = Fixture::new();
+        let mut reloader = Keeper::new(fixture.settings(ClientAuth::None)).unwrap();
+        let (current, client) = (reloader.current(), fixture.client(None));
         std::thread::scope(|scope| {
             for _ in 0..2 {
                 scope.spawn(|| {
@@ -214,85 +214,85 @@ mod tests {
                 });
             }
             for _ in 0..10 {
-                place.issue(&node(&place, &[HOST, "10.0.0.1"]));
-                assert!(keeper.look().unwrap().is_ok());
+                fixture.issue(&node(&fixture, &[HOST, "10.0.0.1"]));
+                assert!(reloader.look().unwrap().is_ok());
             }
         });
     }
 
     #[test]
     fn half_written_files_keep_the_old_identity_until_they_fit() {
-        let place = Place::new();
-        let mut keeper = Keeper::new(place.settings(ClientAuth::None)).unwrap();
-        let current = keeper.current();
-        let before = seen(&place, &current);
-        let new = node(&place, &[HOST, "10.0.0.1"]);
+        let fixture = Fixture::new();
+        let mut reloader = Keeper::new(fixture.settings(ClientAuth::None)).unwrap();
+        let current = reloader.current();
+        let before = seen(&fixture, &current);
+        let new = node(&fixture, &[HOST, "10.0.0.1"]);
 
-        place.write("node.pem", &new.certificate_pem);
-        let fault = keeper.look().unwrap().unwrap_err().to_string();
+        fixture.write("node.pem", &new.certificate_pem);
+        let fault = reloader.look().unwrap().unwrap_err().to_string();
         assert!(fault.contains("is not the key of the certificate"), "{fault}");
-        assert_eq!(keeper.look(), None, "the same error is reported once");
-        assert!(keeper.reload().is_err(), "an explicit reload always reports it");
-        place.write("node.key", "");
-        assert!(keeper.look().unwrap().unwrap_err().to_string().contains("is empty"));
-        assert_eq!(seen(&place, &current), before);
+        assert_eq!(reloader.look(), None, "the same error is reported once");
+        assert!(reloader.reload().is_err(), "an explicit reload always reports it");
+        fixture.write("node.key", "");
+        assert!(reloader.look().unwrap().unwrap_err().to_string().contains("is empty"));
+        assert_eq!(seen(&fixture, &current), before);
 
-        place.write("node.key", &new.key_pem);
-        assert!(keeper.look().unwrap().is_ok());
-        assert_ne!(seen(&place, &current), before);
+        fixture.write("node.key", &new.key_pem);
+        assert!(reloader.look().unwrap().is_ok());
+        assert_ne!(seen(&fixture, &current), before);
     }
 
     #[test]
     fn another_subject_or_fewer_hosts_must_be_allowed() {
-        let place = Place::new();
-        let mut settings = place.settings(ClientAuth::None);
+        let fixture = Fixture::new();
+        let mut settings = fixture.settings(ClientAuth::None);
         let mut careful = Keeper::new(settings.clone()).unwrap();
-        place.issue(&node(&place, &[HOST]));
+        fixture.issue(&node(&fixture, &[HOST]));
         let fault = careful.look().unwrap().unwrap_err().to_string();
         assert!(
             fault.contains("no longer for the host '10.0.0.1'; set ssl.allow.san.changes=true"),
             "{fault}"
         );
-        place.issue(&node(&place, &["new.example", HOST, "10.0.0.1"]));
+        fixture.issue(&node(&fixture, &["new.example", HOST, "10.0.0.1"]));
         let fault = careful.look().unwrap().unwrap_err().to_string();
         assert!(fault.contains("is now for 'CN=new.example', not for 'CN=node1.example'"), "{fault}");
 
         (settings.allow_dn_changes, settings.allow_san_changes) = (true, true);
         let mut easy = Keeper::new(settings).unwrap();
-        place.issue(&node(&place, &["other.example"]));
+        fixture.issue(&node(&fixture, &["other.example"]));
         assert!(easy.look().unwrap().is_ok());
     }
 
     #[test]
     fn a_revocation_ends_stored_sessions() {
-        let place = Place::new();
-        place.write("revoked.pem", &revocations(&place.authority, &[]));
-        let mut settings = place.settings(ClientAuth::Required);
-        settings.files.revoked = Some(place.path("revoked.pem"));
-        let mut keeper = Keeper::new(settings).unwrap();
-        let mallory = place.authority.client("mallory", 1).unwrap();
-        let client = place.client(Some(&mallory));
+        let fixture = Fixture::new();
+        fixture.write("revoked.pem", &revocations(&fixture.authority, &[]));
+        let mut settings = fixture.settings(ClientAuth::Required);
+        settings.files.revoked = Some(fixture.path("revoked.pem"));
+        let mut reloader = Keeper::new(settings).unwrap();
+        let mallory = fixture.authority.client("mallory", 1).unwrap();
+        let client = fixture.client(Some(&mallory));
         let dial = || {
-            let (mut client, mut server) = connect(&client, &keeper.current.load().config)?;
+            let (mut client, mut server) = connect(&client, &reloader.current.load().config)?;
             talk(&mut server, &mut client, b"x");
             Ok::<_, rustls::Error>(server.handshake_kind())
         };
         dial().unwrap();
         assert_eq!(dial(), Ok(Some(rustls::HandshakeKind::Resumed)));
-        place.write("revoked.pem", &revocations(&place.authority, &[&mallory]));
-        assert!(keeper.look().unwrap().is_ok());
-        let error = connect(&client, &keeper.current.load().config).unwrap_err();
+        fixture.write("revoked.pem", &revocations(&fixture.authority, &[&mallory]));
+        assert!(reloader.look().unwrap().is_ok());
+        let error = connect(&client, &reloader.current.load().config).unwrap_err();
         assert!(error.to_string().contains("Revoked"), "{error}");
     }
 
     #[test]
     fn links_are_renewed_for_both_directions() {
-        let place = Place::new();
-        let mut keeper = Keeper::for_links(place.files()).unwrap();
-        let old = keeper.current().load_full();
-        place.issue(&node(&place, &[HOST]));
-        assert!(keeper.look().unwrap().is_ok());
-        let new = keeper.current().load_full();
+        let fixture = Fixture::new();
+        let mut reloader = Keeper::for_links(fixture.files()).unwrap();
+        let old = reloader.current().load_full();
+        fixture.issue(&node(&fixture, &[HOST]));
+        assert!(reloader.look().unwrap().is_ok());
+        let new = reloader.current().load_full();
         let (client, server) = connect(&new.client, &old.server).unwrap();
         assert_ne!(client.peer_certificates(), server.peer_certificates());
         assert!(connect(&old.client, &new.server).is_ok());

@@ -65,11 +65,11 @@ pub(super) fn from_contents(
             "set it to the CA that signed the nodes' certificates: trusted = FILE",
         ));
     };
-    let place = files.certificate.display();
+    let location = files.certificate.display();
     let as_host = |name: &Name| ServerName::try_from(name.to_string().replacen('*', "node", 1)).ok();
     let Some(own_name) = identity.facts.names.iter().find_map(as_host) else {
         return Err(TlsError::new(
-            place,
+            location,
             "names no host (subject alternative name), so other nodes cannot tell it from a client's certificate",
             format!("have it issued for the host of this node's raft address: {ISSUE_COMMAND}"),
         ));
@@ -79,7 +79,8 @@ pub(super) fn from_contents(
         verified.map_err(|rejection| unfit(&files.certificate, &identity.facts, &rejection))?;
     }
 
-    let broken = |error: &dyn std::fmt::Display| TlsError::new(&place, error, "have the files issued again");
+    let broken =
+        |error: &dyn std::fmt::Display| TlsError::new(&location, error, "have the files issued again");
     let clients = Verifier::of_clients(&trust, &provider, Role::Node, true);
     let servers = Verifier::of_servers(&trust, &provider, HostCheck::AlternativeNames);
 

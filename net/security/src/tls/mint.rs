@@ -214,11 +214,14 @@ mod tests {
 
     #[test]
     fn an_authority_is_the_same_after_loading() {
-        let made = Authority::new("Test CA", 10).unwrap();
-        let loaded = Authority::load(&made.certificate_pem(), &made.key_pem()).unwrap();
-        assert_eq!((loaded.certificate_pem(), loaded.key_pem()), (made.certificate_pem(), made.key_pem()));
-        assert_eq!(loaded.expires_at_s, made.expires_at_s);
-        assert!(made.key_pem().starts_with("-----BEGIN PRIVATE KEY-----"), "PKCS#8");
+        let created = Authority::new("Test CA", 10).unwrap();
+        let loaded = Authority::load(&created.certificate_pem(), &created.key_pem()).unwrap();
+        assert_eq!(
+            (loaded.certificate_pem(), loaded.key_pem()),
+            (created.certificate_pem(), created.key_pem())
+        );
+        assert_eq!(loaded.expires_at_s, created.expires_at_s);
+        assert!(created.key_pem().starts_with("-----BEGIN PRIVATE KEY-----"), "PKCS#8");
     }
 
     #[test]

@@ -162,8 +162,8 @@ impl Parsed {
                 let chain = sys::X509_STORE_CTX_get0_chain(raw).cast::<sys::OPENSSL_STACK>();
                 let between = 1..sys::OPENSSL_sk_num(chain).saturating_sub(1);
                 let certificates = between.map(|at| sys::OPENSSL_sk_value(chain, at).cast::<sys::X509>());
-                let place = |certificate| intermediates.iter().position(|one| one.0.as_ptr() == certificate);
-                certificates.map(place).collect::<Option<_>>().ok_or(failed)
+                let index = |certificate| intermediates.iter().position(|one| one.0.as_ptr() == certificate);
+                certificates.map(index).collect::<Option<_>>().ok_or(failed)
             } else {
                 Err(PathError(sys::X509_STORE_CTX_get_error(raw)))
             }

@@ -84,14 +84,14 @@ pub(crate) fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
 /// Kubernetes mounts secrets with mode 0644.
 fn exposure(path: &Path) -> Option<String> {
     let about = std::fs::metadata(expand_home(path)).ok()?;
-    let (place, mode) = (path.display(), about.mode() & 0o7777);
+    let (location, mode) = (path.display(), about.mode() & 0o7777);
     is_open_to_others(about.mode(), about.uid(), own_user()).then(|| {
-        format!("{place}: others can read this private key (mode {mode:04o}); run: chmod 600 {place}")
+        format!("{location}: others can read this private key (mode {mode:04o}); run: chmod 600 {location}")
     })
 }
 
 fn unreadable(path: &Path, error: &std::io::Error) -> TlsError {
-    let place = if path.as_os_str().is_empty() {
+    let location = if path.as_os_str().is_empty() {
         "(no file specified)".to_owned()
     } else {
         path.display().to_string()
@@ -102,7 +102,7 @@ fn unreadable(path: &Path, error: &std::io::Error) -> TlsError {
         }
         _ => "check the path and who owns the file",
     };
-    TlsError::new(place, format!("cannot be read: {error}"), remedy)
+    TlsError::new(location, format!("cannot be read: {error}"), remedy)
 }
 
 /// Returns whether a key's file mode is too permissive. A root-owned file may be group-readable if this
@@ -110,8 +110,8 @@ fn unreadable(path: &Path, error: &std::io::Error) -> TlsError {
 /// process.
 fn is_open_to_others(mode: u32, owner: u32, us: Option<u32>) -> bool {
     let is_shared_by_root = owner == 0 && us.is_some_and(|us| us != 0);
-    let refused = if is_shared_by_root { 0o037 } else { 0o077 };
-    mode & refused != 0
+    let rejected = if is_shared_by_root { 0o037 } else { 0o077 };
+    mode & rejected != 0
 }
 
 /// Returns this process's user id. Reading it from `/proc` avoids an unsafe call.
@@ -158,19 +158,19 @@ fn all<T: PemObject>(path: &Path, bytes: &[u8], wanted: &str) -> Result<Vec<T>, 
 /// Builds the error for a file that lacks the wanted item, describing what it contains instead. Only PEM
 /// labels are quoted, never contents, which may be a key.
 fn wrong_contents_error(path: &Path, bytes: &[u8], wanted: &str, error: &pem::Error) -> TlsError {
-    let place = path.display();
+    let location = path.display();
     if bytes.iter().all(u8::is_ascii_whitespace) {
-        return TlsError::new(place, "is empty", format!("write {wanted} into it, as PEM"));
+        return TlsError::new(location, "is empty", format!("write {wanted} into it, as PEM"));
     }
     if !matches!(error, pem::Error::NoItemsFound) {
-        return TlsError::new(place, "is corrupt or truncated PEM", "copy the file again");
+        return TlsError::new(location, "is corrupt or truncated PEM", "copy the file again");
     }
     if let Some(label) = first_label(bytes) {
-        return TlsError::new(place, format!("holds {label}, not {wanted}"), "specify the right file");
+        return TlsError::new(location, format!("holds {label}, not {wanted}"), "specify the right file");
     }
     let (what, remedy) =
         binary_kind(bytes).unwrap_or(("not PEM", "specify a file that has a line with -----BEGIN"));
-    TlsError::new(place, format!("is {what}"), remedy)
+    TlsError::new(location, format!("is {what}"), remedy)
 }
 
 /// Detects a binary format. Returns the format's name and instructions for converting it to PEM.

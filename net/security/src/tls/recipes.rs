@@ -18,7 +18,7 @@ use rustls_pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
 use super::algorithms::PssKey;
 use super::pem::Contents;
 use super::rejection::ISSUE_COMMAND;
-use super::tests::{HOST, Place, connect};
+use super::tests::{Fixture, HOST, connect};
 use super::trust::{Role, Trust};
 use super::verifier::Verifier;
 use super::{ClientAuth, ClientSettings, TlsSettings, TlsVersion, client, is_for_host, links, server};
@@ -47,12 +47,12 @@ fn key(chain: &str) -> &'static str {
 
 /// Sets up a node that trusts its own CA and the certificates in `trusted`, and that has the revocation lists
 /// in `revoked`.
-fn node(trusted: &str, revoked: &str) -> (Place, TlsSettings) {
-    let place = Place::new();
-    place.write("ca.pem", &format!("{}{}", place.authority.certificate_pem(), file(trusted)));
-    let mut settings = place.settings(ClientAuth::Required);
-    settings.files.revoked = (!revoked.is_empty()).then(|| place.write("revoked.pem", &file(revoked)));
-    (place, settings)
+fn node(trusted: &str, revoked: &str) -> (Fixture, TlsSettings) {
+    let directory = Fixture::new();
+    directory.write("ca.pem", &format!("{}{}", directory.authority.certificate_pem(), file(trusted)));
+    let mut settings = directory.settings(ClientAuth::Required);
+    settings.files.revoked = (!revoked.is_empty()).then(|| directory.write("revoked.pem", &file(revoked)));
+    (directory, settings)
 }
 
 /// Returns the client and server configurations of a test peer. The peer presents `chain` without validating
@@ -155,8 +155,9 @@ fn certificates_that_kafka_accepts_are_accepted() {
 #[test]
 fn the_same_certificates_serve_as_our_own() {
     for (trusted, chain) in GOOD.into_iter().chain([("v1-ca", "by-v1-ca")]) {
-        let (place, settings) = node(trusted, "");
-        let identity = Some((place.write("node.pem", &file(chain)), place.write("node.key", key(chain))));
+        let (directory, settings) = node(trusted, "");
+        let identity =
+            Some((directory.write("node.pem", &file(chain)), directory.write("node.key", key(chain))));
         let trusted = settings.files.trusted.clone();
         let ours = client(&ClientSettings { trusted, identity, verify_host: false }).expect(chain);
         connect(&ours, &server(&settings).expect(chain).config).expect(chain);
@@ -222,9 +223,9 @@ fn a_weak_or_unfit_certificate_is_rejected_with_the_reason_and_a_command() {
 
 #[test]
 fn a_node_with_a_weak_certificate_does_not_start_and_gives_a_command() {
-    let (place, settings) = node("rsa-ca", "");
-    place.write("node.pem", &file("sha1"));
-    place.write("node.key", key("sha1"));
+    let (directory, settings) = node("rsa-ca", "");
+    directory.write("node.pem", &file("sha1"));
+    directory.write("node.key", key("sha1"));
     for error in [server(&settings).unwrap_err(), links(&settings.files).unwrap_err()] {
         let text = error.to_string();
         assert!(text.contains("SHA-1") && text.ends_with(ISSUE_COMMAND), "{text}");
@@ -240,14 +241,15 @@ fn pem_files_are_read_as_any_editor_saves_them() {
         |text| [&b"f\xfcr alle\n"[..], text.as_bytes()].concat(),
     ];
     for save in editors {
-        let (place, settings) = node("ca", "leaf.crl");
-        for path in ["node.pem", "node.key", "ca.pem", "revoked.pem"].map(|name| place.path(name)) {
+        let (directory, settings) = node("ca", "leaf.crl");
+        for path in ["node.pem", "node.key", "ca.pem", "revoked.pem"].map(|name| directory.path(name)) {
             std::fs::write(&path, save(&std::fs::read_to_string(&path).unwrap())).unwrap();
         }
         assert!(handshakes(&settings, "any-usage").iter().all(Result::is_ok));
         assert!(handshakes(&settings, "leaf").iter().all(Result::is_err));
         assert!(
-            connect(&place.client(None), &server(&place.settings(ClientAuth::None)).unwrap().config).is_ok()
+            connect(&directory.client(None), &server(&directory.settings(ClientAuth::None)).unwrap().config)
+                .is_ok()
         );
     }
 }

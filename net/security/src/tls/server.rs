@@ -238,13 +238,13 @@ fn iana_name(suite: &SupportedCipherSuite) -> String {
 #[cfg(test)]
 mod tests {
     use super::super::links;
-    use super::super::tests::{Place, connect};
+    use super::super::tests::{Fixture, connect};
     use super::*;
 
     #[test]
     fn chain_that_depends_on_client_trust_gives_a_warning() {
-        let place = Place::new();
-        let mut settings = place.settings(ClientAuth::None);
+        let directory = Fixture::new();
+        let mut settings = directory.settings(ClientAuth::None);
         settings.files.trusted = None;
         let identity = server(&settings).unwrap();
         assert_eq!(identity.warnings.len(), 1);
@@ -264,24 +264,24 @@ mod tests {
 
     #[test]
     fn self_signed_certificate_is_accepted_with_a_warning() {
-        let place = Place::new();
-        place.write("node.pem", &place.authority.certificate_pem());
-        place.write("node.key", &place.authority.key_pem());
-        let identity = server(&place.settings(ClientAuth::None)).unwrap();
+        let directory = Fixture::new();
+        directory.write("node.pem", &directory.authority.certificate_pem());
+        directory.write("node.key", &directory.authority.key_pem());
+        let identity = server(&directory.settings(ClientAuth::None)).unwrap();
         assert!(identity.warnings[0].contains("is self-signed"), "{:?}", identity.warnings);
         assert!(identity.warnings[1].contains("names no host"), "{:?}", identity.warnings);
-        assert!(links(&place.files()).unwrap_err().to_string().contains("names no host"));
+        assert!(links(&directory.files()).unwrap_err().to_string().contains("names no host"));
     }
 
     #[test]
     fn cipher_suites_have_the_names_that_kafka_uses() {
-        let place = Place::new();
+        let directory = Fixture::new();
         let with = |names: &[&str]| {
             let ciphers = names.iter().map(ToString::to_string).collect();
-            server(&TlsSettings { ciphers, ..place.settings(ClientAuth::None) })
+            server(&TlsSettings { ciphers, ..directory.settings(ClientAuth::None) })
         };
         let identity = with(&["TLS_AES_128_GCM_SHA256"]).unwrap();
-        let (client, _) = connect(&place.client(None), &identity.config).unwrap();
+        let (client, _) = connect(&directory.client(None), &identity.config).unwrap();
         assert_eq!(
             client.negotiated_cipher_suite().unwrap().suite(),
             rustls::CipherSuite::TLS13_AES_128_GCM_SHA256

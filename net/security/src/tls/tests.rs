@@ -21,18 +21,18 @@ use super::*;
 pub(super) const HOST: &str = "node1.example";
 
 /// A CA, a node certificate signed by it, and a directory for their files.
-pub(super) struct Place {
+pub(super) struct Fixture {
     pub folder: TempDir,
     pub authority: Authority,
 }
 
-impl Place {
+impl Fixture {
     pub(crate) fn new() -> Self {
-        let place =
+        let directory =
             Self { folder: tempfile::tempdir().unwrap(), authority: Authority::new("Test CA", 10).unwrap() };
-        place.write("ca.pem", &place.authority.certificate_pem());
-        place.issue(&place.authority.node(&[HOST.to_owned(), "10.0.0.1".to_owned()], 5).unwrap());
-        place
+        directory.write("ca.pem", &directory.authority.certificate_pem());
+        directory.issue(&directory.authority.node(&[HOST.to_owned(), "10.0.0.1".to_owned()], 5).unwrap());
+        directory
     }
 
     pub(crate) fn write(&self, name: &str, text: &str) -> PathBuf {
@@ -114,33 +114,33 @@ fn der(pem: &str) -> CertificateDer<'static> {
 pub(super) fn talk(from: &mut Connection, to: &mut Connection, text: &[u8]) -> Vec<u8> {
     from.writer().write_all(text).unwrap();
     pass(from, to).unwrap();
-    let mut heard = vec![0; text.len()];
-    to.reader().read_exact(&mut heard).unwrap();
-    heard
+    let mut received = vec![0; text.len()];
+    to.reader().read_exact(&mut received).unwrap();
+    received
 }
 
 #[test]
 fn a_client_without_certificate_is_anonymous_unless_one_is_required() {
-    let place = Place::new();
-    let nobody = place.client(None);
+    let directory = Fixture::new();
+    let nobody = directory.client(None);
     for client_auth in [ClientAuth::None, ClientAuth::Requested] {
-        let identity = server(&place.settings(client_auth)).unwrap();
+        let identity = server(&directory.settings(client_auth)).unwrap();
         assert_eq!(identity.warnings, Vec::<String>::new());
         let (mut client, mut server) = connect(&nobody, &identity.config).unwrap();
         assert_eq!(principal_of(&server).as_deref(), Some("User:ANONYMOUS"));
         assert_eq!(talk(&mut client, &mut server, b"hello"), b"hello");
     }
-    let identity = server(&place.settings(ClientAuth::Required)).unwrap();
+    let identity = server(&directory.settings(ClientAuth::Required)).unwrap();
     assert_eq!(connect(&nobody, &identity.config).unwrap_err(), Error::NoCertificatesPresented);
 }
 
 #[test]
 fn a_certificate_gives_the_principal_in_both_modes_and_versions() {
-    let place = Place::new();
-    let alice = place.client(Some(&place.authority.client("alice", 1).unwrap()));
+    let directory = Fixture::new();
+    let alice = directory.client(Some(&directory.authority.client("alice", 1).unwrap()));
     for client_auth in [ClientAuth::Requested, ClientAuth::Required] {
         for version in [TlsVersion::Tls12, TlsVersion::Tls13] {
-            let settings = TlsSettings { versions: vec![version], ..place.settings(client_auth) };
+            let settings = TlsSettings { versions: vec![version], ..directory.settings(client_auth) };
             let (_, server) = connect(&alice, &server(&settings).unwrap().config).unwrap();
             assert_eq!(principal_of(&server).as_deref(), Some("User:CN=alice"));
         }
@@ -149,15 +149,15 @@ fn a_certificate_gives_the_principal_in_both_modes_and_versions() {
 
 #[test]
 fn a_bad_certificate_ends_the_handshake_in_both_modes() {
-    let place = Place::new();
-    let stranger = Authority::new("Test CA", 10).unwrap().client("alice", 1).unwrap();
-    let expired = place.odd(|params| params.not_after = rcgen::date_time_ymd(2020, 1, 1));
+    let directory = Fixture::new();
+    let unauthenticated = Authority::new("Test CA", 10).unwrap().client("alice", 1).unwrap();
+    let expired = directory.odd(|params| params.not_after = rcgen::date_time_ymd(2020, 1, 1));
     let servers_only =
-        place.odd(|params| params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth]);
+        directory.odd(|params| params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth]);
     for client_auth in [ClientAuth::Requested, ClientAuth::Required] {
-        let identity = server(&place.settings(client_auth)).unwrap();
+        let identity = server(&directory.settings(client_auth)).unwrap();
         for (issued, reason) in
-            [(&stranger, "BadSignature"), (&expired, "xpired"), (&servers_only, "Purpose")]
+            [(&unauthenticated, "BadSignature"), (&expired, "xpired"), (&servers_only, "Purpose")]
         {
             // Our own client would refuse to present some of these, so build the configuration directly.
             let config =
@@ -181,17 +181,17 @@ fn a_bad_certificate_ends_the_handshake_in_both_modes() {
 
 #[test]
 fn rejects_only_the_revoked_certificate() {
-    let place = Place::new();
+    let directory = Fixture::new();
     let (mallory, alice) =
-        (place.authority.client("mallory", 1).unwrap(), place.authority.client("alice", 1).unwrap());
-    place.write("revoked.pem", &revocations(&place.authority, &[&mallory]));
-    let mut settings = place.settings(ClientAuth::Required);
-    settings.files.revoked = Some(place.path("revoked.pem"));
+        (directory.authority.client("mallory", 1).unwrap(), directory.authority.client("alice", 1).unwrap());
+    directory.write("revoked.pem", &revocations(&directory.authority, &[&mallory]));
+    let mut settings = directory.settings(ClientAuth::Required);
+    settings.files.revoked = Some(directory.path("revoked.pem"));
     let identity = server(&settings).unwrap();
     assert_eq!(identity.warnings, Vec::<String>::new());
-    let error = connect(&place.client(Some(&mallory)), &identity.config).unwrap_err();
+    let error = connect(&directory.client(Some(&mallory)), &identity.config).unwrap_err();
     assert!(error.to_string().contains("Revoked"), "{error}");
-    assert!(connect(&place.client(Some(&alice)), &identity.config).is_ok());
+    assert!(connect(&directory.client(Some(&alice)), &identity.config).is_ok());
 }
 
 /// Returns a CRL that revokes these certificates.
@@ -222,12 +222,12 @@ pub(super) fn revocations(authority: &Authority, issued: &[&Issued]) -> String {
 
 #[test]
 fn a_session_resumes_on_its_own_listener_and_on_no_other() {
-    let place = Place::new();
+    let directory = Fixture::new();
     for version in [TlsVersion::Tls12, TlsVersion::Tls13] {
-        let with = |client_auth| TlsSettings { versions: vec![version], ..place.settings(client_auth) };
+        let with = |client_auth| TlsSettings { versions: vec![version], ..directory.settings(client_auth) };
         let open = server(&with(ClientAuth::None)).unwrap().config;
         let closed = server(&with(ClientAuth::Required)).unwrap().config;
-        let nobody = place.client(None);
+        let nobody = directory.client(None);
         let kind = |config: &Arc<ServerConfig>| {
             let (mut client, mut server) = connect(&nobody, config)?;
             // TLS 1.3 sends the session ticket after the handshake.
@@ -243,10 +243,10 @@ fn a_session_resumes_on_its_own_listener_and_on_no_other() {
 
 #[test]
 fn sessions_can_be_off() {
-    let place = Place::new();
-    let settings = TlsSettings { sessions: 0, ..place.settings(ClientAuth::None) };
+    let directory = Fixture::new();
+    let settings = TlsSettings { sessions: 0, ..directory.settings(ClientAuth::None) };
     let config = server(&settings).unwrap().config;
-    let nobody = place.client(None);
+    let nobody = directory.client(None);
     for _ in 0..2 {
         let (mut client, mut server) = connect(&nobody, &config).unwrap();
         talk(&mut server, &mut client, b"x");
@@ -256,9 +256,9 @@ fn sessions_can_be_off() {
 
 #[test]
 fn records_may_arrive_cut_at_every_byte() {
-    let place = Place::new();
-    let identity = server(&place.settings(ClientAuth::None)).unwrap();
-    let (mut client, mut server) = connect(&place.client(None), &identity.config).unwrap();
+    let directory = Fixture::new();
+    let identity = server(&directory.settings(ClientAuth::None)).unwrap();
+    let (mut client, mut server) = connect(&directory.client(None), &identity.config).unwrap();
     let mut bytes = Vec::new();
     client.writer().write_all(b"a whole request").unwrap();
     client.write_tls(&mut bytes).unwrap();
@@ -266,38 +266,38 @@ fn records_may_arrive_cut_at_every_byte() {
         assert_eq!(server.read_tls(&mut [*byte].as_slice()).unwrap(), 1);
         server.process_new_packets().unwrap();
     }
-    let mut heard = [0; 15];
-    server.reader().read_exact(&mut heard).unwrap();
-    assert_eq!(&heard, b"a whole request");
+    let mut received = [0; 15];
+    server.reader().read_exact(&mut received).unwrap();
+    assert_eq!(&received, b"a whole request");
 }
 
 #[test]
 fn nodes_verify_each_other_and_reject_client_certificates() {
-    let place = Place::new();
-    let (listening, dialling, expires_at_s) = links(&place.files()).unwrap();
+    let directory = Fixture::new();
+    let (listening, dialling, expires_at_s) = links(&directory.files()).unwrap();
     let (_, server) = connect(&dialling, &listening).unwrap();
     let leaf = &server.peer_certificates().unwrap()[0];
     assert_eq!(super::expires_at_s(leaf), Some(expires_at_s));
     assert!(is_for_host(leaf, HOST) && is_for_host(leaf, "10.0.0.1") && is_for_host(leaf, "Node1.Example."));
     assert!(!is_for_host(leaf, "node2.example") && !is_for_host(leaf, "10.0.0.2"));
 
-    assert!(connect(&place.client(None), &listening).is_err());
+    assert!(connect(&directory.client(None), &listening).is_err());
     let (_, server) =
-        connect(&place.client(Some(&place.authority.client(HOST, 1).unwrap())), &listening).unwrap();
+        connect(&directory.client(Some(&directory.authority.client(HOST, 1).unwrap())), &listening).unwrap();
     assert!(
         !is_for_host(&server.peer_certificates().unwrap()[0], HOST),
         "a client's common name is not a host"
     );
 
-    let other = place.authority.node(&["node2.example".to_owned(), "*.example".to_owned()], 1).unwrap();
+    let other = directory.authority.node(&["node2.example".to_owned(), "*.example".to_owned()], 1).unwrap();
     let wildcard = der(&other.certificate_pem);
     assert!(is_for_host(&wildcard, HOST));
     assert!(
         !is_for_host(&wildcard, "example") && !is_for_host(&wildcard, "a.b.example"),
         "a wildcard matches one label"
     );
-    place.issue(&place.authority.node(&["*.example".to_owned()], 1).unwrap());
-    let (listening, dialling, _) = links(&place.files()).unwrap();
+    directory.issue(&directory.authority.node(&["*.example".to_owned()], 1).unwrap());
+    let (listening, dialling, _) = links(&directory.files()).unwrap();
     assert!(connect(&dialling, &listening).is_ok(), "a wildcard certificate must work for all nodes");
     assert!(
         !super::by_name::cover(&["*.0.0.1".to_owned()], "10.0.0.1"),
@@ -307,14 +307,14 @@ fn nodes_verify_each_other_and_reject_client_certificates() {
 
 #[test]
 fn revoked_node_cannot_open_a_peer_connection() {
-    let place = Place::new();
-    let other = place.authority.node(&["node2.example".to_owned()], 1).unwrap();
-    place.write("revoked.pem", &revocations(&place.authority, &[&other]));
-    let files = Files { revoked: Some(place.path("revoked.pem")), ..place.files() };
+    let directory = Fixture::new();
+    let other = directory.authority.node(&["node2.example".to_owned()], 1).unwrap();
+    directory.write("revoked.pem", &revocations(&directory.authority, &[&other]));
+    let files = Files { revoked: Some(directory.path("revoked.pem")), ..directory.files() };
     let (listening, _, _) = links(&files).unwrap();
-    let error = connect(&place.client(Some(&other)), &listening).unwrap_err();
+    let error = connect(&directory.client(Some(&other)), &listening).unwrap_err();
     assert!(error.to_string().contains("Revoked"), "{error}");
-    place.issue(&other);
+    directory.issue(&other);
     assert!(
         links(&files).unwrap_err().to_string().ends_with("the certificate is revoked; have a new one issued")
     );
@@ -322,31 +322,32 @@ fn revoked_node_cannot_open_a_peer_connection() {
 
 #[test]
 fn client_needs_a_ca_and_may_skip_host_verification() {
-    let place = Place::new();
+    let directory = Fixture::new();
     let error = client(&ClientSettings::default()).unwrap_err().to_string();
     assert!(error.contains("the system's list of CAs is not used"), "{error}");
 
-    let identity = server(&place.settings(ClientAuth::None)).unwrap();
+    let identity = server(&directory.settings(ClientAuth::None)).unwrap();
     assert!(identity.serves(HOST) && identity.serves("10.0.0.1") && !identity.serves("example"));
     let dial = |verify_host, name| {
-        let settings = ClientSettings { trusted: Some(place.path("ca.pem")), identity: None, verify_host };
+        let settings =
+            ClientSettings { trusted: Some(directory.path("ca.pem")), identity: None, verify_host };
         shake_hands(client(&settings).unwrap(), Arc::clone(&identity.config), host(name))
     };
     assert!(dial(true, "10.0.0.1").is_ok());
     assert!(dial(true, "other.example").is_err());
     assert!(dial(false, "other.example").is_ok());
-    place.write("ca.pem", &Authority::new("Another CA", 1).unwrap().certificate_pem());
+    directory.write("ca.pem", &Authority::new("Another CA", 1).unwrap().certificate_pem());
     assert!(dial(false, HOST).is_err(), "the CA is verified even without host verification");
 }
 
 #[test]
 fn no_key_shows_in_debug() {
-    let place = Place::new();
-    let issued = place.authority.client("alice", 1).unwrap();
-    let identity = server(&place.settings(ClientAuth::None)).unwrap();
-    let shown = format!("{issued:?} {:?} {identity:?} {:?}", place.authority, identity.config);
+    let directory = Fixture::new();
+    let issued = directory.authority.client("alice", 1).unwrap();
+    let identity = server(&directory.settings(ClientAuth::None)).unwrap();
+    let shown = format!("{issued:?} {:?} {identity:?} {:?}", directory.authority, identity.config);
     assert!(!shown.contains("PRIVATE"));
-    for line in issued.key_pem.lines().chain(place.authority.key_pem().lines()) {
+    for line in issued.key_pem.lines().chain(directory.authority.key_pem().lines()) {
         assert!(!shown.contains(line));
     }
 }

@@ -99,9 +99,9 @@ impl Trust {
             }
             if let Some(revoked) = files.revoked.as_ref().filter(|_| !trust.revoked.has_list_of(ca.subject()))
             {
-                let (place, subject) = (revoked.display(), ca.subject());
+                let (location, subject) = (revoked.display(), ca.subject());
                 warnings.push(format!(
-                    "{place}: has no revocation list for '{subject}', so none of its certificates are \
+                    "{location}: has no revocation list for '{subject}', so none of its certificates are \
                      treated as revoked"
                 ));
             }
@@ -257,7 +257,7 @@ impl Trust {
         let path = path.map_err(|error| path_problem(error, leaf, anchor))?;
         // Check path length constraints here, because AWS-LC ignores the constraint of a self-issued CA.
         let mut below = 0;
-        for issuer in path.iter().map(|place| &intermediates[*place].fields).chain([&ca]) {
+        for issuer in path.iter().map(|location| &intermediates[*location].fields).chain([&ca]) {
             let allowed =
                 issuer.basic_constraints().ok().flatten().and_then(|basic| basic.value.path_len_constraint);
             if allowed.is_some_and(|allowed| below > allowed) {

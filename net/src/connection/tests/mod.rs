@@ -58,9 +58,9 @@ pub(super) mod kind {
 
 /// The test service's per-connection state.
 #[derive(Debug, Default)]
-pub(super) struct Visitor {
+pub(super) struct TestConnection {
     requests: u8,
-    arrivals: u8,
+    move_count: u8,
     stays: u8,
     /// Set between leaving one shard and arriving on another.
     packed: bool,
@@ -72,7 +72,7 @@ pub(super) struct Visitor {
 struct TestService {
     shard: u8,
     deferred: RefCell<Vec<(Responder, BytesMut)>>,
-    under_way: Rc<RefCell<u32>>,
+    in_progress: Rc<RefCell<u32>>,
     closed: RefCell<Option<mpsc::Sender<String>>>,
     let_go: Arc<AtomicBool>,
     security: Option<Arc<ServerConfig>>,
@@ -91,21 +91,21 @@ fn reply(payload: &[u8]) -> Outcome {
 
 impl TestService {
     fn echo_after(&self, frame: BytesMut) -> Call {
-        let under_way = self.under_way.clone();
-        *under_way.borrow_mut() += 1;
+        let in_progress = self.in_progress.clone();
+        *in_progress.borrow_mut() += 1;
         Call::Later(Box::pin(async move {
             sleep(Duration::from_millis(frame[1].into())).await;
-            *under_way.borrow_mut() -= 1;
+            *in_progress.borrow_mut() -= 1;
             reply(&frame)
         }))
     }
 }
 
 impl Service for TestService {
-    type Connection = Visitor;
+    type Connection = TestConnection;
 
-    fn connected(&self, _: &ConnectionInfo) -> Visitor {
-        Visitor::default()
+    fn connected(&self, _: &ConnectionInfo) -> TestConnection {
+        TestConnection::default()
     }
 
     fn security(&self, _: &ConnectionInfo) -> Option<Arc<ServerConfig>> {
@@ -114,24 +114,24 @@ impl Service for TestService {
 
     fn secured(
         &self,
-        visitor: &mut Visitor,
+        client: &mut TestConnection,
         _: Option<Vec<CertificateDer<'static>>>,
     ) -> Result<(), CloseReason> {
-        assert!(!std::mem::replace(&mut visitor.known, true), "secured was called twice");
+        assert!(!std::mem::replace(&mut client.known, true), "secured was called twice");
         Ok(())
     }
 
-    fn is_stranger(&self, visitor: &Visitor) -> bool {
-        self.security.is_some() && !visitor.known
+    fn is_stranger(&self, client: &TestConnection) -> bool {
+        self.security.is_some() && !client.known
     }
 
     fn pipelines(&self, _connection: &Self::Connection, frame: &[u8]) -> bool {
         matches!(frame[0], kind::LATER | kind::DEFER | kind::RELEASE | kind::HELD | kind::MOVE)
     }
 
-    fn call(&self, visitor: &mut Visitor, frame: BytesMut, slot: &Slot) -> Call {
-        assert!(!visitor.packed, "a request was started on a shard that the connection has left");
-        visitor.requests = visitor.requests.wrapping_add(1);
+    fn call(&self, client: &mut TestConnection, frame: BytesMut, slot: &Slot) -> Call {
+        assert!(!client.packed, "a request was started on a shard that the connection has left");
+        client.requests = client.requests.wrapping_add(1);
         match frame[0] {
             kind::MOVE => {
                 slot.move_to(frame[1].into());
@@ -144,7 +144,7 @@ impl Service for TestService {
                 })
             }
             kind::WHERE => {
-                let Visitor { requests, arrivals, stays, .. } = *visitor;
+                let TestConnection { requests, move_count: arrivals, stays, .. } = *client;
                 Call::Done(reply(&[self.shard, requests, arrivals, stays]))
             }
             kind::LATER | kind::ALONE => self.echo_after(frame),
@@ -190,27 +190,27 @@ impl Service for TestService {
                 let (frame, reason) = (response(&frame).into(), CloseReason::Service("gone elsewhere"));
                 Call::Done(Outcome::ReplyThenClose { frame, reason })
             }
-            kind::COUNT => Call::Done(reply(&[u8::try_from(*self.under_way.borrow()).unwrap()])),
+            kind::COUNT => Call::Done(reply(&[u8::try_from(*self.in_progress.borrow()).unwrap()])),
             _ => Call::Done(reply(&frame)),
         }
     }
 
-    fn leaves(&self, visitor: &mut Visitor) {
-        assert!(!std::mem::replace(&mut visitor.packed, true));
+    fn leaves(&self, client: &mut TestConnection) {
+        assert!(!std::mem::replace(&mut client.packed, true));
     }
 
-    fn stays(&self, visitor: &mut Visitor) {
-        assert!(std::mem::take(&mut visitor.packed));
-        visitor.stays += 1;
+    fn stays(&self, client: &mut TestConnection) {
+        assert!(std::mem::take(&mut client.packed));
+        client.stays += 1;
     }
 
-    fn arrives(&self, visitor: &mut Visitor) {
-        assert!(std::mem::take(&mut visitor.packed));
-        visitor.arrivals = visitor.arrivals.wrapping_add(1);
+    fn arrives(&self, client: &mut TestConnection) {
+        assert!(std::mem::take(&mut client.packed));
+        client.move_count = client.move_count.wrapping_add(1);
     }
 
-    fn closed(&self, visitor: Visitor, reason: &CloseReason) {
-        assert!(!visitor.packed);
+    fn closed(&self, client: TestConnection, reason: &CloseReason) {
+        assert!(!client.packed);
         if let Some(sender) = &*self.closed.borrow() {
             let _ = sender.send(reason.to_string());
         }
@@ -220,7 +220,7 @@ impl Service for TestService {
 enum Command {
     Drain(Duration, mpsc::Sender<bool>),
     Stats(mpsc::Sender<ConnectionStats>),
-    LongestTurn(mpsc::Sender<usize>),
+    LongestRun(mpsc::Sender<usize>),
     /// Signals that the command is running, then blocks the shard until the other end of the channel is
     /// dropped.
     Block(mpsc::Sender<()>, mpsc::Receiver<()>),
@@ -229,10 +229,10 @@ enum Command {
 /// The initial state of one shard of a test server.
 struct Seed {
     accepted: Unbound<Accepted>,
-    moved: Unbound<Moved<Visitor>>,
+    moved: Unbound<Moved<TestConnection>>,
     commands: Unbound<Command>,
     closed: mpsc::Sender<String>,
-    ways: Ways<Visitor>,
+    channels: Ways<TestConnection>,
     config: ConnectionConfig,
     let_go: Arc<AtomicBool>,
     security: Option<Arc<ServerConfig>>,
@@ -243,7 +243,7 @@ impl Seed {
         let closed = RefCell::new(Some(self.closed));
         let (let_go, security) = (self.let_go, self.security);
         let service = TestService { shard, closed, let_go, security, ..TestService::default() };
-        let connections = Connections::linked(Rc::new(service), self.config, self.ways);
+        let connections = Connections::linked(Rc::new(service), self.config, self.channels);
         let serving = connections.clone().serve(self.accepted.bind().unwrap());
         let serving_moved = connections.clone().serve_moved(self.moved.bind().unwrap());
         let mut commands = self.commands.bind().unwrap();
@@ -251,8 +251,8 @@ impl Seed {
             loop {
                 match commands.recv().await {
                     Command::Stats(reply) => reply.send(connections.stats()).unwrap(),
-                    Command::LongestTurn(reply) => {
-                        reply.send(fairness::longest_turn(|| connections.stats()).await).unwrap();
+                    Command::LongestRun(reply) => {
+                        reply.send(fairness::longest_run(|| connections.stats()).await).unwrap();
                     }
                     Command::Drain(grace, reply) => {
                         reply.send(connections.drain(grace).await).unwrap();
@@ -273,7 +273,7 @@ pub(super) struct Server {
     address: SocketAddr,
     pub(super) acceptor: Acceptor,
     commands: Vec<Sender<Command>>,
-    pub(super) ways: Ways<Visitor>,
+    pub(super) channels: Ways<TestConnection>,
     reasons: mpsc::Receiver<String>,
     let_go: Arc<AtomicBool>,
     shards: Option<Shards>,
@@ -304,7 +304,7 @@ impl Server {
             (0..shard_count).map(|_| mailbox(4_096).unwrap()).unzip();
         let (commands, command_inboxes): (Vec<_>, Vec<_>) =
             (0..shard_count).map(|_| mailbox(16).unwrap()).unzip();
-        let (ways, moved_inboxes): (Ways<Visitor>, Vec<_>) =
+        let (channels, moved_inboxes): (Ways<TestConnection>, Vec<_>) =
             (0..shard_count).map(|_| mailbox(moved_max).unwrap()).unzip();
         let let_go = Arc::new(AtomicBool::new(false));
         let inboxes = accepted_inboxes.into_iter().zip(moved_inboxes).zip(command_inboxes);
@@ -313,7 +313,7 @@ impl Server {
             moved,
             commands,
             closed: closed.clone(),
-            ways: ways.clone(),
+            channels: channels.clone(),
             config,
             let_go: let_go.clone(),
             security: security.clone(),
@@ -322,7 +322,7 @@ impl Server {
         let shards = run_shards(&ShardsConfig::new(shard_count), seeds.collect(), run).unwrap();
         let accepted = vec![accepted[0].clone()];
         let acceptor = Acceptor::start(vec![listener], accepted, ConnectionLimits::default()).unwrap();
-        Self { address, acceptor, commands, ways, reasons, let_go, shards: Some(shards) }
+        Self { address, acceptor, commands, channels, reasons, let_go, shards: Some(shards) }
     }
 
     pub(super) fn client(&self) -> TcpStream {
@@ -675,12 +675,12 @@ fn mute_holds_the_next_request_back() {
     let mut client = server.client();
     // Measure from before the first request, because this thread may see its response late. The server counts
     // whole milliseconds.
-    let asked = Instant::now();
+    let requested_at = Instant::now();
     send(&mut client, &[kind::MUTE, 10]);
     send(&mut client, b"e next");
     receive(&mut client);
     assert_eq!(receive(&mut client), b"e next");
-    let waited = asked.elapsed();
+    let waited = requested_at.elapsed();
     assert!(waited >= Duration::from_millis(99) && waited < Duration::from_secs(10), "{waited:?}");
 }
 

@@ -19,14 +19,14 @@ fn two_shards() -> Server {
 }
 
 /// Sends a request and returns its response.
-fn ask(client: &mut TcpStream, payload: &[u8]) -> Vec<u8> {
+fn call(client: &mut TcpStream, payload: &[u8]) -> Vec<u8> {
     send(client, payload);
     receive(client)
 }
 
 /// The shard that a connection is on.
 fn shard_of(client: &mut TcpStream) -> u8 {
-    ask(client, &[kind::WHERE])[0]
+    call(client, &[kind::WHERE])[0]
 }
 
 fn wire(requests: &[&[u8]]) -> Vec<u8> {
@@ -75,10 +75,10 @@ fn buffered_bytes_move_with_the_connection_and_responses_stay_in_order() {
         assert_eq!(got[0], state(0, 1, arrivals), "split at {split}");
         assert_eq!(got[4], state(1, 5, arrivals + 1), "split at {split}");
         assert_eq!(got[7], state(1, 8, arrivals + 1), "split at {split}");
-        for place in [1, 2, 3, 5, 6, 8] {
-            assert!(got[place] == requests[place], "request {place}, split at {split}");
+        for index in [1, 2, 3, 5, 6, 8] {
+            assert!(got[index] == requests[index], "request {index}, split at {split}");
         }
-        assert_eq!(ask(&mut client, &[kind::MOVE, 0]), [kind::MOVE, 0]);
+        assert_eq!(call(&mut client, &[kind::MOVE, 0]), [kind::MOVE, 0]);
         assert_eq!(server.acceptor.open_connections(), 1);
     }
     assert_eq!(shard_of(&mut client), 0);
@@ -97,14 +97,14 @@ fn move_waits_for_in_flight_requests_and_starts_no_new_ones() {
     let requests: [&[u8]; 4] = [&[kind::DEFER, 1], &[kind::DEFER, 2], &[kind::MOVE, 1], &[kind::DEFER, 3]];
     client.write_all(&wire(&requests)).unwrap();
     server.wait_for("three requests have started", |stats| stats.requests == 3);
-    assert_eq!(ask(&mut other, b"e others go on"), b"e others go on");
+    assert_eq!(call(&mut other, b"e others go on"), b"e others go on");
     assert_eq!((server.stats_of(0).requests, server.stats_of(0).open, server.stats_of(1).open), (4, 2, 0));
-    ask(&mut other, &[kind::RELEASE]);
+    call(&mut other, &[kind::RELEASE]);
     assert_eq!(receive(&mut client), [kind::DEFER, 1]);
     assert_eq!(receive(&mut client), [kind::DEFER, 2]);
     assert_eq!(receive(&mut client), [kind::MOVE, 1]);
     server.wait_for_on(1, "the fourth request has started on the target shard", |stats| stats.requests == 1);
-    assert_eq!(ask(&mut client, &[kind::RELEASE]), [kind::DEFER, 3]);
+    assert_eq!(call(&mut client, &[kind::RELEASE]), [kind::DEFER, 3]);
     assert_eq!(receive(&mut client), [kind::RELEASE]);
     assert_eq!((shard_of(&mut client), shard_of(&mut other)), (1, 0));
 }
@@ -127,12 +127,12 @@ fn move_is_cancelled_after_a_timeout() {
     let requests: [&[u8]; 3] = [&[kind::DEFER, 1], &[kind::MOVE, 1], &[kind::DEFER, 2]];
     client.write_all(&wire(&requests)).unwrap();
     server.wait_for("the move is cancelled and the connection continues", |stats| stats.requests == 3);
-    ask(&mut other, &[kind::RELEASE]);
+    call(&mut other, &[kind::RELEASE]);
     for request in requests {
         assert_eq!(receive(&mut client), request);
     }
-    assert_eq!(ask(&mut client, &[kind::WHERE]), [0, 4, 0, 0]);
-    ask(&mut client, &[kind::MOVE, 1]);
+    assert_eq!(call(&mut client, &[kind::WHERE]), [0, 4, 0, 0]);
+    call(&mut client, &[kind::MOVE, 1]);
     assert_eq!(shard_of(&mut client), 1, "the second move must succeed");
 }
 
@@ -141,7 +141,7 @@ fn a_full_mailbox_leaves_a_connection_where_it_is() {
     let server = Server::start_on(2, 1, ConnectionConfig::default());
     let (mut first, mut second) = (server.client(), server.client());
     let unblock = server.block(1);
-    ask(&mut first, &[kind::MOVE, 1]);
+    call(&mut first, &[kind::MOVE, 1]);
     server.wait_for("the first connection has left the shard", |stats| stats.open == 1);
     let long = [vec![kind::ECHO, 1], vec![7; 30_000]].concat();
     let requests: [&[u8]; 4] = [&[kind::MOVE, 1], b"e next", &long, &[kind::WHERE]];
@@ -158,20 +158,20 @@ fn a_full_mailbox_leaves_a_connection_where_it_is() {
         "the move failed, and the connection continues with its buffered bytes"
     );
     drop(unblock);
-    assert_eq!(ask(&mut first, &[kind::WHERE]), [1, 2, 1, 0]);
-    ask(&mut second, &[kind::MOVE, 1]);
-    assert_eq!(ask(&mut second, &[kind::WHERE]), [1, 6, 1, 1]);
+    assert_eq!(call(&mut first, &[kind::WHERE]), [1, 2, 1, 0]);
+    call(&mut second, &[kind::MOVE, 1]);
+    assert_eq!(call(&mut second, &[kind::WHERE]), [1, 6, 1, 1]);
 }
 
 #[test]
 fn move_to_a_missing_or_stopped_shard_is_cancelled() {
     let server = two_shards();
     let mut client = server.client();
-    ask(&mut client, &[kind::MOVE, 9]);
+    call(&mut client, &[kind::MOVE, 9]);
     assert_eq!(shard_of(&mut client), 0);
     assert!(server.start_drain_of(1, Duration::from_secs(1)).recv().unwrap());
-    server.wait_until("the other shard has exited", || server.ways[1].is_closed());
-    ask(&mut client, &[kind::MOVE, 1]);
+    server.wait_until("the other shard has exited", || server.channels[1].is_closed());
+    call(&mut client, &[kind::MOVE, 1]);
     assert_eq!(shard_of(&mut client), 0);
     assert_eq!(server.acceptor.open_connections(), 1);
 }
@@ -200,7 +200,7 @@ fn shutdown_during_a_pending_move_answers_all_received_requests() {
 fn connection_arriving_at_a_draining_shard_is_answered_and_closed() {
     let server = two_shards();
     let (mut stuck, mut late) = (server.client(), server.client());
-    ask(&mut stuck, &[kind::MOVE, 1]);
+    call(&mut stuck, &[kind::MOVE, 1]);
     send(&mut stuck, &[kind::HELD, 1]);
     server.wait_for_on(1, "the request is in flight", |stats| stats.requests == 1);
     // The stuck request keeps the shard draining until it is released.
@@ -229,7 +229,7 @@ fn idle_connections_and_partial_frames_are_closed_after_a_move() {
     let bytes = wire(&[&[kind::MOVE, 1], b"e the second half never comes"]);
     half.write_all(&bytes[..bytes.len() - 10]).unwrap();
     receive(&mut half);
-    ask(&mut idle, &[kind::MOVE, 1]);
+    call(&mut idle, &[kind::MOVE, 1]);
     assert_closed(&mut idle);
     assert_closed(&mut half);
     assert_eq!((server.reason(), server.reason()), ("idle for too long".into(), "idle for too long".into()));
@@ -243,11 +243,11 @@ fn muted_connection_stays_muted_after_a_move() {
     let mut client = server.client();
     // Measure from before the first request, because this thread may see its response late. The server counts
     // whole milliseconds.
-    let asked = Instant::now();
+    let requested_at = Instant::now();
     client.write_all(&wire(&[&[kind::MOVE, 1, kind::MOVE_MUTE], &[kind::WHERE]])).unwrap();
     receive(&mut client);
     assert_eq!(receive(&mut client)[0], 1);
-    assert!(asked.elapsed() >= Duration::from_millis(99));
+    assert!(requested_at.elapsed() >= Duration::from_millis(99));
 }
 
 #[test]
@@ -260,7 +260,7 @@ fn client_disconnect_during_a_move_leaks_nothing() {
         server.wait_for("both requests have started", |stats| stats.requests == round * 3 + 2);
         SockRef::from(&client).set_linger(Some(Duration::ZERO)).unwrap();
         drop(client);
-        ask(&mut other, &[kind::RELEASE]);
+        call(&mut other, &[kind::RELEASE]);
     }
     drop(other);
     assert_nothing_left(&server);

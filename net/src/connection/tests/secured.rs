@@ -98,8 +98,8 @@ fn large_frames_and_answers_come_through_whole_while_keys_change() {
             std::thread::sleep(Duration::from_millis(50));
             send(&mut other, b"e others go on");
             assert_eq!(receive(&mut other), b"e others go on");
-            let answer = receive(&mut client);
-            assert!(answer.len() == 255 * (64 << 10) && answer.iter().all(|byte| *byte == 7));
+            let reply = receive(&mut client);
+            assert!(reply.len() == 255 * (64 << 10) && reply.iter().all(|byte| *byte == 7));
         }
         assert_eq!(server.stats().request_bytes, 0);
     }
@@ -224,8 +224,8 @@ fn connections_move_to_and_fro_under_load_and_nothing_is_lost() {
                 std::thread::spawn(move || {
                     for window in 0..60u32 {
                         let requests: Vec<Vec<u8>> = (0..20u32)
-                            .map(|place| {
-                                let request = window * 20 + place;
+                            .map(|index| {
+                                let request = window * 20 + index;
                                 let kind = if request % 5 == 4 { kind::MOVE } else { kind::ECHO };
                                 let shard = (request / 5 % 2) as u8;
                                 let rest = vec![number; (request * 37 % 3_000) as usize];

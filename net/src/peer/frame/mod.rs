@@ -234,8 +234,8 @@ impl Encoder {
         let mut front = self.arena.split();
         let mut body_crc = crc32c::crc32c(&front[HEADER_BYTES..]);
         let mut sums = frame.sums.iter().peekable();
-        for (place, part) in frame.parts.iter().enumerate() {
-            let known = sums.next_if(|sum| sum.part == place);
+        for (index, part) in frame.parts.iter().enumerate() {
+            let known = sums.next_if(|sum| sum.part == index);
             let (front, rest) = part.split_at(known.map_or(part.len(), |sum| sum.from));
             body_crc = crc32c::crc32c_append(body_crc, front);
             if let Some(sum) = known {
@@ -302,7 +302,7 @@ impl Decoder {
         }
         if let Some(partial) = self.partial.as_mut() {
             let take = input.len().min(partial.body_bytes - partial.body.len());
-            partial.make_room(take);
+            partial.reserve(take);
             partial.crc = crc32c::crc32c_append(partial.crc, &input[..take]);
             partial.body.extend_from_slice(&input[..take]);
             *input = &input[take..];
@@ -365,7 +365,7 @@ impl Decoder {
         if missing < DIRECT_BYTES_MIN {
             return None;
         }
-        partial.make_room(1);
+        partial.reserve(1);
         let space = partial.body.spare_capacity_mut();
         let length = space.len().min(missing);
         Some(&mut space[..length])
@@ -458,7 +458,7 @@ pub(super) fn table_of(parts: &[Bytes]) -> Bytes {
 
 impl Partial {
     /// Ensures that `more` additional bytes fit, doubling the buffer up to the frame's length.
-    fn make_room(&mut self, more: usize) {
+    fn reserve(&mut self, more: usize) {
         let held = self.body.len();
         if self.body.capacity() - held >= more {
             return;

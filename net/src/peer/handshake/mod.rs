@@ -334,7 +334,7 @@ pub fn judge(
     dialled: Option<i32>,
     theirs: &HandshakeMessage,
 ) -> Result<u16, Refusal> {
-    let refuse = |code, text| Err(Refusal::new(code, text));
+    let reject = |code, text| Err(Refusal::new(code, text));
     let (us, them) = (ours.node, theirs.node);
     let version = ours.versions.1.min(theirs.versions.1);
     if version < ours.versions.0.max(theirs.versions.0) {
@@ -344,22 +344,22 @@ pub fn judge(
              older one",
             a.0, a.1, b.0, b.1
         );
-        return refuse(RefusalCode::Version, text);
+        return reject(RefusalCode::Version, text);
     }
     if theirs.incarnation == ours.incarnation && them == us {
         let text = format!("node {us} has dialled itself: an address in its peer list is its own");
-        return refuse(RefusalCode::Itself, text);
+        return reject(RefusalCode::Itself, text);
     }
     if them == us {
         let text = format!("two nodes claim node id {us}: give each its own node_id");
-        return refuse(RefusalCode::DuplicateNode, text);
+        return reject(RefusalCode::DuplicateNode, text);
     }
     let (wanted, is) = dialled.map_or((theirs.dialled_node, us), |dialled| (dialled, them));
     if wanted != is {
         let text = format!(
             "node {wanted} was dialled, but node {is} responded: correct the address in the peer list"
         );
-        return refuse(RefusalCode::WrongNode, text);
+        return reject(RefusalCode::WrongNode, text);
     }
     if let (Some(our_cluster), Some(their_cluster)) = (ours.cluster, theirs.cluster)
         && our_cluster != their_cluster
@@ -368,20 +368,20 @@ pub fn judge(
             "node {us} belongs to cluster {our_cluster}, but node {them} belongs to cluster \
              {their_cluster}: correct the peer list, or start one of the nodes on its own data directory"
         );
-        return refuse(RefusalCode::Cluster, text);
+        return reject(RefusalCode::Cluster, text);
     }
     if theirs.directory == ours.directory {
         let text = format!(
             "nodes {us} and {them} have the same data directory id: one runs on a copy of the other's \
              directory"
         );
-        return refuse(RefusalCode::Directory, text);
+        return reject(RefusalCode::Directory, text);
     }
     if members.removed.contains(&theirs.directory) {
         let text = format!(
             "node {them} was removed from the cluster: stop it, or start it on an empty data directory to let it join again"
         );
-        return refuse(RefusalCode::Removed, text);
+        return reject(RefusalCode::Removed, text);
     }
     match members.nodes.get(&them) {
         _ if theirs.cluster.is_none() || members.is_outdated => Ok(version),
@@ -390,7 +390,7 @@ pub fn judge(
                 "node {them} is no longer a member of the cluster: start it on an empty data directory to \
                  let it join again"
             );
-            refuse(RefusalCode::Stranger, text)
+            reject(RefusalCode::Stranger, text)
         }
         Some(Some(registered)) if *registered != theirs.directory => {
             let text = format!(
@@ -398,7 +398,7 @@ pub fn judge(
                  on the registered directory, or on an empty one to let it join again",
                 theirs.directory
             );
-            refuse(RefusalCode::Directory, text)
+            reject(RefusalCode::Directory, text)
         }
         _ => Ok(version),
     }

@@ -4,7 +4,7 @@ use super::*;
 use bytes::Bytes;
 use proptest::prelude::*;
 
-fn greeting(node: i32) -> HandshakeMessage {
+fn handshake(node: i32) -> HandshakeMessage {
     HandshakeMessage {
         versions: (1, 1),
         node,
@@ -24,19 +24,19 @@ fn members() -> Members {
 }
 
 fn code(dialled: Option<i32>, theirs: &HandshakeMessage) -> Option<RefusalCode> {
-    let refusal = judge(&greeting(1), &members(), dialled, theirs).err()?;
-    assert!(!refusal.text.is_empty() && !refusal.text.contains('\n'));
-    assert!(refusal.text.len() <= REFUSAL_TEXT_BYTES_MAX);
-    Some(refusal.code)
+    let rejection = judge(&handshake(1), &members(), dialled, theirs).err()?;
+    assert!(!rejection.text.is_empty() && !rejection.text.contains('\n'));
+    assert!(rejection.text.len() <= REFUSAL_TEXT_BYTES_MAX);
+    Some(rejection.code)
 }
 
 #[test]
 fn each_reason_for_a_refusal() {
-    let two = greeting(2);
+    let two = handshake(2);
     assert_eq!(code(None, &two), None);
     assert_eq!(code(Some(2), &two), None);
     let other = |change: fn(&mut HandshakeMessage)| {
-        let mut theirs = greeting(2);
+        let mut theirs = handshake(2);
         change(&mut theirs);
         code(None, &theirs)
     };
@@ -48,15 +48,15 @@ fn each_reason_for_a_refusal() {
     assert_eq!(other(|theirs| theirs.dialled_node = 3), Some(RefusalCode::WrongNode));
     assert_eq!(code(Some(3), &two), Some(RefusalCode::WrongNode));
     assert_eq!(other(|theirs| theirs.node = 1), Some(RefusalCode::DuplicateNode));
-    assert_eq!(code(Some(2), &greeting(1)), Some(RefusalCode::Itself));
+    assert_eq!(code(Some(2), &handshake(1)), Some(RefusalCode::Itself));
     assert_eq!(other(|theirs| theirs.directory = Uuid::from_u128(9)), Some(RefusalCode::Directory));
     assert_eq!(other(|theirs| theirs.directory = Uuid::from_u128(1)), Some(RefusalCode::Directory));
-    assert_eq!(code(None, &greeting(7)), Some(RefusalCode::Stranger));
+    assert_eq!(code(None, &handshake(7)), Some(RefusalCode::Stranger));
     let fresh =
-        |node: i32| HandshakeMessage { cluster: None, directory: Uuid::from_u128(50), ..greeting(node) };
+        |node: i32| HandshakeMessage { cluster: None, directory: Uuid::from_u128(50), ..handshake(node) };
     assert_eq!(code(None, &fresh(7)), None, "a new node that wants to join is accepted");
     assert_eq!(code(None, &fresh(2)), None, "a known node with an empty disk may join again");
-    let removed = greeting(4);
+    let removed = handshake(4);
     for theirs in [removed.clone(), HandshakeMessage { cluster: None, ..removed.clone() }] {
         assert_eq!(
             code(None, &theirs),
@@ -67,36 +67,36 @@ fn each_reason_for_a_refusal() {
     }
     assert_eq!(code(None, &fresh(4)), None, "a removed node with an empty disk may join again");
     let open = Members { admits_strangers: true, ..members() };
-    assert_eq!(judge(&greeting(1), &open, None, &greeting(7)), Ok(1));
+    assert_eq!(judge(&handshake(1), &open, None, &handshake(7)), Ok(1));
 }
 
 #[test]
 fn a_node_with_outdated_metadata_accepts_new_nodes_and_new_disks_of_its_cluster() {
     let outdated = Members { is_outdated: true, ..members() };
     let code = |theirs: HandshakeMessage| {
-        judge(&greeting(1), &outdated, None, &theirs).err().map(|refusal| refusal.code)
+        judge(&handshake(1), &outdated, None, &theirs).err().map(|rejection| rejection.code)
     };
-    assert_eq!(code(greeting(7)), None);
-    assert_eq!(code(HandshakeMessage { directory: Uuid::from_u128(9), ..greeting(2) }), None);
-    assert_eq!(code(greeting(4)), Some(RefusalCode::Removed));
+    assert_eq!(code(handshake(7)), None);
+    assert_eq!(code(HandshakeMessage { directory: Uuid::from_u128(9), ..handshake(2) }), None);
+    assert_eq!(code(handshake(4)), Some(RefusalCode::Removed));
     assert_eq!(
-        code(HandshakeMessage { cluster: ClusterId::new("other"), ..greeting(2) }),
+        code(HandshakeMessage { cluster: ClusterId::new("other"), ..handshake(2) }),
         Some(RefusalCode::Cluster)
     );
 }
 
 #[test]
 fn the_newest_common_version_is_chosen() {
-    let ours = HandshakeMessage { versions: (2, 5), ..greeting(1) };
+    let ours = HandshakeMessage { versions: (2, 5), ..handshake(1) };
     for (theirs, agreed) in [((1, 3), Some(3)), ((5, 9), Some(5)), ((1, 1), None), ((6, 9), None)] {
-        let theirs = HandshakeMessage { versions: theirs, ..greeting(2) };
+        let theirs = HandshakeMessage { versions: theirs, ..handshake(2) };
         assert_eq!(judge(&ours, &members(), None, &theirs).ok(), agreed);
     }
 }
 
 #[test]
 fn golden_handshake() {
-    let frame = greeting(2).to_frame(KIND_HELLO);
+    let frame = handshake(2).to_frame(KIND_HELLO);
     let hex: String = frame.parts[0].iter().map(|byte| format!("{byte:02x}")).collect();
     let expected = "0100010004000300".to_owned() // versions, shard count, source shard
         + "0200000001000000" // node, dialled
@@ -105,12 +105,12 @@ fn golden_handshake() {
         + "344c3667336e5368542d654d43744b2d2d583836737700000000000000000000"
         + "1200686f7374322e6578616d706c653a35303031";
     assert_eq!((frame.kind, hex), (240, expected));
-    assert_eq!(HandshakeMessage::from_frame(&frame), Ok(greeting(2)));
+    assert_eq!(HandshakeMessage::from_frame(&frame), Ok(handshake(2)));
 }
 
 #[test]
 fn truncated_or_invalid_handshakes_are_refused_and_extended_ones_accepted() {
-    let body = greeting(2).to_frame(KIND_HELLO).parts[0].to_vec();
+    let body = handshake(2).to_frame(KIND_HELLO).parts[0].to_vec();
     let parse = |body: &[u8]| {
         let parts = vec![Bytes::copy_from_slice(body)];
         HandshakeMessage::from_frame(&Frame { parts, ..Frame::new(KIND_HELLO, 0, 0) })
@@ -121,8 +121,8 @@ fn truncated_or_invalid_handshakes_are_refused_and_extended_ones_accepted() {
     assert!(HandshakeMessage::from_frame(&Frame::new(KIND_HELLO, 0, 0)).is_err());
     let mut longer = body.clone();
     longer.extend_from_slice(b"of a later version");
-    assert_eq!(parse(&longer), Ok(greeting(2)));
-    let nowhere = HandshakeMessage { address: None, ..greeting(2) };
+    assert_eq!(parse(&longer), Ok(handshake(2)));
+    let nowhere = HandshakeMessage { address: None, ..handshake(2) };
     assert_eq!(parse(&nowhere.to_frame(KIND_HELLO).parts[0]), Ok(nowhere));
     for address in ["no port", "host:", ":5001", "host:70000", "ho st:1", "host\n:1"] {
         let mut body = body[..size_of::<HandshakeBytes>()].to_vec();
@@ -143,8 +143,8 @@ fn truncated_or_invalid_handshakes_are_refused_and_extended_ones_accepted() {
 
 #[test]
 fn refusals_round_trip_and_cannot_inject_log_lines() {
-    let refusal = Refusal::new(RefusalCode::Cluster, "another cluster".to_owned());
-    assert_eq!(Refusal::from_frame(&refusal.to_frame()), refusal);
+    let rejection = Refusal::new(RefusalCode::Cluster, "another cluster".to_owned());
+    assert_eq!(Refusal::from_frame(&rejection.to_frame()), rejection);
     let removed = Refusal::new(RefusalCode::Removed, "it was removed".to_owned());
     assert_eq!(Refusal::from_frame(&removed.to_frame()), removed);
     let long = Refusal::new(RefusalCode::Version, "ü".repeat(1_000));
@@ -160,9 +160,9 @@ proptest! {
     #[test]
     fn any_body_decodes_to_a_handshake_or_a_refusal(body in prop::collection::vec(any::<u8>(), 0..200)) {
         let frame = Frame { parts: vec![body.into()], ..Frame::new(KIND_HELLO, 0, 0) };
-        if let Ok(greeting) = HandshakeMessage::from_frame(&frame) {
-            let _ = judge(&greeting, &Members::default(), None, &greeting);
-            prop_assert_eq!(HandshakeMessage::from_frame(&greeting.to_frame(KIND_HELLO)), Ok(greeting));
+        if let Ok(handshake) = HandshakeMessage::from_frame(&frame) {
+            let _ = judge(&handshake, &Members::default(), None, &handshake);
+            prop_assert_eq!(HandshakeMessage::from_frame(&handshake.to_frame(KIND_HELLO)), Ok(handshake));
         }
         let _ = Refusal::from_frame(&frame);
     }

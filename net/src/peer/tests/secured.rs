@@ -15,7 +15,7 @@ const HOSTS: [&str; 4] = ["", "one.example", "two.example", "three.example"];
 
 fn members() -> Members {
     let hosts = (1..).zip(&HOSTS[1..]).map(|(node, host)| (node, (*host).into()));
-    Members { hosts: hosts.collect(), ..open_door() }
+    Members { hosts: hosts.collect(), ..any_member() }
 }
 
 fn link_tls(authority: &Authority, identity: &authority::Identity) -> LinkTls {
@@ -33,7 +33,7 @@ fn tls_of(authority: &Authority, node: usize) -> LinkTls {
 fn start(node: i32, mode: LinkMode, tls: LinkTls) -> Node {
     let security = LinkSecurity::new(mode, tls, is_for_host);
     let registry = Registry::secured(&identity(node), members(), security);
-    Node::serve(registry, patient_config(), ([127, 0, 0, 1], 0).into())
+    Node::serve(registry, long_timeout_config(), ([127, 0, 0, 1], 0).into())
 }
 
 fn start_good(authority: &Authority, node: i32, mode: LinkMode) -> Node {
@@ -71,14 +71,18 @@ fn adjacent_modes_of_a_rolling_migration_are_compatible() {
 fn skipped_migration_steps_are_reported_and_do_no_harm() {
     let authority = Authority::new();
     let (plain, secured) = (
-        Node::serve(Registry::new(&identity(1), members()), patient_config(), ([127, 0, 0, 1], 0).into()),
+        Node::serve(
+            Registry::new(&identity(1), members()),
+            long_timeout_config(),
+            ([127, 0, 0, 1], 0).into(),
+        ),
         start_good(&authority, 2, LinkMode::Require),
     );
-    let DownReason::RefusedByPeer(refusal) = down(&plain.dial(2, &secured.address.to_string())) else {
+    let DownReason::RefusedByPeer(rejection) = down(&plain.dial(2, &secured.address.to_string())) else {
         panic!()
     };
-    assert_eq!(refusal.code, RefusalCode::Untrusted);
-    assert!(refusal.text.contains("accepts only TLS: set links"), "{refusal}");
+    assert_eq!(rejection.code, RefusalCode::Untrusted);
+    assert!(rejection.text.contains("accepts only TLS: set links"), "{rejection}");
     let DownReason::Security(reason) = down(&secured.dial(1, &plain.address.to_string())) else { panic!() };
     assert!(reason.contains("if its peer connections use plaintext, set links"), "{reason}");
     for node in [&plain, &secured] {
@@ -102,23 +106,23 @@ fn certificate_authenticates_only_the_node_it_was_issued_for() {
     ];
     for (whose, tls) in impostors {
         let two = start(2, LinkMode::Require, tls);
-        let DownReason::RefusedByPeer(refusal) = down(&two.dial(1, &one.address.to_string())) else {
+        let DownReason::RefusedByPeer(rejection) = down(&two.dial(1, &one.address.to_string())) else {
             panic!("{whose}")
         };
-        assert_eq!(refusal.code, RefusalCode::Untrusted, "{whose}");
-        assert!(refusal.text.contains("node 2") && refusal.text.contains("two.example"), "{refusal}");
+        assert_eq!(rejection.code, RefusalCode::Untrusted, "{whose}");
+        assert!(rejection.text.contains("node 2") && rejection.text.contains("two.example"), "{rejection}");
     }
     // The impostor responds at the address of node 2, and its certificate is valid for the dialled name.
     let two = start(2, LinkMode::Require, tls_of(&authority, 3));
-    let DownReason::RefusedByUs(refusal) = down(&one.dial(2, &two.address.to_string())) else { panic!() };
-    assert_eq!(refusal.code, RefusalCode::Untrusted);
+    let DownReason::RefusedByUs(rejection) = down(&one.dial(2, &two.address.to_string())) else { panic!() };
+    assert_eq!(rejection.code, RefusalCode::Untrusted);
     one.run(|shard| shard.link.take().unwrap().stop());
 
-    let stranger = Authority::new();
+    let unauthenticated = Authority::new();
     let no_certificate = LinkTls { client: authority.client(None, &[&TLS13]), ..tls_of(&authority, 2) };
     let other_host = link_tls(&authority, &authority.identity(&["two.example"]));
     for (tls, expected) in
-        [(no_certificate, "CertificateRequired"), (tls_of(&stranger, 2), "invalid peer certificate")]
+        [(no_certificate, "CertificateRequired"), (tls_of(&unauthenticated, 2), "invalid peer certificate")]
     {
         let two = start(2, LinkMode::Require, tls);
         let reason = down(&two.dial(1, &one.address.to_string()));
@@ -130,8 +134,8 @@ fn certificate_authenticates_only_the_node_it_was_issued_for() {
     assert!(reason.contains("not valid for name"), "{reason}");
 
     let mut plain = Fake::dial(one.address);
-    let answer = plain.greet(greeting(2));
-    assert_eq!(Refusal::from_frame(&answer).code, RefusalCode::Untrusted);
+    let response = plain.exchange_handshakes(handshake(2));
+    assert_eq!(Refusal::from_frame(&response).code, RefusalCode::Untrusted);
     assert!(plain.receive().is_none());
     assert_eq!(one.run(|shard| shard.sink.frames.borrow().len()), 0);
 }
@@ -143,7 +147,7 @@ fn moved_node_may_use_a_certificate_for_its_host_in_the_node_file() {
     members.configured.insert(2, "new.example:1".into());
     let expected = |directory, address: &str| {
         members
-            .expected_host(&HandshakeMessage { directory, address: Some(address.into()), ..greeting(2) })
+            .expected_host(&HandshakeMessage { directory, address: Some(address.into()), ..handshake(2) })
             .unwrap()
     };
     assert_eq!(&*expected(identity(2).directory, "new.example:1"), "new.example");
@@ -234,7 +238,7 @@ fn long_frames_pass_in_both_directions_in_order() {
         node.run(move |shard| spawn(send_many(shard.link.clone().unwrap(), pattern, COUNT, length)));
     }
     for _ in &nodes {
-        all_there.recv_timeout(PATIENCE * 2).unwrap();
+        all_there.recv_timeout(TIMEOUT * 2).unwrap();
     }
     assert!(events.iter().all(|events| events.try_recv().is_err()), "a peer connection went down");
 }
@@ -244,19 +248,19 @@ fn certificate_is_checked_against_the_known_then_advertised_then_dialled_host() 
     let authority = Authority::new();
     let security = LinkSecurity::new(LinkMode::Require, tls_of(&authority, 1), is_for_host);
     let shown = authority.identity(&["two.example", "::1"]).certificate;
-    let at = |address: &str| HandshakeMessage { address: Some(address.into()), ..greeting(2) };
-    let judge = |theirs: &HandshakeMessage, known, dialled| {
-        security.judge(Some(&shown), theirs, known, dialled).is_ok()
+    let at = |address: &str| HandshakeMessage { address: Some(address.into()), ..handshake(2) };
+    let verify = |theirs: &HandshakeMessage, known, dialled| {
+        security.verify(Some(&shown), theirs, known, dialled).is_ok()
     };
-    assert!(judge(&at("elsewhere:1"), Some("two.example"), None));
+    assert!(verify(&at("elsewhere:1"), Some("two.example"), None));
     assert!(
-        !judge(&at("two.example:1"), Some("elsewhere"), Some("two.example")),
+        !verify(&at("two.example:1"), Some("elsewhere"), Some("two.example")),
         "the known host takes precedence over the advertised host"
     );
-    assert!(judge(&at("two.example:1"), None, None) && judge(&at("[::1]:1"), None, None));
-    assert!(!judge(&at("elsewhere:1"), None, Some("two.example")));
-    assert!(judge(&greeting(2), None, Some("two.example")) && !judge(&greeting(2), None, None));
-    assert!(security.judge(None, &at("two.example:1"), Some("two.example"), None).is_err());
+    assert!(verify(&at("two.example:1"), None, None) && verify(&at("[::1]:1"), None, None));
+    assert!(!verify(&at("elsewhere:1"), None, Some("two.example")));
+    assert!(verify(&handshake(2), None, Some("two.example")) && !verify(&handshake(2), None, None));
+    assert!(security.verify(None, &at("two.example:1"), Some("two.example"), None).is_err());
     for (address, host) in [("a.example:1", "a.example"), ("[::1]:1", "::1"), ("10.0.0.1:1", "10.0.0.1")] {
         assert_eq!(host_of(address), host);
     }
@@ -266,7 +270,7 @@ fn certificate_is_checked_against_the_known_then_advertised_then_dialled_host() 
 fn new_nodes_may_join_only_from_allowed_hosts() {
     let may_join = |joining: &[&str], address: &str| {
         let joining: Vec<String> = joining.iter().map(ToString::to_string).collect();
-        let theirs = HandshakeMessage { address: Some(address.into()), ..greeting(99) };
+        let theirs = HandshakeMessage { address: Some(address.into()), ..handshake(99) };
         LinkSecurity::default()
             .with_joining(&joining)
             .check_new_node_host(&theirs, ["one.example"].into_iter())

@@ -20,7 +20,7 @@ use rustix::event::{EventfdFlags, Timespec, eventfd};
 use rustix::io::Errno;
 
 use super::kernel::Wait;
-use super::operations::{OF_WRITE, Question};
+use super::operations::{IoOperation, OF_WRITE};
 use super::ready::Direction;
 use crate::rt::executor::run_anywhere;
 use crate::rt::panics::AbortOnPanic;
@@ -39,27 +39,29 @@ pub(in crate::rt) struct Epoll {
     epoll: OwnedFd,
     waiting: HashMap<RawFd, Waiting>,
     /// Completions that can be returned without a system call.
-    answered: Vec<(u64, i32)>,
-    to_disk: Sender<(u64, Question)>,
+    completed: Vec<(u64, i32)>,
+    to_disk: Sender<(u64, IoOperation)>,
     from_disk: Receiver<(u64, i32)>,
-    bell: Arc<OwnedFd>,
+    eventfd: Arc<OwnedFd>,
 }
 
 impl Epoll {
     pub(super) fn new() -> io::Result<Self> {
         let epoll = epoll::create(CreateFlags::CLOEXEC)?;
-        let bell = Arc::new(eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?);
-        epoll::add(&epoll, &bell, EventData::new_u64(bell.as_raw_fd() as u64), EventFlags::IN)?;
-        let ((to_disk, questions), (answers, from_disk)) = (channel(), channel());
-        let rings = bell.clone();
-        thread::Builder::new().name("disk".to_owned()).spawn(move || serve(&questions, &answers, &rings))?;
-        let (waiting, answered) = (HashMap::new(), Vec::new());
-        Ok(Self { epoll, waiting, answered, to_disk, from_disk, bell })
+        let wakeup = Arc::new(eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?);
+        epoll::add(&epoll, &wakeup, EventData::new_u64(wakeup.as_raw_fd() as u64), EventFlags::IN)?;
+        let ((to_disk, requests), (completions, from_disk)) = (channel(), channel());
+        let rings = wakeup.clone();
+        thread::Builder::new()
+            .name("disk".to_owned())
+            .spawn(move || serve(&requests, &completions, &rings))?;
+        let (waiting, responded) = (HashMap::new(), Vec::new());
+        Ok(Self { epoll, waiting, completed: responded, to_disk, from_disk, eventfd: wakeup })
     }
 
-    pub(super) fn ask(&mut self, number: usize, question: &Question) -> io::Result<()> {
-        let Question::Ready(descriptor, direction) = question else {
-            let sent = self.to_disk.send((number as u64, question.clone()));
+    pub(super) fn enqueue(&mut self, number: usize, operation: &IoOperation) -> io::Result<()> {
+        let IoOperation::Ready(descriptor, direction) = operation else {
+            let sent = self.to_disk.send((number as u64, operation.clone()));
             return sent.map_err(|_| io::Error::other("the disk I/O thread has exited"));
         };
         let waiting = self.waiting.entry(*descriptor).or_default();
@@ -69,7 +71,7 @@ impl Epoll {
         }
         if self.arm(*descriptor).is_err() {
             // The error surfaces when the descriptor is used.
-            self.answer(*descriptor, EventFlags::ERR);
+            self.complete(*descriptor, EventFlags::ERR);
         }
         Ok(())
     }
@@ -89,20 +91,20 @@ impl Epoll {
         }
     }
 
-    fn answer(&mut self, descriptor: RawFd, events: EventFlags) {
+    fn complete(&mut self, descriptor: RawFd, events: EventFlags) {
         let Some(waiting) = self.waiting.get_mut(&descriptor) else { return };
         let is_over = events.intersects(EventFlags::ERR | EventFlags::HUP);
         if is_over || events.intersects(EventFlags::IN | EventFlags::RDHUP) {
-            self.answered.extend(waiting.reader.take().map(|number| (number as u64, 0)));
+            self.completed.extend(waiting.reader.take().map(|number| (number as u64, 0)));
         }
         if is_over || events.contains(EventFlags::OUT) {
-            self.answered.extend(waiting.writer.take().map(|number| (number as u64, 0)));
+            self.completed.extend(waiting.writer.take().map(|number| (number as u64, 0)));
         }
         if waiting.reader.is_some() || waiting.writer.is_some() {
             // The event was for the other direction, but a one-shot event disarms both directions, so arm it
             // again.
             if self.arm(descriptor).is_err() {
-                self.answer(descriptor, EventFlags::ERR);
+                self.complete(descriptor, EventFlags::ERR);
             }
         } else {
             self.waiting.remove(&descriptor);
@@ -123,14 +125,14 @@ impl Epoll {
         if !self.waiting.contains_key(&descriptor.as_raw_fd()) {
             let _ = epoll::delete(&self.epoll, descriptor);
         }
-        self.answered.push((number as u64, -libc::ECANCELED));
+        self.completed.push((number as u64, -libc::ECANCELED));
     }
 
-    pub(super) fn enter(&mut self, wait: Wait, answers: &mut Vec<(u64, i32)>) -> io::Result<()> {
+    pub(super) fn enter(&mut self, wait: Wait, completions: &mut Vec<(u64, i32)>) -> io::Result<()> {
         let none = Timespec { tv_sec: 0, tv_nsec: 0 };
         let time = match wait {
             Wait::NoSyscall => return Ok(()),
-            Wait::AtMost(time) if self.answered.is_empty() => {
+            Wait::AtMost(time) if self.completed.is_empty() => {
                 time.map(|time| Timespec::try_from(time).unwrap_or(none))
             }
             _ => Some(none),
@@ -143,48 +145,48 @@ impl Epoll {
         };
         for event in &events[..count] {
             let descriptor = RawFd::try_from(event.data.u64()).unwrap_or(-1);
-            if descriptor == self.bell.as_raw_fd() {
+            if descriptor == self.eventfd.as_raw_fd() {
                 // Read the counter before taking the results, so that a result that arrives in between
                 // signals the eventfd again.
-                let _ = rustix::io::read(&*self.bell, &mut [0u8; 8][..]);
-                self.answered.extend(self.from_disk.try_iter());
+                let _ = rustix::io::read(&*self.eventfd, &mut [0u8; 8][..]);
+                self.completed.extend(self.from_disk.try_iter());
             } else {
-                self.answer(descriptor, event.flags);
+                self.complete(descriptor, event.flags);
             }
         }
-        answers.append(&mut self.answered);
+        completions.append(&mut self.completed);
         Ok(())
     }
 }
 
 /// The disk I/O thread.
-fn serve(questions: &Receiver<(u64, Question)>, answers: &Sender<(u64, i32)>, bell: &OwnedFd) {
+fn serve(requests: &Receiver<(u64, IoOperation)>, completions: &Sender<(u64, i32)>, eventfd: &OwnedFd) {
     let _guard = AbortOnPanic;
     run_anywhere();
-    for (number, question) in questions {
-        let (of_write, result) = carry_out(&question);
+    for (number, operation) in requests {
+        let (of_write, result) = execute(&operation);
         let result = result.unwrap_or_else(|error| -error.raw_os_error().unwrap_or(libc::EIO));
-        drop(question);
-        if answers.send((number | if of_write { OF_WRITE } else { 0 }, result)).is_err() {
+        drop(operation);
+        if completions.send((number | if of_write { OF_WRITE } else { 0 }, result)).is_err() {
             return;
         }
         // A write to an eventfd fails only when it is already readable.
-        let _ = rustix::io::write(bell.as_fd(), &1u64.to_ne_bytes());
+        let _ = rustix::io::write(eventfd.as_fd(), &1u64.to_ne_bytes());
     }
 }
 
 /// Runs an operation. Returns whether a write-then-sync stopped after its write, and the result.
-fn carry_out(question: &Question) -> (bool, io::Result<i32>) {
+fn execute(operation: &IoOperation) -> (bool, io::Result<i32>) {
     let length = |written: usize| i32::try_from(written).unwrap_or(i32::MAX);
-    match question {
-        Question::Ready(..) => (false, Err(io::ErrorKind::InvalidInput.into())),
-        Question::Open(path) => {
+    match operation {
+        IoOperation::Ready(..) => (false, Err(io::ErrorKind::InvalidInput.into())),
+        IoOperation::Open(path) => {
             let path = Path::new(OsStr::from_bytes(path.as_bytes()));
             let opened = std::fs::OpenOptions::new().write(true).custom_flags(libc::O_DIRECT).open(path);
             (false, opened.map(|file| file.into_raw_fd()))
         }
-        Question::Write(file, bytes, position) => (false, file.write_at(bytes, *position).map(length)),
-        Question::WriteDsync(file, bytes, position) => {
+        IoOperation::Write(file, bytes, position) => (false, file.write_at(bytes, *position).map(length)),
+        IoOperation::WriteDsync(file, bytes, position) => {
             let written = rustix::io::pwritev2(
                 file,
                 &[io::IoSlice::new(bytes)],
@@ -193,8 +195,8 @@ fn carry_out(question: &Question) -> (bool, io::Result<i32>) {
             );
             (false, written.map(length).map_err(io::Error::from))
         }
-        Question::Sync(file) => (false, file.sync_data().map(|()| 0)),
-        Question::WriteThenSync(file, bytes, position) => match file.write_at(bytes, *position) {
+        IoOperation::Sync(file) => (false, file.sync_data().map(|()| 0)),
+        IoOperation::WriteThenSync(file, bytes, position) => match file.write_at(bytes, *position) {
             Ok(written) if written == bytes.len() => (false, file.sync_data().map(|()| 0)),
             short => (true, short.map(length)),
         },

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::Submitted;
-use super::operations::{Answer, Question};
+use super::operations::{Completion, IoOperation};
 
 /// Positions and lengths of O_DIRECT writes are multiples of this.
 const BLOCK_BYTES: usize = 4096;
@@ -25,8 +25,8 @@ pub enum NotDurable {
     Sync(io::Error),
 }
 
-fn outcome(answer: Answer) -> io::Result<i32> {
-    let result = answer.result;
+fn outcome(completion: Completion) -> io::Result<i32> {
+    let result = completion.result;
     if result < 0 { Err(io::Error::from_raw_os_error(-result)) } else { Ok(result) }
 }
 
@@ -34,7 +34,7 @@ fn outcome(answer: Answer) -> io::Result<i32> {
 /// leaks.
 pub(in crate::rt) async fn open(path: &Path) -> io::Result<Arc<File>> {
     let path = CString::new(path.as_os_str().as_bytes())?;
-    let opened = outcome(Submitted::ask(Question::Open(path))?.await)?;
+    let opened = outcome(Submitted::submit(IoOperation::Open(path))?.await)?;
     // SAFETY: the descriptor was just opened and has no other owner.
     Ok(Arc::new(unsafe { File::from_raw_fd(opened) }))
 }
@@ -45,7 +45,7 @@ pub(in crate::rt) struct Writing {
     bytes: Bytes,
     position: u64,
     /// `None` if the operation could not be submitted.
-    asked: Option<Submitted>,
+    submitted: Option<Submitted>,
     durability: Durability,
 }
 
@@ -63,27 +63,27 @@ pub(in crate::rt) enum Durability {
 /// Starts writing all of `bytes` at `position`. The address, length and position must be aligned as the file
 /// system requires.
 pub(in crate::rt) fn begin(file: &Arc<File>, bytes: Bytes, position: u64, durability: Durability) -> Writing {
-    let question = match durability {
-        Durability::None => Question::Write(file.clone(), bytes.clone(), position),
-        Durability::ThenSync => Question::WriteThenSync(file.clone(), bytes.clone(), position),
-        Durability::Dsync => Question::WriteDsync(file.clone(), bytes.clone(), position),
+    let operation = match durability {
+        Durability::None => IoOperation::Write(file.clone(), bytes.clone(), position),
+        Durability::ThenSync => IoOperation::WriteThenSync(file.clone(), bytes.clone(), position),
+        Durability::Dsync => IoOperation::WriteDsync(file.clone(), bytes.clone(), position),
     };
     // If the write cannot be submitted now, it is submitted when it is awaited.
-    let asked = Submitted::ask(question).ok();
-    Writing { file: file.clone(), bytes, position, asked, durability }
+    let submitted = Submitted::submit(operation).ok();
+    Writing { file: file.clone(), bytes, position, submitted, durability }
 }
 
 impl Writing {
     /// Waits for the write to complete.
     pub(in crate::rt) async fn end(self) -> Result<(), NotDurable> {
-        let Self { file, bytes, position, asked, durability } = self;
+        let Self { file, bytes, position, submitted, durability } = self;
         let mut written = 0;
-        if let Some(asked) = asked {
-            let answer = asked.await;
-            if durability == Durability::ThenSync && !answer.is_of_write {
-                return outcome(answer).map(drop).map_err(NotDurable::Sync);
+        if let Some(submitted) = submitted {
+            let completion = submitted.await;
+            if durability == Durability::ThenSync && !completion.is_of_write {
+                return outcome(completion).map(drop).map_err(NotDurable::Sync);
             }
-            written = length_written(outcome(answer), bytes.len()).map_err(NotDurable::Write)?;
+            written = length_written(outcome(completion), bytes.len()).map_err(NotDurable::Write)?;
             if durability == Durability::Dsync && written == bytes.len() {
                 return Ok(());
             }
@@ -91,8 +91,9 @@ impl Writing {
         while written < bytes.len() {
             let rest = bytes.slice(written..);
             let (length, at) = (rest.len(), position + written as u64);
-            let more =
-                Submitted::ask(Question::Write(file.clone(), rest, at)).map_err(NotDurable::Write)?.await;
+            let more = Submitted::submit(IoOperation::Write(file.clone(), rest, at))
+                .map_err(NotDurable::Write)?
+                .await;
             written += length_written(outcome(more), length).map_err(NotDurable::Write)?;
         }
         // ORDER: the sync starts after the write has completed, because the kernel does not order them by
@@ -106,7 +107,7 @@ pub(in crate::rt) struct Syncing(io::Result<Submitted>);
 
 /// Starts a sync that makes the file's completed writes durable.
 pub(in crate::rt) fn sync(file: &Arc<File>) -> Syncing {
-    Syncing(Submitted::ask(Question::Sync(file.clone())))
+    Syncing(Submitted::submit(IoOperation::Sync(file.clone())))
 }
 
 impl Syncing {
@@ -121,8 +122,8 @@ impl Syncing {
 fn length_written(result: io::Result<i32>, wanted: usize) -> io::Result<usize> {
     let written = usize::try_from(result?).unwrap_or(0);
     if written == 0 || (written < wanted && !written.is_multiple_of(BLOCK_BYTES)) {
-        let why = format!("{written} of {wanted} bytes were written");
-        return Err(io::Error::new(io::ErrorKind::WriteZero, why));
+        let reason = format!("{written} of {wanted} bytes were written");
+        return Err(io::Error::new(io::ErrorKind::WriteZero, reason));
     }
     Ok(written)
 }

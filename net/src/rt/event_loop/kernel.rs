@@ -5,7 +5,7 @@ use std::os::fd::RawFd;
 use std::time::Duration;
 
 use super::epoll::Epoll;
-use super::operations::Question;
+use super::operations::IoOperation;
 use super::uring::Uring;
 
 /// Whether to wait for a completion.
@@ -30,10 +30,10 @@ impl Kernel {
     ///
     /// # Errors
     /// If the operation cannot be submitted in this form. Nothing has been started in that case.
-    pub(super) fn ask(&mut self, number: usize, question: &Question) -> io::Result<()> {
+    pub(super) fn enqueue(&mut self, number: usize, operation: &IoOperation) -> io::Result<()> {
         match self {
-            Self::Uring(uring) => uring.ask(number, question),
-            Self::Epoll(epoll) => epoll.ask(number, question),
+            Self::Uring(uring) => uring.enqueue(number, operation),
+            Self::Epoll(epoll) => epoll.enqueue(number, operation),
         }
     }
 
@@ -45,12 +45,12 @@ impl Kernel {
         }
     }
 
-    /// Submits the queued operations, and appends the available completions to `answers` with their operation
+    /// Submits the queued operations, and appends the available completions to `completions` with their operation
     /// numbers.
-    pub(super) fn enter(&mut self, wait: Wait, answers: &mut Vec<(u64, i32)>) -> io::Result<()> {
+    pub(super) fn enter(&mut self, wait: Wait, completions: &mut Vec<(u64, i32)>) -> io::Result<()> {
         match self {
-            Self::Uring(uring) => uring.enter(wait, answers),
-            Self::Epoll(epoll) => epoll.enter(wait, answers),
+            Self::Uring(uring) => uring.enter(wait, completions),
+            Self::Epoll(epoll) => epoll.enter(wait, completions),
         }
     }
 }

@@ -39,7 +39,7 @@ use std::time::Duration;
 use super::clock;
 use epoll::Epoll;
 use kernel::{Kernel, Wait};
-use operations::{Abandoned, Answer, Operations, Question};
+use operations::{Abandoned, Completion, IoOperation, Operations};
 pub(super) use tasks::Task;
 use tasks::Tasks;
 use timers::Timers;
@@ -136,7 +136,7 @@ impl Prepared {
         })
         .detach();
         while !ended.get() {
-            event_loop.look();
+            event_loop.poll_events();
             event_loop.tasks.run(TASKS_PER_ITERATION);
         }
         event_loop.tasks.drop_all();
@@ -163,7 +163,7 @@ fn schedule(runnable: async_task::Runnable) {
 
 impl EventLoop {
     /// Wakes the tasks whose timers are due or whose operations have completed. Blocks if no task is ready.
-    fn look(&self) {
+    fn poll_events(&self) {
         let now_ns = clock::monotonic_ns();
         let until_next = self.wake_due(now_ns);
         self.passes.set(self.passes.get() + 1);
@@ -221,11 +221,11 @@ impl EventLoop {
         self.operations.borrow_mut().leak();
     }
 
-    fn ask(&self, question: Question) -> io::Result<usize> {
-        let is_urgent = !matches!(question, Question::Ready(..));
+    fn submit(&self, operation: IoOperation) -> io::Result<usize> {
+        let is_urgent = !matches!(operation, IoOperation::Ready(..));
         let mut operations = self.operations.borrow_mut();
-        let number = operations.open(question);
-        if let Err(error) = self.kernel.borrow_mut().ask(number, operations.question(number)) {
+        let number = operations.open(operation);
+        if let Err(error) = self.kernel.borrow_mut().enqueue(number, operations.operation(number)) {
             operations.forget(number);
             return Err(error);
         }
@@ -245,16 +245,16 @@ pub(super) struct Submitted {
 
 impl Submitted {
     /// Queues an operation, which is submitted with the next system call at the latest.
-    fn ask(question: Question) -> io::Result<Self> {
-        let number = with_current(|event_loop| event_loop.ask(question));
+    fn submit(operation: IoOperation) -> io::Result<Self> {
+        let number = with_current(|event_loop| event_loop.submit(operation));
         Ok(Self { number: number.expect("I/O must be submitted on a shard")?, done: false })
     }
 }
 
 impl Future for Submitted {
-    type Output = Answer;
+    type Output = Completion;
 
-    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Answer> {
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Completion> {
         assert!(!self.done, "polled after completion");
         let number = self.number;
         let result = with_current(|event_loop| event_loop.operations.borrow_mut().poll(number, context));

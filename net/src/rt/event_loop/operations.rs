@@ -15,7 +15,7 @@ use super::ready::Direction;
 
 /// An I/O operation. It is kept until it completes, along with all memory that the kernel uses for it.
 #[derive(Clone, Debug)]
-pub(in crate::rt) enum Question {
+pub(in crate::rt) enum IoOperation {
     /// Wait until a descriptor is ready, which may never happen.
     Ready(RawFd, Direction),
     /// Open a file for O_DIRECT writes. The result is its descriptor.
@@ -32,20 +32,20 @@ pub(in crate::rt) enum Question {
 
 #[derive(Debug)]
 enum State {
-    Asked {
-        question: Question,
+    Submitted {
+        question: IoOperation,
         waker: Option<Waker>,
     },
     /// The submitting task no longer waits for the result.
     Abandoned {
-        _question: Question,
+        _question: IoOperation,
     },
-    Answered(Answer),
+    Completed(Completion),
 }
 
 /// The completion of an operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::rt) struct Answer {
+pub(in crate::rt) struct Completion {
     /// Whether the write failed or was short, so that the linked sync was not started.
     pub(super) is_of_write: bool,
     /// The result, or a negated errno.
@@ -59,7 +59,7 @@ pub(super) const OF_WRITE: u64 = 1 << 62;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Abandoned {
     /// It had already completed.
-    Answered,
+    Completed,
     /// The operation is a poll of this descriptor. It may never complete and it keeps the descriptor open, so
     /// it must be cancelled.
     Waits(RawFd),
@@ -78,15 +78,17 @@ impl Operations {
     }
 
     /// Registers an operation and returns its number.
-    pub(super) fn open(&mut self, question: Question) -> usize {
-        self.open.insert(State::Asked { question, waker: None })
+    pub(super) fn open(&mut self, operation: IoOperation) -> usize {
+        self.open.insert(State::Submitted { question: operation, waker: None })
     }
 
     /// Returns the operation with this number.
-    pub(super) fn question(&self, number: usize) -> &Question {
+    pub(super) fn operation(&self, number: usize) -> &IoOperation {
         match &self.open[number] {
-            State::Asked { question, .. } | State::Abandoned { _question: question } => question,
-            State::Answered(_) => unreachable!("the operation was only just registered"),
+            State::Submitted { question: operation, .. } | State::Abandoned { _question: operation } => {
+                operation
+            }
+            State::Completed(_) => unreachable!("the operation was only just registered"),
         }
     }
 
@@ -98,12 +100,12 @@ impl Operations {
     /// Records a completion and returns the waker of the task to wake. Unknown numbers belong to cancellation
     /// requests.
     pub(super) fn complete(&mut self, number: u64, result: i32) -> Option<Waker> {
-        let (is_of_write, place) = (number & OF_WRITE != 0, number & !OF_WRITE);
-        let place = usize::try_from(place).ok().filter(|place| self.open.contains(*place))?;
-        match std::mem::replace(&mut self.open[place], State::Answered(Answer { is_of_write, result })) {
-            State::Asked { waker, .. } => waker,
-            State::Abandoned { .. } | State::Answered(_) => {
-                self.open.remove(place);
+        let (is_of_write, slot) = (number & OF_WRITE != 0, number & !OF_WRITE);
+        let slot = usize::try_from(slot).ok().filter(|slot| self.open.contains(*slot))?;
+        match std::mem::replace(&mut self.open[slot], State::Completed(Completion { is_of_write, result })) {
+            State::Submitted { waker, .. } => waker,
+            State::Abandoned { .. } | State::Completed(_) => {
+                self.open.remove(slot);
                 None
             }
         }
@@ -111,14 +113,14 @@ impl Operations {
 
     /// Takes the completion if it is available. Otherwise registers the waker of `context`, which is woken
     /// when the operation completes.
-    pub(super) fn poll(&mut self, number: usize, context: &Context<'_>) -> Poll<Answer> {
+    pub(super) fn poll(&mut self, number: usize, context: &Context<'_>) -> Poll<Completion> {
         match &mut self.open[number] {
-            State::Answered(answer) => {
-                let answer = *answer;
+            State::Completed(completion) => {
+                let completion = *completion;
                 self.open.remove(number);
-                Poll::Ready(answer)
+                Poll::Ready(completion)
             }
-            State::Asked { waker, .. } => {
+            State::Submitted { waker, .. } => {
                 match waker {
                     Some(waker) => waker.clone_from(context.waker()),
                     None => *waker = Some(context.waker().clone()),
@@ -131,19 +133,19 @@ impl Operations {
 
     /// Marks an operation as abandoned, because its task no longer waits for the result.
     pub(super) fn abandon(&mut self, number: usize) -> Abandoned {
-        let nothing = State::Answered(Answer { is_of_write: false, result: 0 });
+        let nothing = State::Completed(Completion { is_of_write: false, result: 0 });
         match std::mem::replace(&mut self.open[number], nothing) {
-            State::Asked { question, .. } => {
-                let how = match question {
-                    Question::Ready(descriptor, _) => Abandoned::Waits(descriptor),
+            State::Submitted { question: operation, .. } => {
+                let how = match operation {
+                    IoOperation::Ready(descriptor, _) => Abandoned::Waits(descriptor),
                     _ => Abandoned::Runs,
                 };
-                self.open[number] = State::Abandoned { _question: question };
+                self.open[number] = State::Abandoned { _question: operation };
                 how
             }
-            State::Answered(_) | State::Abandoned { .. } => {
+            State::Completed(_) | State::Abandoned { .. } => {
                 self.open.remove(number);
-                Abandoned::Answered
+                Abandoned::Completed
             }
         }
     }
@@ -162,22 +164,27 @@ mod tests {
     fn keeps_completions_until_taken_and_buffers_until_completion() {
         let mut operations = Operations::default();
         let context = Context::from_waker(Waker::noop());
-        let first = operations.open(Question::Ready(0, Direction::Read));
+        let first = operations.open(IoOperation::Ready(0, Direction::Read));
         assert_eq!(operations.poll(first, &context), Poll::Pending);
         assert!(operations.complete(first as u64, 7).is_some());
-        assert_eq!(operations.poll(first, &context), Poll::Ready(Answer { is_of_write: false, result: 7 }));
+        assert_eq!(
+            operations.poll(first, &context),
+            Poll::Ready(Completion { is_of_write: false, result: 7 })
+        );
         assert!(operations.is_empty());
 
         let bytes = Bytes::from(vec![1, 2, 3]);
         let path = CString::new("x").unwrap();
         let file = Arc::new(File::open("/proc/self/exe").unwrap());
-        let writes = operations.open(Question::Write(file.clone(), bytes.clone(), 0));
-        let (waits, answered) =
-            (operations.open(Question::Ready(0, Direction::Read)), operations.open(Question::Open(path)));
-        assert!(operations.complete(answered as u64, 1).is_none());
+        let writes = operations.open(IoOperation::Write(file.clone(), bytes.clone(), 0));
+        let (waits, responded) = (
+            operations.open(IoOperation::Ready(0, Direction::Read)),
+            operations.open(IoOperation::Open(path)),
+        );
+        assert!(operations.complete(responded as u64, 1).is_none());
         assert_eq!(operations.abandon(writes), Abandoned::Runs);
         assert_eq!(operations.abandon(waits), Abandoned::Waits(0));
-        assert_eq!(operations.abandon(answered), Abandoned::Answered);
+        assert_eq!(operations.abandon(responded), Abandoned::Completed);
         assert!(
             !bytes.is_unique() && Arc::strong_count(&file) == 2,
             "the buffer and file must stay alive while the kernel may use them"
@@ -188,8 +195,11 @@ mod tests {
         assert!(bytes.is_unique() && Arc::strong_count(&file) == 1 && operations.is_empty());
         assert!(operations.complete(u64::MAX, 0).is_none());
 
-        let linked = operations.open(Question::Ready(0, Direction::Read));
+        let linked = operations.open(IoOperation::Ready(0, Direction::Read));
         operations.complete(linked as u64 | OF_WRITE, -5);
-        assert_eq!(operations.poll(linked, &context), Poll::Ready(Answer { is_of_write: true, result: -5 }));
+        assert_eq!(
+            operations.poll(linked, &context),
+            Poll::Ready(Completion { is_of_write: true, result: -5 })
+        );
     }
 }

@@ -8,7 +8,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 
 use super::Submitted;
-use super::operations::Question;
+use super::operations::IoOperation;
 
 /// The kind of readiness to wait for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -26,7 +26,7 @@ pub(in crate::rt) enum Direction {
 /// descriptor.
 pub(in crate::rt) struct Readiness {
     direction: Direction,
-    asked: RefCell<Option<Submitted>>,
+    submitted: RefCell<Option<Submitted>>,
 }
 
 impl Direction {
@@ -42,23 +42,23 @@ impl Direction {
 
 impl fmt::Debug for Readiness {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Readiness({:?}, asked: {})", self.direction, self.asked.borrow().is_some())
+        write!(f, "Readiness({:?}, asked: {})", self.direction, self.submitted.borrow().is_some())
     }
 }
 
 impl Readiness {
     pub(in crate::rt) fn new(direction: Direction) -> Self {
-        Self { direction, asked: RefCell::new(None) }
+        Self { direction, submitted: RefCell::new(None) }
     }
 
     /// Completes once `descriptor` has been ready at some point since this method last completed. The poll
     /// checks the descriptor's current state when it is submitted, so earlier events are not missed. The
     /// descriptor may no longer be ready on return, so use non-blocking I/O.
     pub(in crate::rt) fn poll(&self, descriptor: BorrowedFd<'_>, context: &mut Context<'_>) -> Poll<()> {
-        let mut asked = self.asked.borrow_mut();
+        let mut asked = self.submitted.borrow_mut();
         let submitted = match &mut *asked {
             Some(submitted) => submitted,
-            None => match Submitted::ask(Question::Ready(descriptor.as_raw_fd(), self.direction)) {
+            None => match Submitted::submit(IoOperation::Ready(descriptor.as_raw_fd(), self.direction)) {
                 Ok(submitted) => asked.insert(submitted),
                 // The error surfaces when the descriptor is used.
                 Err(_) => return Poll::Ready(()),

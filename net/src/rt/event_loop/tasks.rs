@@ -28,8 +28,8 @@ pub(super) struct Tasks {
 impl Tasks {
     /// Starts a task and runs it until it first waits.
     pub(super) fn spawn(&self, future: impl Future<Output = ()> + 'static) -> Task {
-        let place = self.alive.borrow().vacant_key();
-        let future = Registered { future, registration: Registration(place) };
+        let slot = self.alive.borrow().vacant_key();
+        let future = Registered { future, registration: Registration(slot) };
         let (runnable, task) = async_task::spawn_local(future, schedule);
         self.alive.borrow_mut().insert(runnable.waker());
         runnable.run();

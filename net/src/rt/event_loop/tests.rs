@@ -62,13 +62,13 @@ fn readiness_is_noticed_promptly_alongside_a_slow_task() {
         theirs.write_all(b"x").unwrap();
         let readable = Readiness::new(Direction::Read);
         for _ in 0..3 {
-            let mut turns = 0;
+            let mut iterations = 0;
             while poll_once(poll_fn(|context| readable.poll(ours.as_fd(), context))).await.is_none() {
                 std::thread::sleep(Duration::from_millis(2));
-                turns += 1;
+                iterations += 1;
                 yield_now().await;
             }
-            assert_eq!(turns, 1);
+            assert_eq!(iterations, 1);
         }
     });
 }
@@ -104,18 +104,18 @@ fn peer_sees_the_close_of_a_descriptor_that_was_polled() {
 fn handles_more_operations_than_the_ring_holds() {
     on_a_loop(|| async {
         let pairs: Vec<_> = (0..400).map(|_| UnixStream::pair().unwrap()).collect();
-        let heard = Rc::new(Cell::new(0));
+        let received = Rc::new(Cell::new(0));
         for (ours, _) in &pairs {
-            let (ours, heard) = (ours.try_clone().unwrap(), heard.clone());
+            let (ours, received) = (ours.try_clone().unwrap(), received.clone());
             let task = spawn(async move {
                 let readable = Readiness::new(Direction::Read);
                 poll_fn(|context| readable.poll(ours.as_fd(), context)).await;
-                heard.set(heard.get() + 1);
+                received.set(received.get() + 1);
             });
             task.detach();
         }
         pairs.iter().for_each(|(_, theirs)| (&*theirs).write_all(b"x").unwrap());
-        while heard.get() < pairs.len() {
+        while received.get() < pairs.len() {
             sleep(Duration::from_millis(1)).await;
         }
     });
@@ -157,8 +157,8 @@ impl AsRef<[u8]> for Block {
 
 #[test]
 fn loop_exit_drops_every_task_including_those_spawned_on_drop() {
-    struct Told(Rc<Cell<u32>>);
-    impl Drop for Told {
+    struct DropCounter(Rc<Cell<u32>>);
+    impl Drop for DropCounter {
         fn drop(&mut self) {
             self.0.set(self.0.get() + 1);
         }
@@ -166,9 +166,9 @@ fn loop_exit_drops_every_task_including_those_spawned_on_drop() {
     struct StartsAnother(Rc<Cell<u32>>);
     impl Drop for StartsAnother {
         fn drop(&mut self) {
-            let told = Told(self.0.clone());
+            let reported = DropCounter(self.0.clone());
             spawn(async move {
-                let _told = told;
+                let _told = reported;
                 std::future::pending::<()>().await;
             })
             .detach();
@@ -177,17 +177,17 @@ fn loop_exit_drops_every_task_including_those_spawned_on_drop() {
     let dropped = Rc::new(Cell::new(0));
     let body = async |count: Rc<Cell<u32>>| {
         for _ in 0..10 {
-            let (told, starts) = (Told(count.clone()), StartsAnother(count.clone()));
+            let (reported, starts) = (DropCounter(count.clone()), StartsAnother(count.clone()));
             spawn(async move {
-                let _held = (told, starts);
+                let _held = (reported, starts);
                 sleep(Duration::from_secs(3_600)).await;
             })
             .detach();
         }
         // This task is cancelled, but has not yet been dropped when the loop exits.
-        let told = Told(count.clone());
+        let reported = DropCounter(count.clone());
         drop(spawn(async move {
-            let _told = told;
+            let _told = reported;
             std::future::pending::<()>().await;
         }));
     };

@@ -15,7 +15,7 @@ use io_uring::squeue::Flags;
 use io_uring::{IoUring, opcode, squeue, types};
 
 use super::kernel::Wait;
-use super::operations::{OF_WRITE, Question};
+use super::operations::{IoOperation, OF_WRITE};
 
 /// Size of the completion queue as a multiple of the submission queue size. It is larger because a shard
 /// waits for thousands of sockets at once. If it overflows, the kernel buffers the extra completions.
@@ -35,8 +35,8 @@ impl Uring {
     pub(super) fn new(depth: usize) -> io::Result<Self> {
         let size =
             |count: usize| u32::try_from(count).map_err(|_| io::Error::from_raw_os_error(libc::EINVAL));
-        let answers = size(depth.saturating_mul(COMPLETION_QUEUE_FACTOR))?;
-        let ring = IoUring::builder().dontfork().setup_cqsize(answers).build(size(depth)?)?;
+        let completions = size(depth.saturating_mul(COMPLETION_QUEUE_FACTOR))?;
+        let ring = IoUring::builder().dontfork().setup_cqsize(completions).build(size(depth)?)?;
         if !ring.params().is_feature_ext_arg() || !ring.params().is_feature_nodrop() {
             return Err(io::Error::new(io::ErrorKind::Unsupported, "this kernel's io_uring is too old"));
         }
@@ -45,20 +45,20 @@ impl Uring {
 
     /// Queues an operation for the next [`Self::enter`]. The caller must keep the operation alive until it
     /// completes.
-    pub(super) fn ask(&mut self, number: usize, question: &Question) -> io::Result<()> {
+    pub(super) fn enqueue(&mut self, number: usize, operation: &IoOperation) -> io::Result<()> {
         let number = number as u64;
-        let entry = match question {
-            Question::Ready(descriptor, direction) => {
+        let entry = match operation {
+            IoOperation::Ready(descriptor, direction) => {
                 opcode::PollAdd::new(types::Fd(*descriptor), direction.events()).build()
             }
-            Question::Open(path) => {
+            IoOperation::Open(path) => {
                 let flags = libc::O_WRONLY | libc::O_DIRECT | libc::O_CLOEXEC;
                 opcode::OpenAt::new(types::Fd(libc::AT_FDCWD), path.as_ptr()).flags(flags).build()
             }
-            Question::Write(file, bytes, position) => write(file, bytes, *position, 0)?,
-            Question::WriteDsync(file, bytes, position) => write(file, bytes, *position, libc::RWF_DSYNC)?,
-            Question::Sync(file) => sync(file),
-            Question::WriteThenSync(file, bytes, position) => {
+            IoOperation::Write(file, bytes, position) => write(file, bytes, *position, 0)?,
+            IoOperation::WriteDsync(file, bytes, position) => write(file, bytes, *position, libc::RWF_DSYNC)?,
+            IoOperation::Sync(file) => sync(file),
+            IoOperation::WriteThenSync(file, bytes, position) => {
                 let first = write(file, bytes, *position, 0)?.user_data(number | OF_WRITE);
                 return self.push_linked(first, sync(file).user_data(number));
             }
@@ -82,10 +82,10 @@ impl Uring {
     /// Queues two linked entries. The second starts only if the first succeeds, in which case only the second
     /// produces a completion. Fails if the queue has no space for both entries, or if the kernel is too old.
     fn push_linked(&mut self, first: squeue::Entry, second: squeue::Entry) -> io::Result<()> {
-        let has_room = self.ring.params().is_feature_skip_cqe_on_success() && self.behind.is_empty();
+        let has_capacity = self.ring.params().is_feature_skip_cqe_on_success() && self.behind.is_empty();
         let pair = [first.flags(Flags::IO_LINK | Flags::SKIP_SUCCESS), second];
-        // SAFETY: the caller of `ask` keeps the memory that the entries point to alive, at stable addresses.
-        if !has_room || unsafe { self.ring.submission().push_multiple(&pair) }.is_err() {
+        // SAFETY: the caller of `enqueue` keeps the memory that the entries point to alive, at stable addresses.
+        if !has_capacity || unsafe { self.ring.submission().push_multiple(&pair) }.is_err() {
             return Err(io::ErrorKind::Unsupported.into());
         }
         self.has_pair = true;
@@ -93,7 +93,7 @@ impl Uring {
     }
 
     fn offer(&mut self, entry: &squeue::Entry) -> bool {
-        // SAFETY: the caller of `ask` keeps the memory that the entry points to alive, at a stable address.
+        // SAFETY: the caller of `enqueue` keeps the memory that the entry points to alive, at a stable address.
         unsafe { self.ring.submission().push(entry) }.is_ok()
     }
 
@@ -119,9 +119,9 @@ impl Uring {
             (queue.len(), queue.cq_overflow())
         };
         let unsent = offered > 0;
-        let answered = !self.ring.completion().is_empty();
+        let responded = !self.ring.completion().is_empty();
         let entered = match wait {
-            Wait::AtMost(_) if answered => self.submit(unsent || overflown),
+            Wait::AtMost(_) if responded => self.submit(unsent || overflown),
             Wait::AtMost(None) => self.ring.submit_and_wait(1),
             Wait::AtMost(Some(time)) => {
                 let time = types::Timespec::from(time);

@@ -273,7 +273,7 @@ fn run_shard<Fut>(
     Fut: Future<Output = ()> + 'static,
 {
     let _guard = AbortOnPanic;
-    let executor = match Executor::make(config, context) {
+    let executor = match Executor::create(config, context) {
         Ok(executor) => executor,
         Err(reason) => {
             // The starting thread keeps receiving until every shard has reported or one has failed, so a send
@@ -303,7 +303,7 @@ enum Executor {
 
 impl Executor {
     /// Pins the calling thread according to `context` and creates its rings.
-    fn make(config: &ShardsConfig, context: ShardContext) -> Result<Self, String> {
+    fn create(config: &ShardsConfig, context: ShardContext) -> Result<Self, String> {
         if config.runtime != Runtime::Glommio {
             if let Some(cpu) = context.cpu {
                 keep_on(&[cpu]);

@@ -27,8 +27,8 @@ fn yielding_task_lets_its_shard_receive_mailbox_messages() {
     let shards = run_shards(&ShardsConfig::new(1), vec![()], |_, ()| async move {
         let (sender, inbox) = mailbox::<()>(1).unwrap();
         let mut inbox = inbox.bind().unwrap();
-        let heard = std::rc::Rc::new(std::cell::Cell::new(false));
-        let hears = heard.clone();
+        let received = std::rc::Rc::new(std::cell::Cell::new(false));
+        let hears = received.clone();
         spawn(async move {
             inbox.recv().await;
             hears.set(true);
@@ -38,12 +38,12 @@ fn yielding_task_lets_its_shard_receive_mailbox_messages() {
         // The message needs far fewer yields than this to arrive. The loop uses all of them only if yielding
         // keeps the shard too busy to receive it.
         for _ in 0..100_000 {
-            if heard.get() {
+            if received.get() {
                 break;
             }
             yield_now().await;
         }
-        assert!(heard.get(), "the message must arrive while the task keeps yielding");
+        assert!(received.get(), "the message must arrive while the task keeps yielding");
         teller.join().unwrap();
     });
     shards.unwrap().join();

@@ -1,6 +1,6 @@
 //! Mailboxes carry messages to a shard, from other shards and from ordinary threads.
 //!
-//! A mailbox is a bounded lock-free queue, an "asleep" flag and one eventfd (`bell`) that the receiving shard
+//! A mailbox is a bounded lock-free queue, an "asleep" flag and one eventfd (`eventfd`) that the receiving shard
 //! waits on. On glommio, the eventfd is read through the *main* ring. glommio's own channels and cross-thread
 //! wakers are not used. Their notifications arrive on its latency ring, which can cause glommio to sleep
 //! although tasks are runnable (core/docs/design.md, Runtime).
@@ -60,7 +60,7 @@ struct Shared<T> {
     /// Time at which the eventfd was last signalled, in monotonic nanoseconds. Used to measure wake-up
     /// latency.
     signalled_ns: AtomicU64,
-    bell: OwnedFd,
+    eventfd: OwnedFd,
     closed: AtomicBool,
 }
 
@@ -75,7 +75,7 @@ impl<T> Shared<T> {
         if self.asleep.load(Ordering::Relaxed) && self.asleep.swap(false, Ordering::AcqRel) {
             self.signalled_ns.store(clock::monotonic_ns(), Ordering::Release);
             // A write to an eventfd fails only when its count nears 2^64, and then it is already readable.
-            let _ = rustix::io::write(&self.bell, &1u64.to_ne_bytes());
+            let _ = rustix::io::write(&self.eventfd, &1u64.to_ne_bytes());
         }
     }
 }
@@ -86,12 +86,12 @@ impl<T> Shared<T> {
 /// If the eventfd cannot be created because the process is out of file descriptors.
 pub fn mailbox<T: Send>(capacity: usize) -> std::io::Result<(Sender<T>, Unbound<T>)> {
     // The eventfd is blocking, so that glommio's read waits in the kernel instead of completing with EAGAIN.
-    let bell = eventfd(0, EventfdFlags::CLOEXEC)?;
+    let wakeup = eventfd(0, EventfdFlags::CLOEXEC)?;
     let shared = Arc::new(Shared {
         queue: ArrayQueue::new(capacity.max(1)),
         asleep: AtomicBool::new(false),
         signalled_ns: AtomicU64::new(0),
-        bell,
+        eventfd: wakeup,
         closed: AtomicBool::new(false),
     });
     Ok((Sender { shared: shared.clone() }, Unbound { inbox: Inbox { shared } }))
@@ -183,21 +183,21 @@ impl<T: Send> Unbound<T> {
     /// # Panics
     /// Outside a shard.
     pub fn bind(self) -> std::io::Result<Receiver<T>> {
-        let bell = match Runtime::current() {
+        let eventfd = match Runtime::current() {
             Runtime::Ring | Runtime::Epoll => {
-                let flags = rustix::fs::fcntl_getfl(&self.inbox.shared.bell)?;
-                rustix::fs::fcntl_setfl(&self.inbox.shared.bell, flags | OFlags::NONBLOCK)?;
-                Bell::Plain(Readiness::new(Direction::Read))
+                let flags = rustix::fs::fcntl_getfl(&self.inbox.shared.eventfd)?;
+                rustix::fs::fcntl_setfl(&self.inbox.shared.eventfd, flags | OFlags::NONBLOCK)?;
+                Wakeup::Plain(Readiness::new(Direction::Read))
             }
             Runtime::Glommio => {
                 // The file owns a duplicate, because glommio closes it asynchronously.
-                let descriptor = rustix::io::fcntl_dupfd_cloexec(self.inbox.shared.bell.as_fd(), 3)?;
+                let descriptor = rustix::io::fcntl_dupfd_cloexec(self.inbox.shared.eventfd.as_fd(), 3)?;
                 // SAFETY: the descriptor was created just above, and its ownership is transferred here.
                 let file = unsafe { BufferedFile::from_raw_fd(descriptor.into_raw_fd()) };
-                Bell::Glommio { file: Rc::new(file), read: None }
+                Wakeup::Glommio { file: Rc::new(file), read: None }
             }
         };
-        Ok(Receiver { bell, inbox: self.inbox, stats: Rc::default() })
+        Ok(Receiver { eventfd, inbox: self.inbox, stats: Rc::default() })
     }
 
     /// Takes a message without binding to a shard. For tests, and for messages left at shutdown.
@@ -229,12 +229,12 @@ impl WakeStats {
 
 /// The receiver's wait on the eventfd. Both variants outlive a dropped `wait` future, so that racing `wait`
 /// against other futures needs no cancellation on the ring.
-enum Bell {
+enum Wakeup {
     Plain(Readiness),
     Glommio { file: Rc<BufferedFile>, read: Option<Pin<Box<dyn Future<Output = bool>>>> },
 }
 
-impl Bell {
+impl Wakeup {
     /// Completes when the eventfd has been signalled, and resets its counter.
     async fn rung(&mut self, descriptor: BorrowedFd<'_>) {
         match self {
@@ -260,7 +260,7 @@ impl Bell {
 /// The receiving end on its shard. One task uses it.
 pub struct Receiver<T> {
     // Declared first, so that it is dropped before the eventfd that it refers to.
-    bell: Bell,
+    eventfd: Wakeup,
     inbox: Inbox<T>,
     stats: Rc<WakeStats>,
 }
@@ -294,7 +294,7 @@ impl<T: Send> Receiver<T> {
             self.inbox.shared.asleep.store(false, Ordering::Relaxed);
             return;
         }
-        self.bell.rung(self.inbox.shared.bell.as_fd()).await;
+        self.eventfd.rung(self.inbox.shared.eventfd.as_fd()).await;
         self.inbox.shared.asleep.store(false, Ordering::Relaxed);
         self.note_wake(asleep_ns);
     }
@@ -372,7 +372,7 @@ impl<T: Send> Outbox<T> {
     /// Whether the mailbox has capacity for a message that could also be sent later. Half of the mailbox is
     /// reserved for messages that cannot wait.
     #[must_use]
-    pub fn has_room(&self) -> bool {
+    pub fn has_capacity(&self) -> bool {
         self.overflow.is_empty() && self.sender.len() < self.sender.shared.queue.capacity().div_ceil(2)
     }
 

@@ -79,7 +79,7 @@ pub fn choose_runtime() -> Result<(Runtime, Option<PreflightError>), PreflightEr
     check_machine(Runtime::Epoll)?;
     Ok(match check_io_uring() {
         Ok(()) => (Runtime::Ring, None),
-        Err(why) => (Runtime::Epoll, Some(why)),
+        Err(reason) => (Runtime::Epoll, Some(reason)),
     })
 }
 

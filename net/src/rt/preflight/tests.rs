@@ -27,12 +27,12 @@ fn forbid_io_uring(errno: i32) {
     const JUMP_EQUAL: u16 = 0x15;
     const RETURN: u16 = 0x06;
     let allow = 0x7fff_0000;
-    let refuse = 0x0005_0000 | errno as u32;
+    let reject = 0x0005_0000 | errno as u32;
     let statement = |code, k| libc::sock_filter { code, jt: 0, jf: 0, k };
     let mut filter = [
         statement(LOAD_WORD, 0),
         libc::sock_filter { code: JUMP_EQUAL, jt: 0, jf: 1, k: libc::SYS_io_uring_setup as u32 },
-        statement(RETURN, refuse),
+        statement(RETURN, reject),
         statement(RETURN, allow),
     ];
     let program = libc::sock_fprog { len: filter.len() as u16, filter: filter.as_mut_ptr() };
@@ -68,8 +68,8 @@ fn seccomp_that_forbids_io_uring_is_named() {
         let error = check_machine(Runtime::Ring).unwrap_err();
         assert!(matches!(error, PreflightError::UringForbidden { .. }), "{error}");
         assert!(error.to_string().contains("seccomp"));
-        let (runtime, why) = choose_runtime().unwrap();
-        assert!(runtime == Runtime::Epoll && why.unwrap().to_string().contains("seccomp"));
+        let (runtime, reason) = choose_runtime().unwrap();
+        assert!(runtime == Runtime::Epoll && reason.unwrap().to_string().contains("seccomp"));
     }
 }
 

@@ -60,7 +60,7 @@ pub(crate) enum Sent {
     /// The socket is full.
     Full,
     /// More remains to be sent, but the task must first yield to other tasks.
-    Turn,
+    Yield,
 }
 
 /// A connection's socket and its TLS state.
@@ -246,7 +246,7 @@ impl Transport {
             let sent = self
                 .socket
                 .with_descriptor(|descriptor| send_up_to(descriptor, queue, SEND_BYTES_PER_YIELD))?;
-            let unfinished = if sent >= SEND_BYTES_PER_YIELD { Sent::Turn } else { Sent::Full };
+            let unfinished = if sent >= SEND_BYTES_PER_YIELD { Sent::Yield } else { Sent::Full };
             return Ok((sent, if queue.is_empty() { Sent::All } else { unfinished }));
         };
         let mut tls = tls.borrow_mut();
@@ -268,7 +268,7 @@ impl Transport {
                 return Err(io::ErrorKind::NotConnected.into());
             }
             if taken >= SEND_BYTES_PER_YIELD {
-                return Ok((taken, Sent::Turn));
+                return Ok((taken, Sent::Yield));
             }
             taken += self.encrypt_and_send(&mut tls, queue)?;
         }

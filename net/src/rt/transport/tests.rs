@@ -19,7 +19,7 @@ use super::authority::{Authority, VERSIONS, provider};
 use super::*;
 use crate::rt::executor::{Shards, ShardsConfig, run_shards, yield_now};
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Our TLS state and a rustls peer, exchanging bytes in chunks of a fixed length.
 struct Pair {
@@ -98,7 +98,7 @@ impl Pair {
     }
 
     /// Sends `payload` and asserts that the peer receives it.
-    fn say(&mut self, payload: &[u8]) {
+    fn send_and_check(&mut self, payload: &[u8]) {
         self.seal(payload);
         self.send();
         assert!(std::mem::take(&mut self.theirs_got) == payload);
@@ -156,7 +156,7 @@ fn records_may_be_cut_anywhere() {
                 pair.theirs.writer().write_all(&payload).unwrap();
                 assert!(pair.receive().unwrap() == payload);
                 assert!(pair.ours.tail.is_empty());
-                pair.say(&payload);
+                pair.send_and_check(&payload);
             }
         }
     }
@@ -176,7 +176,7 @@ fn keys_change_in_mid_stream() {
             pair.theirs.writer().write_all(&payload[9_000..]).unwrap();
             assert!(pair.receive().unwrap() == payload);
             // Our keys change too, because the peer requests it.
-            pair.say(&payload);
+            pair.send_and_check(&payload);
         }
     }
 }
@@ -193,7 +193,7 @@ fn close_notify_ends_receiving_but_not_sending() {
         let mut behind = vec![0x17; 50_000];
         assert_eq!(pair.ours.receive(&mut behind, &mut [0; 50_000]), Ok(0));
         assert!(pair.ours.tail.is_empty());
-        pair.say(b"an answer");
+        pair.send_and_check(b"an answer");
         let mut sealed = Sealed::default();
         pair.ours.encrypt_close_notify(&mut sealed).unwrap();
         pair.ours.keep_unsent(sealed.bytes());
@@ -266,7 +266,7 @@ fn on_shard<F: Future<Output = ()> + 'static>(
 ) -> (TcpStream, Shards) {
     let port = TcpListener::bind("127.0.0.1:0").unwrap();
     let stream = TcpStream::connect(port.local_addr().unwrap()).unwrap();
-    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
     let ours: OwnedFd = port.accept().unwrap().0.into();
     let shards =
         run_shards(&ShardsConfig::new(1), vec![ours], move |_, ours| body(Socket::adopt(ours))).unwrap();
@@ -312,7 +312,7 @@ fn a_slow_reader_of_50_mib_costs_little_memory() {
                     most = most.max(transport.tls.as_ref().unwrap().borrow().held_bytes());
                     match outcome {
                         Sent::All => {}
-                        Sent::Turn => yield_now().await,
+                        Sent::Yield => yield_now().await,
                         Sent::Full => {
                             poll_fn(|context| transport.poll_send(context, &mut queue)).await.unwrap();
                         }
@@ -334,7 +334,7 @@ fn a_slow_reader_of_50_mib_costs_little_memory() {
             std::thread::sleep(Duration::from_millis(1));
         }
         assert_eq!(client.read(&mut buffer).unwrap(), 0, "the client must receive close_notify");
-        let most = most_held.recv_timeout(PATIENCE).unwrap();
+        let most = most_held.recv_timeout(TIMEOUT).unwrap();
         assert!(most > 0 && most <= ENCRYPT_BYTES_PER_CALL + (32 << 10), "{most} bytes were held");
         shards.join();
     }

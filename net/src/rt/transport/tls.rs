@@ -61,10 +61,10 @@ pub struct Tls {
     /// Whether application data can be sent: the handshake has completed and nothing has failed.
     is_open: bool,
     /// Whether the handshake has completed and the peer's certificates have not been taken yet.
-    is_news: bool,
+    is_unreported: bool,
     /// Whether the peer has sent close_notify or the connection has failed.
     pub is_ended: bool,
-    has_begun: bool,
+    has_started: bool,
 }
 
 enum Side {
@@ -103,13 +103,13 @@ impl Tls {
 
     fn new(side: Side) -> Self {
         Self {
-            has_begun: matches!(side, Side::Client(_)),
+            has_started: matches!(side, Side::Client(_)),
             side,
             tail: Vec::new(),
             sealed: Vec::new(),
             sent: 0,
             is_open: false,
-            is_news: false,
+            is_unreported: false,
             is_ended: false,
         }
     }
@@ -149,7 +149,7 @@ impl Tls {
 
     /// Returns true exactly once, after the handshake has completed.
     pub(super) fn take_handshake_completed(&mut self) -> bool {
-        std::mem::take(&mut self.is_news)
+        std::mem::take(&mut self.is_unreported)
     }
 
     /// Returns the peer's certificate chain, starting with its own certificate.
@@ -165,8 +165,8 @@ impl Tls {
     /// # Errors
     /// If the peer violates the protocol or is rejected. The alert for the peer is then queued in `sealed`.
     pub fn receive(&mut self, input: &mut [u8], plain: &mut [u8]) -> Result<usize, TlsFailure> {
-        if !self.has_begun && !input.is_empty() {
-            self.has_begun = true;
+        if !self.has_started && !input.is_empty() {
+            self.has_started = true;
             if input[0] != HANDSHAKE_RECORD {
                 return Err(self.fail(TlsFailure::Plain));
             }
@@ -181,7 +181,7 @@ impl Tls {
         self.is_ended |= is_ended;
         let is_handshaking = with_engine!(&self.side, engine => engine.is_handshaking());
         if !is_handshaking && !self.is_open {
-            (self.is_open, self.is_news) = (true, true);
+            (self.is_open, self.is_unreported) = (true, true);
         }
         // Bytes after the peer's close_notify are ignored.
         let rest = if self.is_ended { &[] } else { &input[used..] };
@@ -206,7 +206,7 @@ impl Tls {
     /// If the connection accepts no more data.
     pub(super) fn seal(&mut self, payload: &[u8], out: &mut Sealed) -> Result<(), TlsFailure> {
         let records = payload.len().div_ceil(RECORD_BYTES);
-        out.make_room(payload.len() + records * RECORD_OVERHEAD_BYTES);
+        out.reserve(payload.len() + records * RECORD_OVERHEAD_BYTES);
         with_engine!(&mut self.side, engine => {
             encrypt(&mut **engine, &mut self.tail, out, |traffic, space| traffic.encrypt(payload, space))
         })
@@ -336,7 +336,7 @@ fn encrypt<E: Engine>(
                 out.used += count;
                 return Ok(());
             }
-            Err(EncryptError::InsufficientSize(needs)) => out.make_room(needs.required_size),
+            Err(EncryptError::InsufficientSize(needs)) => out.reserve(needs.required_size),
             Err(EncryptError::EncryptExhausted) => return Err(TlsFailure::Unexpected),
         }
     }
@@ -358,7 +358,7 @@ impl Sealed {
         self.used = 0;
     }
 
-    fn make_room(&mut self, more: usize) {
+    fn reserve(&mut self, more: usize) {
         if self.buffer.len() - self.used < more {
             self.buffer.resize(self.used + more, 0);
         }

@@ -77,7 +77,7 @@ fn a_shard_that_is_always_behind_still_replaces_a_silent_leader() {
     // Each round takes ten steps.
     let noticed_at_ms = (0..10_000).step_by(30).find(|now_ms| {
         replica.driver.tick(*now_ms);
-        replica.turn();
+        replica.run_step();
         replica.driver.report_inbox(1, 10);
         replica.driver.leadership(GROUP) != before
     });

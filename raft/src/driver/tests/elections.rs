@@ -14,8 +14,8 @@ fn sent_at(replica: &mut Replica, now_ms: u64) -> Vec<MessageType> {
     replica.driver.tick(now_ms);
     replica.run();
     replica.sink.submit();
-    if let Some(turn) = replica.sink.complete() {
-        replica.driver.on_durable(turn);
+    if let Some(write_number) = replica.sink.complete() {
+        replica.driver.on_durable(write_number);
     }
     replica.run();
     let sent = replica.out.messages.drain(..).filter(|outgoing| outgoing.to == PeerId(3));
@@ -116,13 +116,13 @@ fn election_is_delayed_if_only_the_connection_to_the_leader_is_down() {
 
     let mut replica = follower();
     replica.driver.peer_lost(GROUP, PeerId(2), 0, false);
-    let mut heard_ms = 1000;
-    while heard_ms < 1500 {
-        heard_ms += 20;
+    let mut received_ms = 1000;
+    while received_ms < 1500 {
+        received_ms += 20;
         replica.step(message(MessageType::MsgHeartbeat, 3)).unwrap();
-        assert_eq!(sent_at(&mut replica, heard_ms), [], "the leader is still sending heartbeats");
+        assert_eq!(sent_at(&mut replica, received_ms), [], "the leader is still sending heartbeats");
     }
-    assert_eq!(sent_at(&mut replica, heard_ms + 120), [PRE_VOTE], "the leader has gone silent");
+    assert_eq!(sent_at(&mut replica, received_ms + 120), [PRE_VOTE], "the leader has gone silent");
 
     // The connection is closed first, and a reconnect is refused a moment later.
     let mut replica = follower();
@@ -151,9 +151,9 @@ fn a_leader_that_lost_its_quorum_steps_down_within_an_election_timeout() {
     replica.driver.tick(1000);
     for now_ms in [1100, 1200, 1250] {
         for from in [2, 3] {
-            let mut answer = message(MessageType::MsgHeartbeatResponse, 1);
-            answer.from = from;
-            replica.step(answer).unwrap();
+            let mut response = message(MessageType::MsgHeartbeatResponse, 1);
+            response.from = from;
+            replica.step(response).unwrap();
         }
         replica.driver.tick(now_ms);
     }
@@ -207,7 +207,7 @@ fn stand_and_win(replica: &mut Replica, now_ms: u64) -> u64 {
             vote.from = 3;
             assert_eq!(replica.driver.step(PeerId(3), *group, vote), Ok(()));
         }
-        replica.turn();
+        replica.run_step();
     }
     groups.len() as u64
 }
@@ -229,30 +229,30 @@ fn a_storm_of_elections_is_bounded() {
         };
         replica.driver.create_group(new, &mut replica.sink).unwrap();
     }
-    replica.turn();
+    replica.run_step();
     replica.driver.tick(1000);
     for id in 1..=GROUPS {
         let result: Result<(), StepError> =
             replica.driver.step(PeerId(2), RaftGroupId(id), message(MessageType::MsgHeartbeat, 3));
         assert_eq!(result, Ok(()));
     }
-    replica.turn();
+    replica.run_step();
     for id in 1..=GROUPS {
         replica.driver.peer_lost(RaftGroupId(id), PeerId(2), 0, true);
     }
-    let mut begun = 0;
+    let mut started_count = 0;
     let mut now_ms = 1000;
-    while begun < GROUPS {
+    while started_count < GROUPS {
         let stand = stand_and_win(&mut replica, now_ms);
         assert!((1..=256).contains(&stand), "{stand} elections started in one tick");
-        begun += stand;
+        started_count += stand;
         now_ms += 5;
     }
     assert!(
         now_ms < 1050,
         "the elections lasted until {now_ms} ms: each success must allow more concurrent elections"
     );
-    assert_eq!(begun, GROUPS);
+    assert_eq!(started_count, GROUPS);
     for id in 2..=GROUPS {
         replica.driver.remove_group(RaftGroupId(id), &mut replica.sink);
     }
@@ -275,7 +275,7 @@ fn unanswered_elections_are_throttled() {
         };
         replica.driver.create_group(new, &mut replica.sink).unwrap();
     }
-    replica.turn();
+    replica.run_step();
     let mut sent_in_the_last_second = 0;
     for now_ms in (0..5000).step_by(30) {
         let sent = sent_at(&mut replica, now_ms).len();

@@ -16,11 +16,11 @@ fn accept(replica: &mut Replica, from: u64, index: u64) {
     let mut accept = message(MessageType::MsgAppendResponse, 1);
     (accept.from, accept.index) = (from, index);
     replica.step(accept).unwrap();
-    replica.turn();
+    replica.run_step();
 }
 
 fn change(replica: &mut Replica, change: MemberChange) -> Result<(), ProposeError> {
-    replica.driver.change_member(GROUP, change).map(|_| replica.turn())
+    replica.driver.change_member(GROUP, change).map(|_| replica.run_step())
 }
 
 #[test]
@@ -30,7 +30,7 @@ fn sole_voter_adds_a_learner_and_promotes_it_once_it_has_caught_up() {
     assert_eq!(change(&mut replica, Remove(PeerId(1))), Err(ProposeError::LastVoter(PeerId(1))));
     assert_eq!(change(&mut replica, Remove(PeerId(2))), Err(ProposeError::NotMember(PeerId(2))));
     change(&mut replica, AddLearner(PeerId(2))).unwrap();
-    replica.turn();
+    replica.run_step();
     let again = change(&mut replica, AddLearner(PeerId(2)));
     assert_eq!(again, Err(ProposeError::AlreadyMember(PeerId(2))));
     assert_eq!(change(&mut replica, Promote(PeerId(2))), Err(ProposeError::NotCaughtUp(PeerId(2))));
@@ -42,7 +42,7 @@ fn sole_voter_adds_a_learner_and_promotes_it_once_it_has_caught_up() {
     replica.driver.peer_found(GROUP, PeerId(2));
     accept(&mut replica, 2, 2);
     change(&mut replica, Promote(PeerId(2))).unwrap();
-    replica.turn();
+    replica.run_step();
     assert_eq!(replica.driver.configuration(GROUP).unwrap().get_voters(), [1, 2]);
 }
 
@@ -68,14 +68,14 @@ fn learner_with_a_large_lag_is_not_caught_up() {
     let is_caught_up = |count: usize, payload_bytes: usize| {
         let mut replica = Replica::sole_voter();
         change(&mut replica, AddLearner(PeerId(2))).unwrap();
-        replica.turn();
+        replica.run_step();
         accept(&mut replica, 2, 2);
         for _ in 0..count {
             let base = replica.driver.log_end_offset(GROUP).unwrap().0;
             let data = batch_bytes(base, 1, 1, payload_bytes);
             replica.driver.propose(GROUP, Proposal { kind: EntryKind::Batch, data }).unwrap();
         }
-        replica.turn();
+        replica.run_step();
         replica.driver.is_caught_up(GROUP, PeerId(2))
     };
     assert!(is_caught_up(1000, 5));
@@ -91,7 +91,7 @@ fn a_second_change_waits_for_the_first() {
     let early = change(&mut replica, Remove(PeerId(3)));
     assert_eq!(early, Err(ProposeError::ConfigurationBusy));
     accept(&mut replica, 2, 2);
-    replica.turn();
+    replica.run_step();
     change(&mut replica, Remove(PeerId(3))).unwrap();
 }
 
@@ -101,8 +101,9 @@ fn leader_transfers_leadership_before_it_is_removed() {
     accept(&mut replica, 3, 1);
     assert_eq!(change(&mut replica, Remove(PeerId(1))), Err(ProposeError::Transferring));
     replica.run();
-    let told: Vec<_> = replica.out.messages.iter().map(|outgoing| outgoing.message.get_msg_type()).collect();
-    assert_eq!((replica.out.messages[0].to, told), (PeerId(2), vec![MessageType::MsgTimeoutNow]));
+    let reported: Vec<_> =
+        replica.out.messages.iter().map(|outgoing| outgoing.message.get_msg_type()).collect();
+    assert_eq!((replica.out.messages[0].to, reported), (PeerId(2), vec![MessageType::MsgTimeoutNow]));
     // No peer is available to take over leadership.
     let mut replica = Replica::leader();
     replica.driver.peer_lost(GROUP, PeerId(2), 0, true);
@@ -121,7 +122,7 @@ fn non_voter_starts_no_election() {
     let mut heartbeat = message(MessageType::MsgHeartbeat, 1);
     heartbeat.to = 4;
     replica.driver.step(PeerId(2), GROUP, heartbeat).unwrap();
-    replica.turn();
+    replica.run_step();
     replica.driver.peer_lost(GROUP, PeerId(2), 0, true);
     let mut timeout_now = message(MessageType::MsgTimeoutNow, 1);
     timeout_now.to = 4;
@@ -175,7 +176,7 @@ fn joining_replica_applies_only_changes_after_its_initial_configuration() {
         let mut message = append(index - 1, if index == 1 { 0 } else { 3 }, vec![entry]);
         (message.to, message.commit) = (4, index);
         replica.step(message).unwrap();
-        replica.turn();
+        replica.run_step();
         seen.push(members(&replica));
         let expected = index.max(6);
         assert_eq!(replica.driver.state(GROUP).unwrap().configuration_index, RaftIndex(expected));

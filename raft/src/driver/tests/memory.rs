@@ -11,8 +11,8 @@ use crate::test_support::batch_bytes;
 
 const NONE: Room = Room { bytes: 0, takes_one: false };
 
-fn follow(replica: &mut Replica, message: Message, room: Room) {
-    replica.driver.step_within(PeerId(message.from), GROUP, message, room).unwrap();
+fn follow(replica: &mut Replica, message: Message, capacity: Room) {
+    replica.driver.step_within(PeerId(message.from), GROUP, message, capacity).unwrap();
 }
 
 fn last(replica: &Replica) -> u64 {
@@ -20,18 +20,18 @@ fn last(replica: &Replica) -> u64 {
 }
 
 /// Returns the messages that the replica sends to a peer once all its writes are durable.
-fn answers(replica: &mut Replica, to: u64) -> Vec<Message> {
+fn responses(replica: &mut Replica, to: u64) -> Vec<Message> {
     replica.run();
     replica.sink.submit();
-    if let Some(turn) = replica.sink.complete() {
-        replica.driver.on_durable(turn);
+    if let Some(write_number) = replica.sink.complete() {
+        replica.driver.on_durable(write_number);
     }
     replica.run();
     let sent = replica.out.messages.drain(..).chain(replica.out.heartbeats.drain(..));
-    let answers =
+    let responses =
         sent.filter(|outgoing| outgoing.to == PeerId(to)).map(|outgoing| outgoing.message).collect();
     replica.out.clear();
-    answers
+    responses
 }
 
 fn entry_bytes() -> u64 {
@@ -47,7 +47,7 @@ fn follower_accepts_the_entries_that_fit_and_signals_backpressure() {
     assert_eq!(last(&replica), 4);
     assert_eq!(replica.driver.taken_bytes() as u64, 2 * entry_bytes());
     assert!(replica.driver.awaits_turn() && replica.driver.is_short());
-    let accepted = answers(&mut replica, 2).remove(0);
+    let accepted = responses(&mut replica, 2).remove(0);
     assert_eq!((accepted.index, accepted.reject, accepted.commit_term), (4, false, BACKPRESSURE));
     assert_eq!(replica.driver.taken_bytes(), 0);
     assert_eq!((replica.driver.tail_bytes() - before) as u64, 2 * entry_bytes());
@@ -58,17 +58,17 @@ fn follower_accepts_the_entries_that_fit_and_signals_backpressure() {
     rest.commit = 4;
     follow(&mut replica, rest.clone(), NONE);
     assert_eq!((last(&replica), replica.driver.commit(GROUP)), (4, Some(RaftIndex(4))));
-    let accepted = answers(&mut replica, 2).remove(0);
+    let accepted = responses(&mut replica, 2).remove(0);
     assert_eq!((accepted.index, accepted.reject, accepted.commit_term), (4, false, BACKPRESSURE));
     follow(&mut replica, message(MessageType::MsgHeartbeat, 3), NONE);
-    assert_eq!(answers(&mut replica, 2).remove(0).commit_term, BACKPRESSURE);
+    assert_eq!(responses(&mut replica, 2).remove(0).commit_term, BACKPRESSURE);
 
     replica.driver.room_again();
     follow(&mut replica, message(MessageType::MsgHeartbeat, 3), NONE);
-    assert_eq!(answers(&mut replica, 2).remove(0).commit_term, 0);
+    assert_eq!(responses(&mut replica, 2).remove(0).commit_term, 0);
     follow(&mut replica, rest, Room { bytes: 0, takes_one: true });
     assert_eq!(last(&replica), 5, "one entry is accepted regardless of its size");
-    assert_eq!(answers(&mut replica, 2).remove(0).commit_term, 0);
+    assert_eq!(responses(&mut replica, 2).remove(0).commit_term, 0);
     assert_eq!(replica.driver.counters().appends_cut, 2);
 }
 
@@ -76,13 +76,13 @@ fn follower_accepts_the_entries_that_fit_and_signals_backpressure() {
 fn entries_already_in_the_log_need_no_memory() {
     let mut replica = Replica::follower();
     follow(&mut replica, append(1, 3, vec![entry(2, 3, 1), entry(3, 3, 2)]), NONE);
-    let accepted = answers(&mut replica, 2).remove(0);
+    let accepted = responses(&mut replica, 2).remove(0);
     assert_eq!((accepted.index, accepted.reject), (2, false), "existing entries are acknowledged");
     // Entries that replace existing ones do need memory.
     let mut other = append(1, 3, vec![entry(2, 4, 1), entry(3, 4, 2)]);
     other.term = 4;
     follow(&mut replica, other, Room { bytes: entry_bytes(), takes_one: false });
-    assert_eq!(answers(&mut replica, 2).remove(0).index, 2);
+    assert_eq!(responses(&mut replica, 2).remove(0).index, 2);
     assert_eq!(replica.driver.term(GROUP, RaftIndex(2)), Some(Term(4)));
 }
 
@@ -95,7 +95,7 @@ fn truncated_append_does_not_retain_the_whole_buffer() {
     entries[0].data = whole.slice(..size);
     entries[1].data = whole.slice(size..2 * size);
     follow(&mut replica, append(2, 3, entries), Room { bytes: entry_bytes(), takes_one: false });
-    replica.turn();
+    replica.run_step();
     assert!(whole.is_unique(), "no entry refers to the buffer any more");
     assert_eq!(last(&replica), 3);
 }
@@ -106,7 +106,7 @@ fn tails_are_counted_as_led_or_followed() {
     assert!(leader.driver.tail_bytes() > 0);
     assert_eq!(leader.driver.led_bytes(), leader.driver.tail_bytes());
     leader.step(message(MessageType::MsgHeartbeat, 5)).unwrap();
-    leader.turn();
+    leader.run_step();
     assert_eq!(leader.driver.led_bytes(), 0, "another replica leads");
     assert!(leader.driver.tail_bytes() > 0);
     let follower = Replica::follower();
@@ -129,7 +129,7 @@ fn removing_a_group_releases_its_memory_accounting() {
 /// Returns the number of messages with entries that the replica sends to this peer.
 fn sends(replica: &mut Replica, to: u64) -> usize {
     let has_entries = |message: &&Message| !message.entries.is_empty();
-    answers(replica, to).iter().filter(has_entries).count()
+    responses(replica, to).iter().filter(has_entries).count()
 }
 
 fn propose(replica: &mut Replica) {
@@ -138,40 +138,40 @@ fn propose(replica: &mut Replica) {
     replica.driver.propose(GROUP, Proposal { kind: EntryKind::Batch, data }).unwrap();
 }
 
-fn answer(kind: MessageType, index: u64, commit_term: u64) -> Message {
-    let mut answer = message(kind, 1);
-    answer.from = 3;
-    (answer.index, answer.commit_term) = (index, commit_term);
-    answer
+fn response_message(kind: MessageType, index: u64, commit_term: u64) -> Message {
+    let mut response = message(kind, 1);
+    response.from = 3;
+    (response.index, response.commit_term) = (index, commit_term);
+    response
 }
 
 #[test]
 fn leader_sends_no_entries_to_a_follower_that_is_out_of_memory() {
     let mut leader = Replica::leader();
-    leader.step(answer(MessageType::MsgAppendResponse, 1, 0)).unwrap();
+    leader.step(response_message(MessageType::MsgAppendResponse, 1, 0)).unwrap();
     propose(&mut leader);
     propose(&mut leader);
     assert_eq!(sends(&mut leader, 3), 1);
-    leader.step(answer(MessageType::MsgAppendResponse, 2, BACKPRESSURE)).unwrap();
+    leader.step(response_message(MessageType::MsgAppendResponse, 2, BACKPRESSURE)).unwrap();
     assert_eq!(sends(&mut leader, 3), 0);
     for _ in 0..5 {
         propose(&mut leader);
         assert_eq!((sends(&mut leader, 3), leader.driver.commit(GROUP).unwrap().0), (0, 2));
-        leader.step(answer(MessageType::MsgHeartbeatResponse, 0, BACKPRESSURE)).unwrap();
+        leader.step(response_message(MessageType::MsgHeartbeatResponse, 0, BACKPRESSURE)).unwrap();
         assert_eq!(sends(&mut leader, 3), 0);
     }
     // The follower still counts towards quorum contact, like every member that responds.
     leader.driver.tick(1_000);
-    leader.step(answer(MessageType::MsgHeartbeatResponse, 0, BACKPRESSURE)).unwrap();
+    leader.step(response_message(MessageType::MsgHeartbeatResponse, 0, BACKPRESSURE)).unwrap();
     assert!(leader.driver.has_quorum_contact(GROUP, 1_000));
     // Memory is available again, so all missing entries are sent at once.
-    leader.step(answer(MessageType::MsgHeartbeatResponse, 0, 0)).unwrap();
-    let sent = answers(&mut leader, 3);
+    leader.step(response_message(MessageType::MsgHeartbeatResponse, 0, 0)).unwrap();
+    let sent = responses(&mut leader, 3);
     assert_eq!(
         sent.iter().map(|message| (message.index, message.entries.len())).collect::<Vec<_>>(),
         [(2, 6)]
     );
-    leader.step(answer(MessageType::MsgAppendResponse, 8, 0)).unwrap();
+    leader.step(response_message(MessageType::MsgAppendResponse, 8, 0)).unwrap();
     propose(&mut leader);
     assert_eq!(sends(&mut leader, 3), 1);
 }
@@ -181,17 +181,17 @@ fn leader_sends_no_entries_to_a_follower_that_is_out_of_memory() {
 #[test]
 fn entries_dropped_by_a_follower_are_sent_again() {
     let mut leader = Replica::leader();
-    leader.step(answer(MessageType::MsgAppendResponse, 1, 0)).unwrap();
+    leader.step(response_message(MessageType::MsgAppendResponse, 1, 0)).unwrap();
     propose(&mut leader);
     assert_eq!(sends(&mut leader, 3), 1);
-    leader.step(answer(MessageType::MsgAppendResponse, 1, BACKPRESSURE)).unwrap();
+    leader.step(response_message(MessageType::MsgAppendResponse, 1, BACKPRESSURE)).unwrap();
     assert_eq!(sends(&mut leader, 3), 0);
     for _ in 0..3 {
-        leader.step(answer(MessageType::MsgHeartbeatResponse, 0, 0)).unwrap();
+        leader.step(response_message(MessageType::MsgHeartbeatResponse, 0, 0)).unwrap();
         assert_eq!(sends(&mut leader, 3), 1);
     }
     // The backpressure flag has no effect if it comes from a non-member or from another term.
-    let mut stranger = answer(MessageType::MsgHeartbeatResponse, 0, BACKPRESSURE);
-    stranger.from = 7;
-    assert!(leader.step(stranger).is_err());
+    let mut unauthenticated = response_message(MessageType::MsgHeartbeatResponse, 0, BACKPRESSURE);
+    unauthenticated.from = 7;
+    assert!(leader.step(unauthenticated).is_err());
 }

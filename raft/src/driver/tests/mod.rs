@@ -39,7 +39,7 @@ impl Shard {
     fn with_group() -> Self {
         let mut shard = Self::new();
         shard.create(GROUP);
-        shard.settle();
+        shard.run_until_idle();
         shard
     }
 
@@ -72,18 +72,18 @@ impl Shard {
     }
 
     /// Runs one shard step and completes its WAL write. Returns whether there was anything to write.
-    fn turn(&mut self) -> bool {
+    fn step(&mut self) -> bool {
         self.run();
         let has_written = self.sink.submit().is_some();
-        if let Some(turn) = self.sink.complete() {
-            self.driver.on_durable(turn);
+        if let Some(write_number) = self.sink.complete() {
+            self.driver.on_durable(write_number);
             self.run();
         }
         has_written
     }
 
-    fn settle(&mut self) {
-        while self.turn() {}
+    fn run_until_idle(&mut self) {
+        while self.step() {}
     }
 
     fn propose(&mut self, records: i32) -> Result<(RaftIndex, Term), ProposeError> {
@@ -107,30 +107,30 @@ fn a_new_group_leads_once_its_own_disk_has_its_first_entry() {
     let data = batch_bytes(0, 1, 1, 0);
     let early = shard.driver.propose(GROUP, Proposal { kind: EntryKind::Batch, data });
     assert_eq!(early, Err(ProposeError::NotLeader));
-    shard.settle();
+    shard.run_until_idle();
     assert_eq!(shard.driver.leadership(GROUP), Some(Leadership::Leader { term: Term(1) }));
-    let told: Vec<_> = shard.out.leadership.iter().map(|(_, leadership)| *leadership).collect();
-    assert_eq!(told.last(), Some(&Leadership::Leader { term: Term(1) }));
+    let reported: Vec<_> = shard.out.leadership.iter().map(|(_, leadership)| *leadership).collect();
+    assert_eq!(reported.last(), Some(&Leadership::Leader { term: Term(1) }));
     assert_eq!(shard.driver.next_wake_ms(), None);
 }
 
 #[test]
 fn proposals_of_a_step_share_one_wal_write_and_commit_in_order() {
     let mut shard = Shard::with_group();
-    let turns_before = shard.sink.filling_turn();
+    let writes_before = shard.sink.filling_turn();
     let mut expected = Vec::new();
     for records in [3, 1, 5] {
         expected.push(shard.propose(records).unwrap());
     }
     assert_eq!(shard.driver.log_end_offset(GROUP), Some(KafkaOffset(9)));
     assert_eq!(shard.driver.last_index(GROUP), Some(RaftIndex(4)));
-    shard.settle();
+    shard.run_until_idle();
     let batches: Vec<_> = shard.committed.iter().filter(|entry| entry.kind == EntryKind::Batch).collect();
-    let places: Vec<_> = batches.iter().map(|entry| (entry.index, entry.term)).collect();
-    assert_eq!(places, expected);
+    let indexes: Vec<_> = batches.iter().map(|entry| (entry.index, entry.term)).collect();
+    assert_eq!(indexes, expected);
     let bases: Vec<_> = batches.iter().map(|entry| entry.base_offset.0).collect();
     assert_eq!(bases, [0, 3, 4]);
-    assert_eq!(shard.sink.filling_turn().0 - turns_before.0, 1, "one WAL write for three proposals");
+    assert_eq!(shard.sink.filling_turn().0 - writes_before.0, 1, "one WAL write for three proposals");
     assert_eq!(shard.driver.commit(GROUP), Some(RaftIndex(4)));
     assert_eq!(shard.driver.tail(GROUP).unwrap().next_offset(), KafkaOffset(9));
 }
@@ -144,8 +144,8 @@ fn nothing_is_committed_while_its_wal_write_is_in_flight() {
     shard.propose(1).unwrap();
     shard.run();
     assert_eq!(shard.driver.applied(GROUP), Some(RaftIndex(1)));
-    let turn = shard.sink.complete().unwrap();
-    shard.driver.on_durable(turn);
+    let write_number = shard.sink.complete().unwrap();
+    shard.driver.on_durable(write_number);
     shard.run();
     assert_eq!(shard.driver.applied(GROUP), Some(RaftIndex(2)));
 }
@@ -159,7 +159,7 @@ fn proposals_are_rejected_at_the_uncommitted_limit_until_entries_commit() {
         ..DriverConfig::default()
     });
     shard.create(GROUP);
-    shard.settle();
+    shard.run_until_idle();
     let mut taken = 0;
     while shard.propose(1).is_ok() {
         taken += 1;
@@ -168,15 +168,15 @@ fn proposals_are_rejected_at_the_uncommitted_limit_until_entries_commit() {
     assert_eq!(shard.propose(1), Err(ProposeError::Full));
     shard.run();
     assert_eq!(shard.propose(1), Err(ProposeError::Full));
-    shard.settle();
+    shard.run_until_idle();
     assert!(shard.propose(1).is_ok());
     // An entry larger than the whole limit is accepted if nothing else is uncommitted.
-    shard.settle();
+    shard.run_until_idle();
     let base = shard.driver.log_end_offset(GROUP).unwrap().0;
     let data = batch_bytes(base, 1, 1, 5000);
     shard.driver.propose(GROUP, Proposal { kind: EntryKind::Batch, data }).unwrap();
     assert_eq!(shard.propose(1), Err(ProposeError::Full));
-    shard.settle();
+    shard.run_until_idle();
     assert!(shard.propose(1).is_ok());
 }
 
@@ -219,12 +219,12 @@ fn committed_entries_survive_a_crash_at_every_stage() {
                 shard.run();
             }
             if stage >= 3
-                && let Some(turn) = shard.sink.complete()
+                && let Some(write_number) = shard.sink.complete()
             {
-                shard.driver.on_durable(turn);
+                shard.driver.on_durable(write_number);
             }
             if stage >= 4 {
-                shard.settle();
+                shard.run_until_idle();
             }
             merge(&mut truth, &shard.committed, seed);
             if random.random_bool(0.5) {
@@ -236,7 +236,7 @@ fn committed_entries_survive_a_crash_at_every_stage() {
             if random.random_bool(0.6) {
                 shard = restart(shard, random.random_bool(0.5), &truth[..files]);
                 shard.run();
-                shard.settle();
+                shard.run_until_idle();
                 merge(&mut truth, &shard.committed, seed);
             }
         }
@@ -248,8 +248,8 @@ fn committed_entries_survive_a_crash_at_every_stage() {
     assert!(committed_count > 200 * 12, "too few entries were committed: {committed_count}");
 }
 
-fn restart(mut shard: Shard, is_turn_kept: bool, files: &[LogEntry]) -> Shard {
-    shard.sink.crash(is_turn_kept);
+fn restart(mut shard: Shard, is_write_kept: bool, files: &[LogEntry]) -> Shard {
+    shard.sink.crash(is_write_kept);
     let mut next = Shard { sink: shard.sink, ..Shard::new() };
     // The very first WAL write may be lost too. The group is then created again.
     match next.sink.recover(GROUP, files) {
@@ -279,7 +279,7 @@ fn after_a_restart_committed_entries_come_before_leadership() {
     let mut shard = Shard::with_group();
     for _ in 0..3 {
         shard.propose(2).unwrap();
-        shard.settle();
+        shard.run_until_idle();
     }
     let mut shard = restart(shard, true, &[]);
     assert_eq!(shard.driver.applied(GROUP), Some(RaftIndex(0)));
@@ -288,7 +288,7 @@ fn after_a_restart_committed_entries_come_before_leadership() {
     // entries up to that index are applied, but the replica does not serve clients yet.
     assert!(shard.committed.len() >= 3);
     assert_eq!(shard.driver.leadership(GROUP), Some(Leadership::Elected { term: Term(2) }));
-    shard.settle();
+    shard.run_until_idle();
     assert_eq!(shard.driver.leadership(GROUP), Some(Leadership::Leader { term: Term(2) }));
     assert_eq!(shard.driver.log_end_offset(GROUP), Some(KafkaOffset(6)));
 }
@@ -301,23 +301,23 @@ fn the_log_start_moves_when_asked_and_survives_a_restart() {
     }
     let data = Bytes::copy_from_slice(&12i64.to_le_bytes());
     shard.driver.propose(GROUP, Proposal { kind: EntryKind::LogStart, data }).unwrap();
-    shard.settle();
-    let place = shard.driver.position_before(GROUP, KafkaOffset(12)).unwrap();
+    shard.run_until_idle();
+    let index = shard.driver.position_before(GROUP, KafkaOffset(12)).unwrap();
     let applied = shard.driver.applied(GROUP).unwrap();
     let expected = log_start_at(LogStart::default(), &shard.committed, KafkaOffset(12), applied);
     let log_start = LogStart {
-        index: place.index,
-        term: place.term,
+        index: index.index,
+        term: index.term,
         offset: KafkaOffset(12),
-        base_offset: place.next_offset,
+        base_offset: index.next_offset,
     };
     assert_eq!(log_start, expected);
     assert_eq!(log_start.base_offset, KafkaOffset(10), "the batch that holds offset 12 stays");
     shard.driver.compact_to(GROUP, log_start, Bytes::from_static(b"producers"));
-    shard.settle();
+    shard.run_until_idle();
     assert_eq!(shard.out.compacted.len(), 1);
     let mut shard = restart(shard, true, &[]);
-    shard.settle();
+    shard.run_until_idle();
     let state = shard.driver.state(GROUP).unwrap();
     assert_eq!((state.log_start, &state.snapshot_data[..]), (log_start, &b"producers"[..]));
     assert_eq!(shard.driver.term(GROUP, RaftIndex(2)), None);
@@ -329,14 +329,14 @@ fn the_log_start_moves_when_asked_and_survives_a_restart() {
 fn emptied_group_continues_at_its_end_offset() {
     let mut shard = Shard::with_group();
     shard.propose(5).unwrap();
-    shard.settle();
+    shard.run_until_idle();
     let applied = shard.driver.applied(GROUP).unwrap();
     let log_start =
         LogStart { index: applied, term: Term(1), offset: KafkaOffset(5), base_offset: KafkaOffset(5) };
     shard.driver.compact_to(GROUP, log_start, Bytes::new());
-    shard.settle();
+    shard.run_until_idle();
     let mut shard = restart(shard, true, &[]);
-    shard.settle();
+    shard.run_until_idle();
     assert_eq!(shard.driver.log_end_offset(GROUP), Some(KafkaOffset(5)));
     assert_eq!(shard.driver.leadership(GROUP), Some(Leadership::Leader { term: Term(2) }));
     let (index, _) = shard.propose(1).unwrap();
@@ -348,10 +348,10 @@ fn tail_stays_within_its_budget_and_evicts_only_released_entries() {
     let mut shard = Shard::new();
     shard.driver = Driver::new(DriverConfig { tail_budget_bytes: 10_000, ..DriverConfig::default() });
     shard.create(GROUP);
-    shard.settle();
+    shard.run_until_idle();
     for _ in 0..200 {
         shard.propose(1).unwrap();
-        shard.settle();
+        shard.run_until_idle();
     }
     assert!(shard.driver.tail_bytes() > 30_000, "nothing is released yet");
     let last = shard.driver.applied(GROUP).unwrap();
@@ -365,7 +365,7 @@ fn tail_stays_within_its_budget_and_evicts_only_released_entries() {
         "the newest released entries stay in the tail as a cache"
     );
     shard.propose(1).unwrap();
-    shard.settle();
+    shard.run_until_idle();
     assert!(shard.driver.remove_group(GROUP, &mut shard.sink));
     assert_eq!(shard.driver.tail_bytes(), 0);
 }
@@ -376,7 +376,7 @@ fn broken_recovered_state_is_an_error_that_names_the_group() {
     for _ in 0..3 {
         shard.propose(2).unwrap();
     }
-    shard.settle();
+    shard.run_until_idle();
     let good = shard.sink.recover(GROUP, &[]).unwrap();
     let load = |change: fn(&mut GroupInit)| {
         let mut init = good.clone();
@@ -414,12 +414,12 @@ fn three_thousand_idle_groups_cost_nothing() {
     for group in 1..=GROUPS {
         shard.create(RaftGroupId(group));
     }
-    shard.settle();
+    shard.run_until_idle();
     assert!((1..=GROUPS).all(|id| {
         shard.driver.leadership(RaftGroupId(id)) == Some(Leadership::Leader { term: Term(1) })
     }));
-    let turns = shard.sink.filling_turn();
-    assert!(turns.0 < 10, "all groups share WAL writes: {turns:?}");
+    let wal_writes = shard.sink.filling_turn();
+    assert!(wal_writes.0 < 10, "all groups share WAL writes: {wal_writes:?}");
     let before = *shard.driver.counters();
     for now_ms in (0..60_000).step_by(10) {
         shard.driver.tick(now_ms);
@@ -430,7 +430,7 @@ fn three_thousand_idle_groups_cost_nothing() {
     // One busy group among the idle ones costs the same as it would alone.
     for _ in 0..100 {
         shard.propose(1).unwrap();
-        shard.settle();
+        shard.run_until_idle();
     }
     let after = shard.driver.counters();
     assert!(after.visits - before.visits <= 400, "visits: {}", after.visits - before.visits);
@@ -453,10 +453,10 @@ fn groups_can_be_created_and_removed_repeatedly() {
             assert!(shard.driver.remove_group(RaftGroupId(1 + round * 100 + group), &mut shard.sink));
         }
         assert!(!shard.driver.remove_group(RaftGroupId(1), &mut shard.sink));
-        let turn = shard.sink.complete().unwrap();
-        shard.driver.on_durable(turn);
+        let write_number = shard.sink.complete().unwrap();
+        shard.driver.on_durable(write_number);
         shard.run();
-        shard.settle();
+        shard.run_until_idle();
     }
     assert_eq!(shard.driver.group_count(), 0);
     assert_eq!(shard.driver.slots.len(), 100, "slots are used again");
@@ -480,8 +480,8 @@ fn a_sole_voter_grows_to_three_by_learners() {
     while shard.driver.run_ready(&mut shard.sink, &mut shard.out) {}
     for _ in 0..5 {
         shard.sink.submit();
-        if let Some(turn) = shard.sink.complete() {
-            shard.driver.on_durable(turn);
+        if let Some(write_number) = shard.sink.complete() {
+            shard.driver.on_durable(write_number);
         }
         while shard.driver.run_ready(&mut shard.sink, &mut shard.out) {}
     }

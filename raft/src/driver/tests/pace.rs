@@ -22,19 +22,19 @@ fn propose(replica: &mut Replica) {
     replica.driver.propose(GROUP, Proposal { kind: EntryKind::Batch, data }).unwrap();
 }
 
-fn answer(kind: MessageType, index: u64, commit_term: u64) -> Message {
-    let mut answer = message(kind, 1);
-    answer.from = PACED.0;
-    (answer.index, answer.commit_term) = (index, commit_term);
-    answer
+fn response_message(kind: MessageType, index: u64, commit_term: u64) -> Message {
+    let mut response = message(kind, 1);
+    response.from = PACED.0;
+    (response.index, response.commit_term) = (index, commit_term);
+    response
 }
 
 /// Returns the indexes of the entries that are sent to a peer, grouped by message.
 fn sent(replica: &mut Replica, to: u64) -> Vec<Vec<u64>> {
     replica.run();
     replica.sink.submit();
-    if let Some(turn) = replica.sink.complete() {
-        replica.driver.on_durable(turn);
+    if let Some(write_number) = replica.sink.complete() {
+        replica.driver.on_durable(write_number);
     }
     replica.run();
     let to = |outgoing: &Outgoing| outgoing.to.0 == to && !outgoing.message.entries.is_empty();
@@ -51,8 +51,8 @@ fn none() -> Vec<Vec<u64>> {
 /// Peer 1 leads, peer 2 is caught up, and peer 3 is paced.
 fn leader() -> Replica {
     let mut leader = Replica::leader();
-    leader.step(answer(MessageType::MsgAppendResponse, 1, 0)).unwrap();
-    leader.turn();
+    leader.step(response_message(MessageType::MsgAppendResponse, 1, 0)).unwrap();
+    leader.run_step();
     leader.driver.set_paced(GROUP, PACED, true);
     leader
 }
@@ -64,14 +64,14 @@ fn paced_member_gets_one_append_per_call_to_feed() {
     (0..4).for_each(|_| propose(&mut leader));
     assert_eq!(sent(&mut leader, 3), none());
     assert_eq!(sent(&mut leader, 2), none(), "peer 2's entries were all sent in the previous step");
-    leader.step(answer(MessageType::MsgHeartbeatResponse, 0, 0)).unwrap();
+    leader.step(response_message(MessageType::MsgHeartbeatResponse, 0, 0)).unwrap();
     assert_eq!(sent(&mut leader, 3), none());
     for index in 2..=5 {
         assert!(leader.driver.is_hungry(GROUP, PACED));
         leader.driver.feed(GROUP, PACED);
         assert_eq!(sent(&mut leader, 3), [[index]]);
         assert!(!leader.driver.is_hungry(GROUP, PACED), "the member has not responded yet");
-        leader.step(answer(MessageType::MsgAppendResponse, index, 0)).unwrap();
+        leader.step(response_message(MessageType::MsgAppendResponse, index, 0)).unwrap();
         assert_eq!(sent(&mut leader, 3), none());
     }
     assert_eq!(
@@ -89,7 +89,7 @@ fn member_gets_the_remaining_entries_when_pacing_ends() {
     assert_eq!(sent(&mut leader, 3), none());
     leader.driver.set_paced(GROUP, PACED, false);
     assert_eq!(sent(&mut leader, 3), [[2]], "the leader probes with one append first");
-    leader.step(answer(MessageType::MsgAppendResponse, 2, 0)).unwrap();
+    leader.step(response_message(MessageType::MsgAppendResponse, 2, 0)).unwrap();
     assert_eq!(sent(&mut leader, 3), [[3], [4], [5]]);
 }
 
@@ -100,16 +100,16 @@ fn lost_appends_are_repeated_and_backpressure_suspends_feeding() {
     leader.driver.feed(GROUP, PACED);
     assert_eq!(sent(&mut leader, 3), [[2]]);
     let heartbeats = (0..100).take_while(|_| {
-        leader.step(answer(MessageType::MsgHeartbeatResponse, 0, 0)).unwrap();
+        leader.step(response_message(MessageType::MsgHeartbeatResponse, 0, 0)).unwrap();
         !leader.driver.is_hungry(GROUP, PACED)
     });
     assert!(
         (10..30).contains(&heartbeats.count()),
         "an append may be in flight for longer than a heartbeat interval"
     );
-    leader.step(answer(MessageType::MsgHeartbeatResponse, 0, BACKPRESSURE)).unwrap();
+    leader.step(response_message(MessageType::MsgHeartbeatResponse, 0, BACKPRESSURE)).unwrap();
     assert!(!leader.driver.is_hungry(GROUP, PACED));
-    leader.step(answer(MessageType::MsgHeartbeatResponse, 0, 0)).unwrap();
+    leader.step(response_message(MessageType::MsgHeartbeatResponse, 0, 0)).unwrap();
     assert!(leader.driver.is_hungry(GROUP, PACED));
 }
 
@@ -117,16 +117,16 @@ fn lost_appends_are_repeated_and_backpressure_suspends_feeding() {
 fn follower_holds_back_its_leader_and_signals_resumption_at_once() {
     let mut replica = Replica::follower();
     replica.driver.hold_leader(GROUP, true);
-    let answers = |replica: &mut Replica| {
+    let responses = |replica: &mut Replica| {
         replica.run();
-        let said = replica.out.heartbeats.drain(..).map(|outgoing| (outgoing.to, outgoing.message));
-        said.map(|(to, message)| (to.0, message.term, message.commit_term)).collect::<Vec<_>>()
+        let sent = replica.out.heartbeats.drain(..).map(|outgoing| (outgoing.to, outgoing.message));
+        sent.map(|(to, message)| (to.0, message.term, message.commit_term)).collect::<Vec<_>>()
     };
     replica.step(message(MessageType::MsgHeartbeat, 3)).unwrap();
-    assert_eq!(answers(&mut replica), [(2, 3, BACKPRESSURE)]);
+    assert_eq!(responses(&mut replica), [(2, 3, BACKPRESSURE)]);
     assert!(!replica.driver.is_short(), "the cause is not a lack of memory");
     replica.driver.hold_leader(GROUP, false);
-    assert_eq!(answers(&mut replica), [(2, 3, 0)]);
+    assert_eq!(responses(&mut replica), [(2, 3, 0)]);
     replica.driver.hold_leader(GROUP, false);
-    assert!(answers(&mut replica).is_empty());
+    assert!(responses(&mut replica).is_empty());
 }

@@ -34,8 +34,8 @@ fn a_follower_acknowledges_only_what_is_durable() {
     // The duplicate append needs no write, but its response must not be sent before the first response.
     replica.step(third()).unwrap();
     assert!(sent(&mut replica).is_empty(), "entry 3 is still not durable");
-    let turn = replica.sink.complete().unwrap();
-    replica.driver.on_durable(turn);
+    let write_number = replica.sink.complete().unwrap();
+    replica.driver.on_durable(write_number);
     assert_eq!(sent(&mut replica), [MessageType::MsgAppendResponse], "equal responses are sent once");
 }
 
@@ -48,9 +48,9 @@ fn heartbeat_response_does_not_wait_for_entries_to_be_durable() {
     assert!(sent(&mut replica).is_empty(), "entry 3 is not durable yet");
     replica.step(message(MessageType::MsgHeartbeat, 3)).unwrap();
     replica.run();
-    let answers: Vec<_> = replica.out.heartbeats.drain(..).map(|outgoing| outgoing.message).collect();
-    assert_eq!(answers.len(), 1, "{answers:?}");
-    assert_eq!((answers[0].get_msg_type(), answers[0].term), (MessageType::MsgHeartbeatResponse, 3));
+    let responses: Vec<_> = replica.out.heartbeats.drain(..).map(|outgoing| outgoing.message).collect();
+    assert_eq!(responses.len(), 1, "{responses:?}");
+    assert_eq!((responses[0].get_msg_type(), responses[0].term), (MessageType::MsgHeartbeatResponse, 3));
     assert!(replica.out.messages.is_empty(), "the entry is still not durable");
 }
 
@@ -61,11 +61,11 @@ fn heartbeat_response_waits_for_its_term_to_be_durable() {
     replica.run();
     assert!(replica.out.heartbeats.is_empty(), "term 9 is not durable yet");
     replica.sink.submit().unwrap();
-    let turn = replica.sink.complete().unwrap();
-    replica.driver.on_durable(turn);
+    let write_number = replica.sink.complete().unwrap();
+    replica.driver.on_durable(write_number);
     replica.run();
-    let answers: Vec<_> = replica.out.heartbeats.drain(..).map(|outgoing| outgoing.message.term).collect();
-    assert_eq!(answers, [9]);
+    let responses: Vec<_> = replica.out.heartbeats.drain(..).map(|outgoing| outgoing.message.term).collect();
+    assert_eq!(responses, [9]);
 }
 
 #[test]
@@ -77,10 +77,10 @@ fn vote_is_sent_only_when_it_is_durable() {
     assert!(sent(&mut replica).is_empty());
     replica.sink.submit().unwrap();
     assert!(sent(&mut replica).is_empty());
-    let turn = replica.sink.complete().unwrap();
+    let write_number = replica.sink.complete().unwrap();
     let durable = replica.sink.recover(GROUP, &[]).unwrap().state.hard;
     assert_eq!((durable.term, durable.vote), (Term(5), PeerId(2)));
-    replica.driver.on_durable(turn);
+    replica.driver.on_durable(write_number);
     assert_eq!(sent(&mut replica), [MessageType::MsgRequestVoteResponse]);
 }
 
@@ -88,12 +88,12 @@ fn vote_is_sent_only_when_it_is_durable() {
 fn a_snapshot_also_replaces_the_entries_above_it() {
     let mut replica = Replica::follower();
     replica.step(append(2, 3, vec![entry(3, 3, 2), entry(4, 3, 3)])).unwrap();
-    replica.turn();
+    replica.run_step();
     let mut other_history = snapshot(2, 7, vec![1, 2, 3]);
     other_history.term = 4;
     other_history.mut_snapshot().mut_metadata().term = 4;
     replica.step(other_history).unwrap();
-    replica.turn();
+    replica.run_step();
     assert_eq!(replica.driver.last_index(GROUP), Some(RaftIndex(2)));
     let recovered = replica.sink.recover(GROUP, &[]).unwrap();
     assert_eq!(recovered.entries, [], "entries 3 and 4 belong to the replaced log");
@@ -104,7 +104,7 @@ fn a_snapshot_also_replaces_the_entries_above_it() {
 fn a_configuration_counts_as_applied_once_it_is_durable() {
     let mut replica = Replica::leader();
     replica.driver.propose_configuration(GROUP, &change(ConfChangeType::AddLearnerNode, 4)).unwrap();
-    replica.turn();
+    replica.run_step();
     let mut accept = message(MessageType::MsgAppendResponse, 1);
     accept.index = 2;
     replica.step(accept).unwrap();
@@ -116,7 +116,7 @@ fn a_configuration_counts_as_applied_once_it_is_durable() {
     );
     let next = change(ConfChangeType::AddLearnerNode, 5);
     assert_eq!(replica.driver.propose_configuration(GROUP, &next), Err(ProposeError::ConfigurationBusy));
-    replica.turn();
+    replica.run_step();
     replica.driver.propose_configuration(GROUP, &next).unwrap();
 }
 
@@ -125,14 +125,14 @@ fn entries_released_during_a_configuration_change_are_evicted_after_it() {
     let mut replica = Replica::leader();
     replica.driver.config.tail_budget_bytes = 0;
     replica.driver.propose_configuration(GROUP, &change(ConfChangeType::AddLearnerNode, 4)).unwrap();
-    replica.turn();
+    replica.run_step();
     let mut accept = message(MessageType::MsgAppendResponse, 1);
     accept.index = 2;
     replica.step(accept).unwrap();
     replica.run();
     replica.driver.release(GROUP, replica.driver.applied(GROUP).unwrap());
     assert!(replica.driver.tail_bytes() > 0, "the new configuration is not durable yet");
-    replica.turn();
+    replica.run_step();
     replica.run();
     assert_eq!(replica.driver.tail_bytes(), 0);
 }
@@ -143,8 +143,8 @@ fn entries_released_during_a_configuration_change_are_evicted_after_it() {
 fn a_sole_voter_that_was_deposed_waits_for_its_disk() {
     let mut replica = Replica::sole_voter();
     replica.driver.propose_configuration(GROUP, &change(ConfChangeType::AddLearnerNode, 2)).unwrap();
-    replica.turn();
-    replica.turn();
+    replica.run_step();
+    replica.run_step();
     let term = Term(1);
     let data = batch_bytes(0, 1, 1, 5);
     replica.driver.propose(GROUP, Proposal { kind: EntryKind::Batch, data }).unwrap();
@@ -155,7 +155,7 @@ fn a_sole_voter_that_was_deposed_waits_for_its_disk() {
     replica.run();
     assert_eq!(replica.driver.leadership(GROUP), Some(Leadership::Unknown { term: Term(9) }));
     for _ in 0..4 {
-        replica.turn();
+        replica.run_step();
     }
     assert_eq!(replica.driver.leadership(GROUP), Some(Leadership::Leader { term: Term(10) }));
     assert_eq!(replica.driver.log_end_offset(GROUP), Some(KafkaOffset(1)), "the batch is still there");

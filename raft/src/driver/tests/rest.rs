@@ -12,22 +12,22 @@ use crate::test_support::batch_bytes;
 /// Creates a leader whose followers are caught up, with its clock at 0.
 fn leader() -> Replica {
     let mut replica = Replica::leader();
-    let mut accept = answer(MessageType::MsgAppendResponse, 3);
+    let mut accept = response_message(MessageType::MsgAppendResponse, 3);
     accept.index = 1;
     replica.step(accept).unwrap();
     replica.driver.tick(0);
-    replica.turn();
+    replica.run_step();
     replica
 }
 
-fn answer(kind: MessageType, from: u64) -> Message {
-    let mut answer = message(kind, 1);
-    (answer.from, answer.commit) = (from, 1);
-    answer
+fn response_message(kind: MessageType, from: u64) -> Message {
+    let mut response = message(kind, 1);
+    (response.from, response.commit) = (from, 1);
+    response
 }
 
-fn rests(from: u64, round: u64) -> Message {
-    let mut rests = answer(MessageType::MsgHeartbeatResponse, from);
+fn quiesce_message(from: u64, round: u64) -> Message {
+    let mut rests = response_message(MessageType::MsgHeartbeatResponse, from);
     (rests.reject, rests.index) = (true, round);
     rests
 }
@@ -41,7 +41,7 @@ fn offer(replica: &mut Replica, now_ms: &mut u64) -> u64 {
         let offers: Vec<Message> =
             replica.out.heartbeats.drain(..).map(|outgoing| outgoing.message).collect();
         for from in [2, 3] {
-            replica.step(answer(MessageType::MsgHeartbeatResponse, from)).unwrap();
+            replica.step(response_message(MessageType::MsgHeartbeatResponse, from)).unwrap();
         }
         if let Some(offer) = offers.iter().find(|offer| offer.reject) {
             assert!(
@@ -53,21 +53,21 @@ fn offer(replica: &mut Replica, now_ms: &mut u64) -> u64 {
     }
 }
 
-fn resting_leader(now_ms: &mut u64) -> Replica {
+fn quiescent_leader(now_ms: &mut u64) -> Replica {
     let mut replica = leader();
     let round = offer(&mut replica, now_ms);
-    replica.step(rests(2, round)).unwrap();
+    replica.step(quiesce_message(2, round)).unwrap();
     assert!(!replica.driver.is_resting(GROUP), "one follower is still awake");
-    replica.step(rests(3, round)).unwrap();
+    replica.step(quiesce_message(3, round)).unwrap();
     assert!(replica.driver.is_resting(GROUP));
-    replica.turn();
+    replica.run_step();
     replica
 }
 
 #[test]
 fn leader_becomes_quiescent_once_all_its_followers_are() {
     let mut now_ms = 0;
-    let mut replica = resting_leader(&mut now_ms);
+    let mut replica = quiescent_leader(&mut now_ms);
     assert_eq!(replica.driver.next_wake_ms(), None);
     let before = *replica.driver.counters();
     replica.driver.tick(now_ms + 60_000);
@@ -82,14 +82,14 @@ fn responses_to_an_earlier_offer_are_ignored() {
     let mut now_ms = 0;
     let mut replica = leader();
     let first = offer(&mut replica, &mut now_ms);
-    replica.step(rests(2, first)).unwrap();
+    replica.step(quiesce_message(2, first)).unwrap();
     replica.driver.report_unreachable(GROUP, PeerId(3));
     let second = offer(&mut replica, &mut now_ms);
     assert_ne!(first, second);
-    replica.step(rests(2, first)).unwrap();
-    replica.step(rests(3, second)).unwrap();
+    replica.step(quiesce_message(2, first)).unwrap();
+    replica.step(quiesce_message(3, second)).unwrap();
     assert!(!replica.driver.is_resting(GROUP), "peer 2 accepted only the first offer");
-    replica.step(rests(2, second)).unwrap();
+    replica.step(quiesce_message(2, second)).unwrap();
     assert!(replica.driver.is_resting(GROUP));
 }
 
@@ -108,7 +108,7 @@ fn a_lagging_follower_gets_no_offer_to_quiesce() {
                 .all(|outgoing| outgoing.message.to != 3 || !outgoing.message.reject)
         );
         for from in [2, 3] {
-            replica.step(answer(MessageType::MsgHeartbeatResponse, from)).unwrap();
+            replica.step(response_message(MessageType::MsgHeartbeatResponse, from)).unwrap();
         }
     }
 }
@@ -116,7 +116,7 @@ fn a_lagging_follower_gets_no_offer_to_quiesce() {
 #[test]
 fn quiescence_needs_a_quorum_but_not_unreachable_followers() {
     let mut now_ms = 0;
-    let mut replica = resting_leader(&mut now_ms);
+    let mut replica = quiescent_leader(&mut now_ms);
     replica.driver.peer_lost(GROUP, PeerId(3), 0, true);
     assert!(replica.driver.is_resting(GROUP), "the other two are a quorum");
     replica.driver.peer_found(GROUP, PeerId(3));
@@ -133,7 +133,7 @@ fn quiescence_needs_a_quorum_but_not_unreachable_followers() {
     replica.driver.peer_lost(GROUP, PeerId(3), 0, true);
     replica.driver.peer_lost(GROUP, PeerId(2), 0, true);
     let round = offer(&mut replica, &mut now_ms);
-    replica.step(rests(2, round + 1)).unwrap();
+    replica.step(quiesce_message(2, round + 1)).unwrap();
     assert!(!replica.driver.is_resting(GROUP), "the leader alone is not a quorum");
 }
 
@@ -149,30 +149,30 @@ fn quiescent_leader_is_woken_by_requests_and_member_messages() {
         ("pre-vote", |replica| {
             replica.step(message(MessageType::MsgRequestPreVote, 2)).unwrap();
         }),
-        ("answer", |replica| replica.step(answer(MessageType::MsgHeartbeatResponse, 2)).unwrap()),
+        ("answer", |replica| replica.step(response_message(MessageType::MsgHeartbeatResponse, 2)).unwrap()),
         ("question", |replica| assert!(replica.driver.ask_quorum(GROUP))),
     ];
     for (name, event) in events {
         let mut now_ms = 0;
-        let mut replica = resting_leader(&mut now_ms);
+        let mut replica = quiescent_leader(&mut now_ms);
         event(&mut replica);
         assert!(!replica.driver.is_resting(GROUP), "{name}");
         // Time spent quiescent does not count towards the quorum check, so the replica keeps leading.
         replica.driver.tick(now_ms + 60_000);
-        replica.turn();
+        replica.run_step();
         let leadership = replica.driver.leadership(GROUP);
         assert_eq!(leadership, Some(Leadership::Leader { term: Term(1) }), "{name}");
     }
-    let mut replica = resting_leader(&mut 0);
-    let mut stranger = message(MessageType::MsgRequestPreVote, 2);
-    stranger.from = 9;
-    replica.step(stranger).unwrap();
+    let mut replica = quiescent_leader(&mut 0);
+    let mut unauthenticated = message(MessageType::MsgRequestPreVote, 2);
+    unauthenticated.from = 9;
+    replica.step(unauthenticated).unwrap();
     assert!(replica.driver.is_resting(GROUP), "a non-member does not wake the group");
 }
 
 #[test]
 fn deposed_quiescent_leader_becomes_a_follower() {
-    let mut replica = resting_leader(&mut 0);
+    let mut replica = quiescent_leader(&mut 0);
     let mut heartbeat = message(MessageType::MsgHeartbeat, 2);
     heartbeat.from = 3;
     replica.step(heartbeat).unwrap();
@@ -187,7 +187,7 @@ fn follower() -> Replica {
     let mut heartbeat = message(MessageType::MsgHeartbeat, 3);
     heartbeat.commit = 2;
     replica.step(heartbeat).unwrap();
-    replica.turn();
+    replica.run_step();
     replica.driver.tick(0);
     replica
 }
@@ -204,8 +204,8 @@ fn follower_accepts_an_offer_to_quiesce() {
     replica.step(offered(2, 7)).unwrap();
     assert!(replica.driver.is_resting(GROUP));
     replica.run();
-    let said: Vec<Message> = replica.out.heartbeats.drain(..).map(|outgoing| outgoing.message).collect();
-    assert!(said.len() == 1 && said[0].reject && said[0].index == 7, "{said:?}");
+    let sent: Vec<Message> = replica.out.heartbeats.drain(..).map(|outgoing| outgoing.message).collect();
+    assert!(sent.len() == 1 && sent[0].reject && sent[0].index == 7, "{sent:?}");
     replica.driver.tick(60_000);
     replica.run();
     assert!(replica.out.messages.is_empty(), "a quiescent follower starts no election");
@@ -221,7 +221,7 @@ fn follower_whose_log_differs_does_not_become_quiescent() {
     // The follower has an entry above the offer's commit index, because the append overtook the offer.
     let mut replica = follower();
     replica.step(append(2, 3, vec![entry(3, 3, 2)])).unwrap();
-    replica.turn();
+    replica.run_step();
     replica.step(offered(2, 1)).unwrap();
     assert!(!replica.driver.is_resting(GROUP));
     replica.run();
@@ -233,7 +233,7 @@ fn follower_whose_log_differs_does_not_become_quiescent() {
     let mut replica = Replica::follower();
     replica.step(offered(2, 1)).unwrap();
     assert!(!replica.driver.is_resting(GROUP));
-    replica.turn();
+    replica.run_step();
     replica.step(offered(2, 1)).unwrap();
     assert!(replica.driver.is_resting(GROUP), "the offer is accepted once the entry is applied");
     // An offer of an old term.
@@ -248,7 +248,7 @@ fn follower_whose_log_differs_does_not_become_quiescent() {
 fn quiescent_follower_grants_no_vote_while_its_leader_is_reachable() {
     let mut replica = follower();
     replica.step(offered(2, 1)).unwrap();
-    replica.turn();
+    replica.run_step();
     let mut candidate = message(MessageType::MsgRequestPreVote, 4);
     (candidate.from, candidate.index, candidate.log_term) = (3, 2, 3);
     replica.step(candidate.clone()).unwrap();
@@ -270,7 +270,7 @@ fn quiescent_follower_grants_no_vote_while_its_leader_is_reachable() {
 fn quiescent_follower_is_woken_when_its_leader_requests_votes() {
     let mut replica = follower();
     replica.step(offered(2, 1)).unwrap();
-    replica.turn();
+    replica.run_step();
     let mut candidate = message(MessageType::MsgRequestPreVote, 4);
     (candidate.index, candidate.log_term) = (2, 3);
     assert_eq!(candidate.from, 2, "the request must come from the leader");
@@ -280,8 +280,8 @@ fn quiescent_follower_is_woken_when_its_leader_requests_votes() {
         replica.driver.tick(now_ms);
         replica.step(candidate.clone()).unwrap();
         replica.run();
-        let said = replica.out.messages.drain(..).map(|outgoing| outgoing.message);
-        said.into_iter().any(|m| m.get_msg_type() == MessageType::MsgRequestPreVoteResponse && !m.reject)
+        let sent = replica.out.messages.drain(..).map(|outgoing| outgoing.message);
+        sent.into_iter().any(|m| m.get_msg_type() == MessageType::MsgRequestPreVoteResponse && !m.reject)
     };
     assert!(
         (30..=900).step_by(30).any(grants),
@@ -295,7 +295,7 @@ fn quiescent_follower_is_woken_by_messages_from_its_leader() {
     for wakes in [plain, append(2, 3, vec![entry(3, 3, 2)]), offered(1, 2)] {
         let mut replica = follower();
         replica.step(offered(2, 1)).unwrap();
-        replica.turn();
+        replica.run_step();
         replica.step(wakes).unwrap();
         assert!(!replica.driver.is_resting(GROUP));
         // An hour spent quiescent does not count towards the election timeout.
@@ -312,34 +312,34 @@ fn quiescent_follower_is_woken_by_messages_from_its_leader() {
 #[test]
 fn quorum_contact_requires_recent_responses() {
     let mut now_ms = 0;
-    let mut replica = resting_leader(&mut now_ms);
+    let mut replica = quiescent_leader(&mut now_ms);
     assert!(replica.driver.has_quorum_contact(GROUP, now_ms));
     now_ms += 10_000;
     assert!(!replica.driver.has_quorum_contact(GROUP, now_ms), "quiescence does not count as contact");
     replica.driver.tick(now_ms);
     replica.driver.ask_quorum(GROUP);
     replica.run();
-    let questions = std::mem::take(&mut replica.out.messages);
-    assert_eq!(questions.len(), 2, "heartbeats are sent immediately");
+    let requests = std::mem::take(&mut replica.out.messages);
+    assert_eq!(requests.len(), 2, "heartbeats are sent immediately");
     assert!(!replica.driver.ask_quorum(GROUP), "only one confirmation is pending at a time");
     // Responses that were already in transit, perhaps while this process was paused, do not confirm
     // leadership.
     for kind in [MessageType::MsgHeartbeatResponse, MessageType::MsgAppendResponse] {
-        replica.step(answer(kind, 2)).unwrap();
-        replica.step(answer(kind, 3)).unwrap();
+        replica.step(response_message(kind, 2)).unwrap();
+        replica.step(response_message(kind, 3)).unwrap();
     }
     replica.run();
     assert!(replica.out.contacts.is_empty());
-    let mut answered = answer(MessageType::MsgHeartbeatResponse, 3);
-    answered.context = questions[0].message.context.clone();
-    replica.step(answered.clone()).unwrap();
+    let mut responded = response_message(MessageType::MsgHeartbeatResponse, 3);
+    responded.context = requests[0].message.context.clone();
+    replica.step(responded.clone()).unwrap();
     replica.run();
     assert_eq!(replica.out.contacts, [GROUP]);
     assert!(replica.driver.has_quorum_contact(GROUP, now_ms + 299));
     assert!(!replica.driver.has_quorum_contact(GROUP, now_ms + 300));
     replica.out.contacts.clear();
     assert!(replica.driver.ask_quorum(GROUP), "a new confirmation starts");
-    replica.step(answered).unwrap();
+    replica.step(responded).unwrap();
     replica.run();
     assert!(replica.out.contacts.is_empty(), "the response belongs to the previous confirmation");
     let mut sole = Replica::sole_voter();
@@ -376,14 +376,14 @@ fn thousands_of_quiescent_groups_cost_nothing() {
         replica.driver.tick(now_ms);
         replica.run();
         replica.sink.submit();
-        if let Some(turn) = replica.sink.complete() {
-            replica.driver.on_durable(turn);
+        if let Some(write_number) = replica.sink.complete() {
+            replica.driver.on_durable(write_number);
         }
         replica.run();
         let outgoing = replica.out.messages.drain(..).chain(replica.out.heartbeats.drain(..));
         for outgoing in outgoing.collect::<Vec<_>>() {
-            let answer = answer_of(&outgoing.message);
-            replica.driver.step(outgoing.to, outgoing.group, answer).unwrap();
+            let response = response_to(&outgoing.message);
+            replica.driver.step(outgoing.to, outgoing.group, response).unwrap();
         }
         replica.out.clear();
     }
@@ -398,20 +398,20 @@ fn thousands_of_quiescent_groups_cost_nothing() {
 }
 
 /// Returns the response of a follower that accepts every request.
-fn answer_of(asked: &Message) -> Message {
+fn response_to(requested: &Message) -> Message {
     use MessageType::{
         MsgAppend, MsgAppendResponse, MsgHeartbeat, MsgHeartbeatResponse, MsgRequestPreVote,
         MsgRequestPreVoteResponse, MsgRequestVote, MsgRequestVoteResponse,
     };
-    let kind = match asked.get_msg_type() {
+    let kind = match requested.get_msg_type() {
         MsgAppend => MsgAppendResponse,
         MsgHeartbeat => MsgHeartbeatResponse,
         MsgRequestPreVote => MsgRequestPreVoteResponse,
         MsgRequestVote => MsgRequestVoteResponse,
         kind => panic!("{kind:?}"),
     };
-    let mut answer = message(kind, asked.term);
-    (answer.from, answer.commit, answer.reject) = (asked.to, asked.commit, asked.reject);
-    answer.index = asked.index + asked.entries.len() as u64;
-    answer
+    let mut response = message(kind, requested.term);
+    (response.from, response.commit, response.reject) = (requested.to, requested.commit, requested.reject);
+    response.index = requested.index + requested.entries.len() as u64;
+    response
 }

@@ -7,11 +7,11 @@ use raft::eraftpb::MessageType;
 use super::super::*;
 use crate::test_replica::{GROUP, Replica, message};
 
-fn answer_all(replica: &mut Replica) {
+fn respond_to_all(replica: &mut Replica) {
     for from in [2, 3] {
-        let mut answer = message(MessageType::MsgHeartbeatResponse, 1);
-        answer.from = from;
-        replica.step(answer).unwrap();
+        let mut response = message(MessageType::MsgHeartbeatResponse, 1);
+        response.from = from;
+        replica.step(response).unwrap();
     }
 }
 
@@ -25,9 +25,9 @@ fn leader(phase: u64) -> (Replica, u64) {
     replica.driver.tick(0);
     let now_ms = (10 + phase) * 30;
     for tick_ms in (30..=now_ms).step_by(30) {
-        answer_all(&mut replica);
+        respond_to_all(&mut replica);
         replica.driver.tick(tick_ms);
-        replica.turn();
+        replica.run_step();
     }
     (replica, now_ms)
 }
@@ -39,7 +39,7 @@ fn leader_keeps_leading_after_its_shard_stalls() {
     for phase in 0..10 {
         for stall_ms in [100, 310, 400, 590] {
             let (mut replica, mut now_ms) = leader(phase);
-            answer_all(&mut replica);
+            respond_to_all(&mut replica);
             now_ms += stall_ms;
             replica.driver.tick(now_ms);
             assert!(leads(&replica), "phase {phase}: the leader stepped down after a stall of {stall_ms} ms");
@@ -52,10 +52,10 @@ fn leader_keeps_leading_after_its_shard_stalls() {
             // Responses take 60 ms.
             for later_ms in (30..900).step_by(30) {
                 if later_ms > 60 {
-                    answer_all(&mut replica);
+                    respond_to_all(&mut replica);
                 }
                 replica.driver.tick(now_ms + later_ms);
-                replica.turn();
+                replica.run_step();
                 assert!(
                     leads(&replica),
                     "phase {phase}: the leader stepped down {later_ms} ms after a stall of {stall_ms} ms"
@@ -80,7 +80,7 @@ fn leader_steps_down_if_no_follower_responds_after_a_stall() {
 fn a_leader_that_was_suspended_steps_down_at_once() {
     for phase in 0..10 {
         let (mut replica, now_ms) = leader(phase);
-        answer_all(&mut replica);
+        respond_to_all(&mut replica);
         replica.driver.tick(now_ms + 700);
         assert!(!leads(&replica), "phase {phase}");
     }
@@ -110,8 +110,8 @@ fn follower_starts_no_election_after_its_shard_stalls() {
 #[test]
 fn replayed_ticks_send_one_heartbeat_per_follower() {
     let (mut replica, now_ms) = leader(3);
-    answer_all(&mut replica);
-    replica.turn();
+    respond_to_all(&mut replica);
+    replica.run_step();
     replica.driver.tick(now_ms + 240);
     replica.run();
     let mut to: Vec<PeerId> = replica.out.heartbeats.iter().map(|outgoing| outgoing.to).collect();

@@ -214,7 +214,7 @@ impl Scenario {
         self.create(side, plan);
         let measure = "highest rate with an end-to-end p99 below 25 ms";
         Figure { is_saturated, ..Figure::new(self.title, measure, "records/s", rate.into()) }
-            .aims(Target::AtLeast(2.0))
+            .targets(Target::AtLeast(2.0))
     }
 
     fn figures(&self, measurement: &Measurement, plan: &Plan) -> Vec<Figure> {

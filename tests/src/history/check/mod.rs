@@ -8,13 +8,13 @@
 //! | `Duplicate` | a value is stored at two offsets |
 //! | `Reordered` | a producer's records are not in the order in which it sent them |
 //! | `RealTime` | a record was acknowledged before another was sent, but has the higher offset |
-//! | `Refused` | a record that was definitely rejected was read |
+//! | `Rejected` | a record that was definitely rejected was read |
 //! | `Invented` | a value was read that no producer sent |
 //! | `Backward`, `Skipped` | a consumer's position moved back or skipped ahead, within a poll or across polls |
 //!
 //! Offsets have no gaps, because these workloads use no control batches, compaction or deletion.
 
-use super::{History, Outcome, Place, Poll, Send};
+use super::{History, Outcome, Poll, Send, TopicPartition};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -31,7 +31,7 @@ pub enum Kind {
     Duplicate,
     Reordered,
     RealTime,
-    Refused,
+    Rejected,
     Invented,
     Backward,
     Skipped,
@@ -73,15 +73,18 @@ impl Findings {
 #[must_use]
 pub fn check(history: &History) -> Findings {
     let mut findings = Findings::default();
-    let places: BTreeSet<&Place> = history.sends.iter().map(|send| &send.place).collect();
-    findings.partitions = places.len();
+    let topic_partitions: BTreeSet<&TopicPartition> =
+        history.sends.iter().map(|send| &send.topic_partition).collect();
+    findings.partitions = topic_partitions.len();
     findings.read = history.polls.iter().map(|poll| poll.records.len()).sum();
-    for place in places {
-        let last = history.last_reads.iter().rfind(|(of, _)| of == place);
-        let (_, last) = last.unwrap_or_else(|| panic!("there is no final read of {place:?}"));
-        let sends: Vec<&Send> = history.sends.iter().filter(|send| send.place == *place).collect();
-        let polls: Vec<&Poll> = history.polls.iter().filter(|poll| poll.place == *place).collect();
-        Partition { place, sends, polls, last }.check(&mut findings);
+    for topic_partition in topic_partitions {
+        let last = history.last_reads.iter().rfind(|(of, _)| of == topic_partition);
+        let (_, last) = last.unwrap_or_else(|| panic!("there is no final read of {topic_partition:?}"));
+        let sends: Vec<&Send> =
+            history.sends.iter().filter(|send| send.topic_partition == *topic_partition).collect();
+        let polls: Vec<&Poll> =
+            history.polls.iter().filter(|poll| poll.topic_partition == *topic_partition).collect();
+        Partition { topic_partition, sends, polls, last }.check(&mut findings);
     }
     positions(history, &mut findings);
     findings
@@ -89,7 +92,7 @@ pub fn check(history: &History) -> Findings {
 
 /// One partition of a history.
 struct Partition<'a> {
-    place: &'a Place,
+    topic_partition: &'a TopicPartition,
     sends: Vec<&'a Send>,
     polls: Vec<&'a Poll>,
     last: &'a [(i64, u64)],
@@ -124,10 +127,10 @@ impl Partition<'_> {
                             .add(Kind::Inconsistent, || format!("{send:?}, but that offset holds {there:?}"));
                     }
                 }
-                Outcome::Refused if present.contains(&send.value) => {
-                    findings.add(Kind::Refused, || format!("{send:?}"));
+                Outcome::Rejected if present.contains(&send.value) => {
+                    findings.add(Kind::Rejected, || format!("{send:?}"));
                 }
-                Outcome::Refused => {}
+                Outcome::Rejected => {}
                 Outcome::Unknown => {
                     findings.unknown.0 += 1;
                     findings.unknown.1 += usize::from(present.contains(&send.value));
@@ -138,30 +141,32 @@ impl Partition<'_> {
 
     /// Compares every poll with the final read.
     fn reads(&self, log: &BTreeMap<i64, u64>, by_value: &BTreeMap<u64, &Send>, findings: &mut Findings) {
-        let place = self.place;
+        let topic_partition = self.topic_partition;
         for poll in &self.polls {
             for (offset, value) in &poll.records {
                 match log.get(offset) {
                     Some(there) if there == value => {}
                     Some(there) => findings.add(Kind::Inconsistent, || {
                         format!(
-                            "{place:?} at {offset}: consumer {} got {value}, the final read has {there}",
+                            "{topic_partition:?} at {offset}: consumer {} got {value}, the final read has {there}",
                             poll.consumer
                         )
                     }),
                     None => findings.add(Kind::Vanished, || {
                         format!(
-                            "{place:?} at {offset}: consumer {} got {value}, the final read has nothing",
+                            "{topic_partition:?} at {offset}: consumer {} got {value}, the final read has nothing",
                             poll.consumer
                         )
                     }),
                 }
                 match by_value.get(value) {
                     None => findings.add(Kind::Invented, || {
-                        format!("{place:?} at {offset}: a consumer read {value}, which no producer sent")
+                        format!(
+                            "{topic_partition:?} at {offset}: a consumer read {value}, which no producer sent"
+                        )
                     }),
-                    Some(send) if send.outcome == Outcome::Refused && !log.values().any(|v| v == value) => {
-                        findings.add(Kind::Refused, || format!("{send:?} was read at {offset}"));
+                    Some(send) if send.outcome == Outcome::Rejected && !log.values().any(|v| v == value) => {
+                        findings.add(Kind::Rejected, || format!("{send:?} was read at {offset}"));
                     }
                     Some(_) => {}
                 }
@@ -174,17 +179,21 @@ impl Partition<'_> {
         let mut first_at: BTreeMap<u64, i64> = BTreeMap::new();
         for (offset, value) in self.last {
             if let Some(first) = first_at.insert(*value, *offset) {
-                findings
-                    .add(Kind::Duplicate, || format!("{:?}: {value} at {first} and {offset}", self.place));
+                findings.add(Kind::Duplicate, || {
+                    format!("{:?}: {value} at {first} and {offset}", self.topic_partition)
+                });
             }
             if !by_value.contains_key(value) {
-                findings.add(Kind::Invented, || format!("{:?} at {offset}: {value}", self.place));
+                findings.add(Kind::Invented, || format!("{:?} at {offset}: {value}", self.topic_partition));
             }
         }
         for (index, (offset, _)) in self.last.iter().enumerate() {
             if i64::try_from(index).ok() != Some(*offset) {
                 findings.add(Kind::Skipped, || {
-                    format!("{:?}: the final read has offset {offset} at position {index}", self.place)
+                    format!(
+                        "{:?}: the final read has offset {offset} at position {index}",
+                        self.topic_partition
+                    )
                 });
                 return;
             }
@@ -202,7 +211,7 @@ impl Partition<'_> {
                 findings.add(Kind::Reordered, || {
                     format!(
                         "{:?}: {value} at {before} was sent before {} at {offset}",
-                        self.place, send.value
+                        self.topic_partition, send.value
                     )
                 });
             }
@@ -233,9 +242,9 @@ impl Partition<'_> {
 
 /// Checks that each consumer reads consecutive offsets within an assignment.
 fn positions(history: &History, findings: &mut Findings) {
-    let mut next: BTreeMap<(u32, &Place), (u64, i64)> = BTreeMap::new();
+    let mut next: BTreeMap<(u32, &TopicPartition), (u64, i64)> = BTreeMap::new();
     for poll in &history.polls {
-        let key = (poll.consumer, &poll.place);
+        let key = (poll.consumer, &poll.topic_partition);
         let known = next.get(&key).filter(|(assignment, _)| *assignment == poll.assignment);
         let mut expected = known.map(|(_, offset)| *offset);
         for (offset, _) in &poll.records {
@@ -243,13 +252,13 @@ fn positions(history: &History, findings: &mut Findings) {
                 Some(wanted) if *offset < wanted => findings.add(Kind::Backward, || {
                     format!(
                         "consumer {} of {:?}: went back to {offset}, expected {wanted}",
-                        poll.consumer, poll.place
+                        poll.consumer, poll.topic_partition
                     )
                 }),
                 Some(wanted) if *offset > wanted => findings.add(Kind::Skipped, || {
                     format!(
                         "consumer {} of {:?}: skipped to {offset}, expected {wanted}",
-                        poll.consumer, poll.place
+                        poll.consumer, poll.topic_partition
                     )
                 }),
                 _ => {}

@@ -117,8 +117,8 @@ impl World {
         }
         let working: Vec<usize> =
             (0..self.nodes.len()).filter(|node| !self.liveness.is_faulty(*node)).collect();
-        self.probe_progress(&working).map_err(|why| {
-            format!("{why} under {fault:?} of {:?}; {:?}", self.liveness.faulty, self.conditions())
+        self.probe_progress(&working).map_err(|reason| {
+            format!("{reason} under {fault:?} of {:?}; {:?}", self.liveness.faulty, self.conditions())
         })?;
         if now_us >= FAULT_US + OBSERVED_US {
             self.check_outcome(fault)?;

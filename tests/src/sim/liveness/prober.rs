@@ -25,7 +25,7 @@ use chronik_wal::types::RaftGroupId;
 use rand::Rng;
 
 use crate::sim::asks::{fetch_item, group_request};
-use crate::sim::clients::{Asked, Target};
+use crate::sim::clients::{PendingRequest, Target};
 use crate::sim::records::end_of;
 use crate::sim::setup::{WALL_START_MS, node_number};
 use crate::sim::world::World;
@@ -118,7 +118,7 @@ impl World {
         {
             self.liveness.prober.in_flight =
                 Some((self.clients.next_call, now_us + u64::from(TIMEOUT_MS - 10) * 1_000));
-            self.ask(target, Vec::new(), 14, Asked::Liveness, u64::MAX, request);
+            self.send_request(target, Vec::new(), 14, PendingRequest::Liveness, u64::MAX, request);
         }
         Ok(())
     }
@@ -133,13 +133,13 @@ impl World {
         let own = self.target(node_number(snapshot.node), RaftGroupId::METADATA)?;
         let change =
             |request| Some((own, Request::Controller { request: Box::new(request), timeout_ms: TIMEOUT_MS }));
-        let transact = |question| {
+        let transact = |query| {
             let target = leader(snapshot.coordinator_partition(TRANSACTION_STATE, TOPIC)?.1)?;
             Some((
                 target,
                 Request::Transaction {
                     partition: target.group,
-                    request: Box::new(TransactionRequest { id: TOPIC.into(), question }),
+                    request: Box::new(TransactionRequest { id: TOPIC.into(), question: query }),
                 },
             ))
         };
@@ -220,7 +220,7 @@ impl World {
         }
     }
 
-    pub(in crate::sim) fn probe_answered(&mut self, reply: &Reply) {
+    pub(in crate::sim) fn on_probe_response(&mut self, reply: &Reply) {
         let (now_us, prober) = (self.now_us(), &mut self.liveness.prober);
         prober.in_flight = None;
         let has_succeeded = match (prober.operations.front_mut(), reply) {

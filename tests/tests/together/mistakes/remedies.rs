@@ -15,7 +15,7 @@ use chronik_tests::transactions::{Writer, position};
 
 use super::site::{RECORDS, Site};
 use super::table::{Fault, copy, remove};
-use crate::tiered_restore::refusal;
+use crate::tiered_restore::rejection;
 
 fn repair(site: &Site, id: i32) -> String {
     run(
@@ -31,7 +31,7 @@ fn is_set_aside(cluster: &Cluster, id: i32) -> bool {
 }
 
 /// Starts the nodes, which must all exit with a last line that has each of `parts`.
-fn assert_refused(site: &mut Site, parts: &[&str]) {
+fn assert_rejected(site: &mut Site, parts: &[&str]) {
     site.spawn();
     eventually("the nodes exit", FORM_TIMEOUT, || site.running().is_empty());
     let log = site.cluster.log(1);
@@ -51,7 +51,7 @@ fn a_single_node_names_the_file_and_the_remedy_and_repairs_a_lost_wal() {
         site.reset();
         let path = site.path(1, target);
         fault.apply(&path, &path, &path, 0);
-        assert_refused(&mut site, &[path.to_str().unwrap(), remedy]);
+        assert_rejected(&mut site, &[path.to_str().unwrap(), remedy]);
     }
     // Earlier releases wrote no marks, so only the partitions' files reveal the loss.
     for (target, is_older) in [("wal/1", false), ("wal/1", true), ("wal/0", false), ("wal", false)] {
@@ -63,7 +63,7 @@ fn a_single_node_names_the_file_and_the_remedy_and_repairs_a_lost_wal() {
         if is_older {
             copy(&site.saved("older", 1).join("wal/1"), &site.path(1, "wal/1"));
         }
-        assert_refused(&mut site, &[target, "is missing, incomplete or older"]);
+        assert_rejected(&mut site, &[target, "is missing, incomplete or older"]);
         assert!(repair(&site, 1).contains("offsets 0..14"));
         site.spawn();
         site.assert_all_served();
@@ -150,7 +150,7 @@ fn a_node_does_not_start_without_the_write_cache_that_it_was_using() {
     for fault in [Fault::Truncated, Fault::Empty, Fault::Missing] {
         fault.apply(&cache, &cache, &cache, 0);
         broker.spawn();
-        let (_, output) = broker.wait_for_refusal(TIMEOUT);
+        let (_, output) = broker.wait_for_failed_start(TIMEOUT);
         assert!(output.contains("write-cache is missing or truncated"), "{output}");
     }
     copy(&saved, &cache);
@@ -205,7 +205,7 @@ fn no_admin_operation_loses_the_state_of_an_internal_topic() {
         for line in
             ["alter TOPIC --partitions 64", "delete TOPIC", "alter TOPIC --config cleanup.policy=delete"]
         {
-            let output = refusal(&broker.address(), &format!("topic {}", line.replace("TOPIC", topic)));
+            let output = rejection(&broker.address(), &format!("topic {}", line.replace("TOPIC", topic)));
             assert!(output.contains("internal topic"), "{output}");
         }
         assert_ne!(chronik_tests::topics::try_delete_records(&mut connection, topic, -1).0, 0);

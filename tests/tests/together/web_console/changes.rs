@@ -162,6 +162,6 @@ fn the_read_only_console_of_the_manual_rejects_changes_and_keeps_its_port() {
     }
     let mut second = Broker::prepare("web-port", Options::default().argument("--console=127.0.0.1:9680"));
     second.spawn();
-    let (status, log) = second.wait_for_refusal(TIMEOUT);
+    let (status, log) = second.wait_for_failed_start(TIMEOUT);
     assert!(!status.success() && log.contains("console") && log.contains("in use"), "{log}");
 }

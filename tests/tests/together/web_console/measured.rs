@@ -19,19 +19,19 @@ const COUNT: usize = 10_000;
 
 /// Returns the CPU use of a process in percent of a core, while `step` runs every two seconds.
 fn cpu_percent(process_id: u32, mut step: impl FnMut()) -> f64 {
-    let (before, begun) = (cpu_seconds(process_id), Instant::now());
+    let (before, started_at) = (cpu_seconds(process_id), Instant::now());
     for _ in 0..15 {
         step();
         sleep(Duration::from_secs(2));
     }
-    (cpu_seconds(process_id) - before) / begun.elapsed().as_secs_f64() * 100.0
+    (cpu_seconds(process_id) - before) / started_at.elapsed().as_secs_f64() * 100.0
 }
 
 fn slowest_ms(browser: &Browser, target: &str, text: &str) -> u128 {
     let time = |_| {
-        let begun = Instant::now();
+        let started_at = Instant::now();
         browser.get(target).expect(200, text);
-        begun.elapsed().as_millis()
+        started_at.elapsed().as_millis()
     };
     (0..5).map(time).max().unwrap_or(0)
 }

@@ -21,19 +21,19 @@ fn start(name: &str, nodes: i32) -> (Secured, Browser) {
 #[test]
 fn a_session_acts_as_its_user_on_every_node_until_the_user_changes() {
     let _machine = lock::machine_shared();
-    let (cluster, visitor) = start("web-sessions", 3);
+    let (cluster, client) = start("web-sessions", 3);
     cluster.add_user("alice", "first");
     cluster.done("topic create secret --partitions 3");
     cluster.done("topic create open --partitions 3");
     cluster.done("acl add --allow-principal User:alice --operation Describe --topic open");
-    assert_eq!(visitor.get("/topics?q=a").header("Location"), Some("/login?next=%2Ftopics%3Fq%3Da"));
-    visitor.post("/login", &[("user", "alice"), ("password", "wrong")]).expect(403, "is not valid");
+    assert_eq!(client.get("/topics?q=a").header("Location"), Some("/login?next=%2Ftopics%3Fq%3Da"));
+    client.post("/login", &[("user", "alice"), ("password", "wrong")]).expect(403, "is not valid");
     assert!(cluster.log(1).lines().any(|line| line.contains("login failed") && line.contains("console")));
 
-    let alice = visitor.logged_in("alice", "first");
+    let alice = client.logged_in("alice", "first");
     for (next, location) in [("/groups", "/groups"), ("//other.example", "/"), ("https://other.example", "/")]
     {
-        let response = visitor.post("/login", &[("user", "alice"), ("password", "first"), ("next", next)]);
+        let response = client.post("/login", &[("user", "alice"), ("password", "first"), ("next", next)]);
         assert_eq!(response.header("Location"), Some(location));
         assert!(
             response
@@ -62,7 +62,7 @@ fn a_session_acts_as_its_user_on_every_node_until_the_user_changes() {
             .all(|node| has_line(node, &["refused", "User:alice", "Produce", "127.0.0.1"]))
     );
 
-    let admin = visitor.logged_in("admin", &password_in(&cluster.admin_properties()));
+    let admin = client.logged_in("admin", &password_in(&cluster.admin_properties()));
     admin.submit("/topics/secret/send", &[("value", &"x".repeat(100_000))]);
     admin.wait_for("/", "Traffic secret");
     cluster.done("acl add --allow-principal User:alice --operation Describe --cluster");
@@ -120,7 +120,7 @@ fn every_page_and_form_gets_the_verdict_of_the_java_client() {
         return;
     }
     let _machine = lock::machine_shared();
-    let (cluster, visitor) = start("web-verdicts", 2);
+    let (cluster, peer) = start("web-verdicts", 2);
     let mut client = java();
     client
         .arg("verdicts")
@@ -133,8 +133,7 @@ fn every_page_and_form_gets_the_verdict_of_the_java_client() {
         .collect();
     let mut outcomes = std::collections::BTreeSet::new();
     for of_user in verdicts.chunk_by(|one, next| one[0] == next[0]) {
-        let (browser, own) =
-            (visitor.logged_in(of_user[0][0], "secret"), format!("shop-web-{}", of_user[0][0]));
+        let (browser, own) = (peer.logged_in(of_user[0][0], "secret"), format!("shop-web-{}", of_user[0][0]));
         let (topic, group) =
             (|tab: &str| format!("/topics/{own}{tab}"), |tab: &str| format!("/group{tab}?id={own}"));
         for line in of_user {

@@ -197,22 +197,22 @@ fn check_producers_header(info: &BatchInfo) -> Result<(), BatchError> {
 
 /// Validates every record, and returns the header with the records' max timestamp.
 fn validate_records(batch: &[u8], info: BatchInfo, limits: &ProduceLimits) -> Result<BatchInfo, BatchError> {
-    let mut judge = Judge::new(limits);
+    let mut validator = Validator::new(limits);
     if info.compression()? == Compression::None {
         for record in &Records::open(batch, &DecompressCaps::default())? {
             let record = record?;
-            judge.see(record.offset_delta, record.timestamp, record.key.is_some())?;
+            validator.see(record.offset_delta, record.timestamp, record.key.is_some())?;
         }
     } else {
         scan_records(batch, |record| {
-            judge.see(record.offset_delta, record.timestamp, record.has_key).map(|()| None::<()>)
+            validator.see(record.offset_delta, record.timestamp, record.has_key).map(|()| None::<()>)
         })?;
     }
-    Ok(BatchInfo { max_timestamp: judge.verdict()?, ..info })
+    Ok(BatchInfo { max_timestamp: validator.finish()?, ..info })
 }
 
 /// Validation state accumulated over the records of a batch.
-struct Judge<'l> {
+struct Validator<'l> {
     limits: &'l ProduceLimits,
     index: i32,
     max_timestamp: i64,
@@ -220,7 +220,7 @@ struct Judge<'l> {
     any_timestamp: bool,
 }
 
-impl<'l> Judge<'l> {
+impl<'l> Validator<'l> {
     fn new(limits: &'l ProduceLimits) -> Self {
         Self { limits, index: 0, max_timestamp: NO_TIMESTAMP, errors: Vec::new(), any_timestamp: false }
     }
@@ -243,7 +243,7 @@ impl<'l> Judge<'l> {
     }
 
     /// Returns the max timestamp, or an error if the topic rejects a record.
-    fn verdict(self) -> Result<i64, BatchError> {
+    fn finish(self) -> Result<i64, BatchError> {
         let errors = self.errors;
         match errors.first() {
             None => Ok(self.max_timestamp),

@@ -68,9 +68,9 @@ fn a_clients_control_batch_is_refused() {
     let batch = golden("CONTROL");
     let info = peek(&batch).unwrap();
     assert!(info.is_control() && info.is_transactional());
-    let refused = validate_produced(&batch, &limits()).unwrap_err();
-    assert!(matches!(refused, BatchError::InvalidField { field: "attributes", .. }), "{refused}");
-    assert_eq!(refused.kafka_code(), 87);
+    let rejected = validate_produced(&batch, &limits()).unwrap_err();
+    assert!(matches!(rejected, BatchError::InvalidField { field: "attributes", .. }), "{rejected}");
+    assert_eq!(rejected.kafka_code(), 87);
 }
 
 #[test]
@@ -129,19 +129,19 @@ fn record_count_must_match_the_records() {
 fn accepts_exactly_one_complete_batch_within_the_limit() {
     let batch = batch_of(3);
     for cut in 0..batch.len() {
-        let refused = validate_produced(&batch[..cut], &limits()).unwrap_err();
-        assert!(matches!(refused, BatchError::Truncated { .. }), "cut at {cut}: {refused}");
+        let rejected = validate_produced(&batch[..cut], &limits()).unwrap_err();
+        assert!(matches!(rejected, BatchError::Truncated { .. }), "cut at {cut}: {rejected}");
     }
     let mut two = batch.clone();
     two.extend_from_slice(&batch);
-    let refused = validate_produced(&two, &limits()).unwrap_err();
-    assert_eq!(refused, BatchError::TrailingBytes { extra: batch.len() });
+    let rejected = validate_produced(&two, &limits()).unwrap_err();
+    assert_eq!(rejected, BatchError::TrailingBytes { extra: batch.len() });
 
     let exact = ProduceLimits { max_message_bytes: batch.len(), ..limits() };
     assert!(validate_produced(&batch, &exact).is_ok());
     let less = ProduceLimits { max_message_bytes: batch.len() - 1, ..limits() };
-    let refused = validate_produced(&batch, &less).unwrap_err();
-    assert_eq!(refused.kafka_code(), 10);
+    let rejected = validate_produced(&batch, &less).unwrap_err();
+    assert_eq!(rejected.kafka_code(), 10);
 }
 
 #[test]
@@ -152,9 +152,9 @@ fn timestamps_are_bounded_record_by_record() {
     }
     let batch = builder.build().unwrap();
     let bounded = ProduceLimits { timestamp_before_max_ms: 10, timestamp_after_max_ms: 10, ..limits() };
-    let refused = validate_produced(&batch, &bounded).unwrap_err();
-    assert_eq!(refused.kafka_code(), 32);
-    let indexes: Vec<i32> = refused.record_errors().iter().map(|error| error.index).collect();
+    let rejected = validate_produced(&batch, &bounded).unwrap_err();
+    assert_eq!(rejected.kafka_code(), 32);
+    let indexes: Vec<i32> = rejected.record_errors().iter().map(|error| error.index).collect();
     assert_eq!(indexes, [1, 3]);
     let stamped = ProduceLimits { timestamp_type: TimestampType::LogAppendTime, ..bounded };
     assert!(validate_produced(&batch, &stamped).is_ok());
@@ -164,8 +164,8 @@ fn timestamps_are_bounded_record_by_record() {
 fn trusted_header_timestamp_is_checked_against_the_bounds() {
     let batch = golden("lz4");
     let late = ProduceLimits { wall_ms: GOLDEN_MS - 3_600_000 + 4, ..limits() };
-    let refused = validate_trusting_header(&batch, &late).unwrap_err();
-    assert_eq!((refused.kafka_code(), refused.record_errors().len()), (32, 0));
+    let rejected = validate_trusting_header(&batch, &late).unwrap_err();
+    assert_eq!((rejected.kafka_code(), rejected.record_errors().len()), (32, 0));
     let just = ProduceLimits { wall_ms: GOLDEN_MS - 3_600_000 + 5, ..limits() };
     assert!(validate_trusting_header(&batch, &just).is_ok());
 }
@@ -174,9 +174,9 @@ fn trusted_header_timestamp_is_checked_against_the_bounds() {
 fn compacted_topic_checks_keys_of_compressed_batches() {
     let compacted = ProduceLimits { key_required: true, ..limits() };
     for name in ["none", "gzip", "snappy", "lz4", "zstd"] {
-        let refused = validate_produced(&golden(name), &compacted).unwrap_err();
-        assert_eq!(refused.kafka_code(), 87);
-        let indexes: Vec<i32> = refused.record_errors().iter().map(|error| error.index).collect();
+        let rejected = validate_produced(&golden(name), &compacted).unwrap_err();
+        assert_eq!(rejected.kafka_code(), 87);
+        let indexes: Vec<i32> = rejected.record_errors().iter().map(|error| error.index).collect();
         assert_eq!(indexes, [1], "{name}");
     }
     assert!(validate_produced(&batch_of(3), &compacted).is_ok());
@@ -184,8 +184,8 @@ fn compacted_topic_checks_keys_of_compressed_batches() {
     for _ in 0..10_000 {
         keyless.push(GOLDEN_MS, None, None);
     }
-    let refused = validate_produced(&keyless.build().unwrap(), &compacted).unwrap_err();
-    assert_eq!(refused.record_errors().len(), produce::RECORD_ERRORS_MAX);
+    let rejected = validate_produced(&keyless.build().unwrap(), &compacted).unwrap_err();
+    assert_eq!(rejected.record_errors().len(), produce::RECORD_ERRORS_MAX);
 }
 
 #[test]
@@ -254,13 +254,13 @@ fn timestamps_are_bounded_under_every_codec() {
     for name in ["none", "gzip", "snappy", "lz4", "zstd"] {
         // The golden records have the times 0, 5 and 2.
         let old = ProduceLimits { wall_ms: GOLDEN_MS + 10, timestamp_before_max_ms: 7, ..limits() };
-        let refused = validate_produced(&golden(name), &old).unwrap_err();
-        let indexes: Vec<i32> = refused.record_errors().iter().map(|error| error.index).collect();
-        assert_eq!((refused.kafka_code(), indexes), (32, vec![0, 2]), "{name}: {refused}");
+        let rejected = validate_produced(&golden(name), &old).unwrap_err();
+        let indexes: Vec<i32> = rejected.record_errors().iter().map(|error| error.index).collect();
+        assert_eq!((rejected.kafka_code(), indexes), (32, vec![0, 2]), "{name}: {rejected}");
         let late = ProduceLimits { timestamp_after_max_ms: 4, ..limits() };
-        let refused = validate_produced(&golden(name), &late).unwrap_err();
-        let indexes: Vec<i32> = refused.record_errors().iter().map(|error| error.index).collect();
-        assert_eq!((refused.kafka_code(), indexes), (32, vec![1]), "{name}: {refused}");
+        let rejected = validate_produced(&golden(name), &late).unwrap_err();
+        let indexes: Vec<i32> = rejected.record_errors().iter().map(|error| error.index).collect();
+        assert_eq!((rejected.kafka_code(), indexes), (32, vec![1]), "{name}: {rejected}");
     }
 }
 

@@ -167,23 +167,23 @@ pub(crate) fn with_decoder<T, E: From<CompressError>>(
         Compression::Gzip => read(&mut flate2::bufread::MultiGzDecoder::new(input)),
         Compression::Snappy => read(&mut snappy::Blocks::new(input, DecompressCaps::default().bytes_max)),
         Compression::Lz4 => {
-            let mut decoder = lz4::Decoder::new(input).map_err(|error| damaged(codec, error))?;
+            let mut decoder = lz4::Decoder::new(input).map_err(|error| corrupt(codec, error))?;
             let done = read(&mut decoder)?;
             // The decoder treats the end of its input as the end of the frame; only `finish` distinguishes
             // the two.
             let (rest, whole) = decoder.finish();
             if whole.is_err() {
-                return Err(damaged(codec, io::Error::other("the frame is truncated")).into());
+                return Err(corrupt(codec, io::Error::other("the frame is truncated")).into());
             }
             if !rest.is_empty() {
-                return Err(damaged(codec, io::Error::other("bytes follow the frame")).into());
+                return Err(corrupt(codec, io::Error::other("bytes follow the frame")).into());
             }
             Ok(done)
         }
         Compression::Zstd => {
             let decoder = zstd::stream::read::Decoder::with_buffer(input);
-            let mut decoder = decoder.map_err(|error| damaged(codec, error))?;
-            decoder.window_log_max(ZSTD_WINDOW_LOG_MAX).map_err(|error| damaged(codec, error))?;
+            let mut decoder = decoder.map_err(|error| corrupt(codec, error))?;
+            decoder.window_log_max(ZSTD_WINDOW_LOG_MAX).map_err(|error| corrupt(codec, error))?;
             read(&mut decoder)
         }
     }
@@ -218,14 +218,14 @@ fn read_capped(
                 return Ok(output);
             }
             Ok(read) => filled += read,
-            Err(error) => return Err(damaged(codec, error)),
+            Err(error) => return Err(corrupt(codec, error)),
         }
     }
     // The limit is reached, so the stream must end exactly here.
     match decoder.read(&mut [0; 1]) {
         Ok(0) => Ok(output),
         Ok(_) => Err(too_large(codec, input, limit)),
-        Err(error) => Err(damaged(codec, error)),
+        Err(error) => Err(corrupt(codec, error)),
     }
 }
 
@@ -234,7 +234,7 @@ fn too_large(codec: Compression, input: &[u8], limit: usize) -> CompressError {
 }
 
 /// Converts a decoder's I/O error into a `CompressError`.
-pub(crate) fn damaged(codec: Compression, error: io::Error) -> CompressError {
+pub(crate) fn corrupt(codec: Compression, error: io::Error) -> CompressError {
     let own = error.downcast::<CompressError>();
     own.unwrap_or_else(|error| CompressError::Damaged { codec, reason: error.to_string() })
 }

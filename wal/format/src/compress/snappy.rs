@@ -49,7 +49,7 @@ impl<'a> RawBlocks<'a> {
             return Ok(Self { rest: input, is_whole: true });
         }
         let rest =
-            input.get(STREAM_HEADER_BYTES..).ok_or_else(|| damaged("the stream header is truncated"))?;
+            input.get(STREAM_HEADER_BYTES..).ok_or_else(|| corrupt("the stream header is truncated"))?;
         Ok(Self { rest, is_whole: false })
     }
 
@@ -61,11 +61,11 @@ impl<'a> RawBlocks<'a> {
             return Ok(None);
         }
         let Some((field, after)) = self.rest.split_first_chunk::<4>() else {
-            return Err(damaged("a block length is truncated"));
+            return Err(corrupt("a block length is truncated"));
         };
         let length = usize::try_from(i32::from_be_bytes(*field)).unwrap_or(usize::MAX);
         let Some((block, next)) = after.split_at_checked(length) else {
-            return Err(damaged("a block is truncated"));
+            return Err(corrupt("a block is truncated"));
         };
         self.rest = next;
         Ok(Some(block))
@@ -118,9 +118,9 @@ impl io::Read for Blocks<'_> {
 
 /// Decompresses one raw block onto the end of `output`.
 fn append_block(block: &[u8], output: &mut Vec<u8>, input: &[u8], limit: usize) -> Result<(), CompressError> {
-    let announced = snap::raw::decompress_len(block).map_err(|error| damaged(&error.to_string()))?;
+    let announced = snap::raw::decompress_len(block).map_err(|error| corrupt(&error.to_string()))?;
     if announced > block.len().saturating_mul(RATIO_MAX) {
-        return Err(damaged("a block declares a larger size than snappy can decompress it to"));
+        return Err(corrupt("a block declares a larger size than snappy can decompress it to"));
     }
     if announced > limit - output.len() {
         return Err(too_large(Compression::Snappy, input, limit));
@@ -129,14 +129,14 @@ fn append_block(block: &[u8], output: &mut Vec<u8>, input: &[u8], limit: usize) 
     output.resize(start + announced, 0);
     let written = snap::raw::Decoder::new()
         .decompress(block, &mut output[start..])
-        .map_err(|error| damaged(&error.to_string()))?;
+        .map_err(|error| corrupt(&error.to_string()))?;
     if written != announced {
-        return Err(damaged("a block decompresses to fewer bytes than it declares"));
+        return Err(corrupt("a block decompresses to fewer bytes than it declares"));
     }
     Ok(())
 }
 
-fn damaged(reason: &str) -> CompressError {
+fn corrupt(reason: &str) -> CompressError {
     CompressError::Damaged { codec: Compression::Snappy, reason: reason.to_owned() }
 }
 

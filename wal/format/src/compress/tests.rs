@@ -24,11 +24,11 @@ fn the_bytes_cap_is_exact() {
     for codec in CODECS {
         let payload = compressed(codec, &input);
         assert_eq!(decompress(codec, &payload, &caps(300_000, 1 << 20)).unwrap(), input);
-        let refused = decompress(codec, &payload, &caps(299_999, 1 << 20)).unwrap_err();
-        assert!(matches!(refused, CompressError::TooLarge { limit: 299_999, .. }), "{refused}");
+        let rejected = decompress(codec, &payload, &caps(299_999, 1 << 20)).unwrap_err();
+        assert!(matches!(rejected, CompressError::TooLarge { limit: 299_999, .. }), "{rejected}");
     }
-    let refused = decompress(Compression::None, &input, &caps(299_999, 1)).unwrap_err();
-    assert!(matches!(refused, CompressError::TooLarge { .. }));
+    let rejected = decompress(Compression::None, &input, &caps(299_999, 1)).unwrap_err();
+    assert!(matches!(rejected, CompressError::TooLarge { .. }));
 }
 
 /// 24 MiB of zeros compress to a few kilobytes. With a ratio limit, decompression stops at the 16 MiB that
@@ -38,11 +38,11 @@ fn a_bomb_is_an_error_under_every_codec() {
     let zeros = vec![0; 24 << 20];
     for codec in CODECS {
         let payload = compressed(codec, &zeros);
-        let refused = decompress(codec, &payload, &caps(1 << 30, 10)).unwrap_err();
+        let rejected = decompress(codec, &payload, &caps(1 << 30, 10)).unwrap_err();
         let limit = (payload.len() * 10).max(RATIO_FREE_BYTES);
         let input = payload.len();
         assert!(limit < zeros.len());
-        assert_eq!(refused, CompressError::TooLarge { codec, input, limit });
+        assert_eq!(rejected, CompressError::TooLarge { codec, input, limit });
     }
     // zstd's ratio is far above what the default caps allow.
     let payload = compressed(Compression::Zstd, &zeros);

@@ -76,9 +76,9 @@ mod tests {
         let mut batch = builder.build().unwrap();
         let mut out = Vec::new();
         write_records(&batch, &mut out).unwrap();
-        let told = "    offset 0 timestamp 7 key null value \"zwei\\nZeilen ü\"\n    \
+        let reported = "    offset 0 timestamp 7 key null value \"zwei\\nZeilen ü\"\n    \
                     offset 1 timestamp 8 key \"k\" value null header \"h\"=\"\\xff\"\n";
-        assert_eq!(String::from_utf8(out).unwrap(), told);
+        assert_eq!(String::from_utf8(out).unwrap(), reported);
         batch.truncate(80);
         let mut out = Vec::new();
         write_records(&batch, &mut out).unwrap();

@@ -185,8 +185,8 @@ mod tests {
     fn delete_horizon_never_grows_a_batch_beyond_the_caps() {
         let whole = batch(Compression::None);
         let caps = DecompressCaps { bytes_max: whole.len() - HEADER_BYTES, ..DecompressCaps::default() };
-        let refused = retain(&whole, HORIZON_MS, &caps, &mut |_| true);
-        assert!(matches!(refused, Err(BatchError::Decompression(CompressError::TooLarge { .. }))));
+        let rejected = retain(&whole, HORIZON_MS, &caps, &mut |_| true);
+        assert!(matches!(rejected, Err(BatchError::Decompression(CompressError::TooLarge { .. }))));
     }
 
     #[test]

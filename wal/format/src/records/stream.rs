@@ -7,7 +7,7 @@ use std::io::{ErrorKind, Read};
 
 use super::varint::{VARINT_BYTES_MAX, VARLONG_BYTES_MAX};
 use crate::batch::{BatchError, BatchInfo, HEADER_BYTES, TimestampType, peek};
-use crate::compress::{CompressError, Compression, damaged, with_decoder};
+use crate::compress::{CompressError, Compression, corrupt, with_decoder};
 use crate::types::KafkaOffset;
 
 /// Size of the output buffer.
@@ -59,7 +59,7 @@ pub fn scan_records<B>(
         }
         match source.is_at_end()? {
             true => Ok(()),
-            false => Err(Flaw::Record("bytes follow the last record").of_record(info.record_count)),
+            false => Err(Defect::Record("bytes follow the last record").of_record(info.record_count)),
         }
     });
     match broken_off {
@@ -86,18 +86,18 @@ pub fn find_timestamp(
 }
 
 /// Why a record cannot be read.
-enum Flaw {
+enum Defect {
     Payload(CompressError),
     Record(&'static str),
 }
 
-impl From<CompressError> for Flaw {
+impl From<CompressError> for Defect {
     fn from(error: CompressError) -> Self {
         Self::Payload(error)
     }
 }
 
-impl Flaw {
+impl Defect {
     fn of_record(self, index: i32) -> BatchError {
         match self {
             Self::Payload(error) => error.into(),
@@ -134,7 +134,7 @@ impl<'d> Source<'d> {
                 match self.decoder.read(&mut self.piece) {
                     Ok(read) => break read,
                     Err(error) if error.kind() == ErrorKind::Interrupted => {}
-                    Err(error) => return Err(damaged(self.codec, error)),
+                    Err(error) => return Err(corrupt(self.codec, error)),
                 }
             };
             self.total += self.filled as u64;
@@ -146,16 +146,16 @@ impl<'d> Source<'d> {
         Ok(self.filled == 0)
     }
 
-    fn record(&mut self, info: &BatchInfo, last_delta: i32) -> Result<RecordSummary, Flaw> {
+    fn record(&mut self, info: &BatchInfo, last_delta: i32) -> Result<RecordSummary, Defect> {
         // The length field is not counted in the record's length.
         self.left = usize::MAX;
         let length = self.varint("its length is truncated")?;
-        self.left = usize::try_from(length).map_err(|_| Flaw::Record("its length is negative"))?;
+        self.left = usize::try_from(length).map_err(|_| Defect::Record("its length is negative"))?;
         self.skip(1, "its attributes are truncated")?;
         let timestamp_delta = self.varlong("its timestamp is truncated")?;
         let offset_delta = self.varint("its offset is truncated")?;
         if offset_delta <= last_delta || offset_delta > info.last_offset_delta {
-            return Err(Flaw::Record("its offset is out of order"));
+            return Err(Defect::Record("its offset is out of order"));
         }
         let has_key = self.skip_nullable("its key is truncated")?;
         self.skip_nullable("its value is truncated")?;
@@ -165,48 +165,48 @@ impl<'d> Source<'d> {
             TimestampType::CreateTime => info
                 .base_timestamp
                 .checked_add(timestamp_delta)
-                .ok_or(Flaw::Record("its timestamp overflows"))?,
+                .ok_or(Defect::Record("its timestamp overflows"))?,
         };
         let offset = info.base_offset.plus(i64::from(offset_delta));
         Ok(RecordSummary { offset, offset_delta, timestamp, has_key })
     }
 
-    fn skip_headers(&mut self) -> Result<(), Flaw> {
+    fn skip_headers(&mut self) -> Result<(), Defect> {
         const CUT: &str = "a header is truncated";
         let count = self.varint("its header count is truncated")?;
-        let count = usize::try_from(count).map_err(|_| Flaw::Record("its header count is negative"))?;
+        let count = usize::try_from(count).map_err(|_| Defect::Record("its header count is negative"))?;
         // A header takes at least two bytes. Check this first, so that a malicious count cannot cause a long
         // loop.
         if count > self.left / 2 {
-            return Err(Flaw::Record("the record is too small for its header count"));
+            return Err(Defect::Record("the record is too small for its header count"));
         }
         for _ in 0..count {
-            let key_bytes = usize::try_from(self.varint(CUT)?).map_err(|_| Flaw::Record(CUT))?;
+            let key_bytes = usize::try_from(self.varint(CUT)?).map_err(|_| Defect::Record(CUT))?;
             self.skip(key_bytes, CUT)?;
             self.skip_nullable(CUT)?;
         }
         match self.left {
             0 => Ok(()),
-            _ => Err(Flaw::Record("bytes follow its headers")),
+            _ => Err(Defect::Record("bytes follow its headers")),
         }
     }
 
     /// Skips a length-prefixed byte string. Returns false if it is null.
-    fn skip_nullable(&mut self, cut: &'static str) -> Result<bool, Flaw> {
+    fn skip_nullable(&mut self, cut: &'static str) -> Result<bool, Defect> {
         match usize::try_from(self.varint(cut)?) {
             Ok(length) => self.skip(length, cut).map(|()| true),
             Err(_) => Ok(false),
         }
     }
 
-    fn skip(&mut self, mut count: usize, cut: &'static str) -> Result<(), Flaw> {
+    fn skip(&mut self, mut count: usize, cut: &'static str) -> Result<(), Defect> {
         if count > self.left {
-            return Err(Flaw::Record(cut));
+            return Err(Defect::Record(cut));
         }
         self.left -= count;
         while count > 0 {
             if self.is_at_end()? {
-                return Err(Flaw::Record("it is longer than the batch"));
+                return Err(Defect::Record("it is longer than the batch"));
             }
             let here = count.min(self.filled - self.at);
             self.at += here;
@@ -215,9 +215,9 @@ impl<'d> Source<'d> {
         Ok(())
     }
 
-    fn byte(&mut self, cut: &'static str) -> Result<u8, Flaw> {
+    fn byte(&mut self, cut: &'static str) -> Result<u8, Defect> {
         if self.left == 0 || self.is_at_end()? {
-            return Err(Flaw::Record(cut));
+            return Err(Defect::Record(cut));
         }
         self.left -= 1;
         self.at += 1;
@@ -225,13 +225,13 @@ impl<'d> Source<'d> {
     }
 
     /// Reads an unsigned varint, like `varint::Reader::unsigned`.
-    fn unsigned(&mut self, bytes_max: u32, cut: &'static str) -> Result<u64, Flaw> {
+    fn unsigned(&mut self, bytes_max: u32, cut: &'static str) -> Result<u64, Defect> {
         let mut value = 0;
-        for place in 0..bytes_max {
+        for index in 0..bytes_max {
             let byte = self.byte(cut)?;
             let bits = u64::from(byte & 0x7f);
-            let shifted = bits << (7 * place);
-            if shifted >> (7 * place) != bits {
+            let shifted = bits << (7 * index);
+            if shifted >> (7 * index) != bits {
                 break;
             }
             value |= shifted;
@@ -239,15 +239,15 @@ impl<'d> Source<'d> {
                 return Ok(value);
             }
         }
-        Err(Flaw::Record(cut))
+        Err(Defect::Record(cut))
     }
 
-    fn varint(&mut self, cut: &'static str) -> Result<i32, Flaw> {
-        let raw = u32::try_from(self.unsigned(VARINT_BYTES_MAX, cut)?).map_err(|_| Flaw::Record(cut))?;
+    fn varint(&mut self, cut: &'static str) -> Result<i32, Defect> {
+        let raw = u32::try_from(self.unsigned(VARINT_BYTES_MAX, cut)?).map_err(|_| Defect::Record(cut))?;
         Ok(((raw >> 1) as i32) ^ -((raw & 1) as i32))
     }
 
-    fn varlong(&mut self, cut: &'static str) -> Result<i64, Flaw> {
+    fn varlong(&mut self, cut: &'static str) -> Result<i64, Defect> {
         let raw = self.unsigned(VARLONG_BYTES_MAX, cut)?;
         Ok(((raw >> 1) as i64) ^ -((raw & 1) as i64))
     }

@@ -61,12 +61,13 @@ fn recompression_keeps_everything_but_the_codec() {
     for source in ["none", "gzip", "snappy", "lz4", "zstd"] {
         for target in CODECS {
             let batch = golden(source);
-            let made = recompress(&batch, target, &CompressionLevels::default(), &caps()).unwrap();
+            let created = recompress(&batch, target, &CompressionLevels::default(), &caps()).unwrap();
             let limits = ProduceLimits { wall_ms: GOLDEN_MS, ..ProduceLimits::default() };
-            let info = validate_produced(&made, &limits).unwrap();
+            let info = validate_produced(&created, &limits).unwrap();
             assert_eq!(info.compression(), Ok(target));
             assert_eq!((info.producer_id, info.producer_epoch, info.base_sequence), (4242, 3, 7));
-            let plain = recompress(&made, Compression::None, &CompressionLevels::default(), &caps()).unwrap();
+            let plain =
+                recompress(&created, Compression::None, &CompressionLevels::default(), &caps()).unwrap();
             assert_eq!(plain, golden("none"), "{source} to {target:?}");
         }
     }
@@ -76,9 +77,9 @@ fn recompression_keeps_everything_but_the_codec() {
 fn recompression_keeps_a_log_append_time() {
     let mut batch = golden("none");
     stamp_log_append_time(&mut batch, GOLDEN_MS + 1000);
-    let made = recompress(&batch, Compression::Lz4, &CompressionLevels::default(), &caps()).unwrap();
-    check_crc(&made).unwrap();
-    let info = peek(&made).unwrap();
+    let created = recompress(&batch, Compression::Lz4, &CompressionLevels::default(), &caps()).unwrap();
+    check_crc(&created).unwrap();
+    let info = peek(&created).unwrap();
     assert_eq!(info.timestamp_type(), TimestampType::LogAppendTime);
     assert_eq!(info.max_timestamp, GOLDEN_MS + 1000);
 }
@@ -171,7 +172,7 @@ fn malformed_records_end_the_reading() {
             found = iter.next().unwrap();
         }
         match found {
-            Err(BatchError::MalformedRecord { reason: said, .. }) => assert_eq!(said, reason, "at {at}"),
+            Err(BatchError::MalformedRecord { reason: output, .. }) => assert_eq!(output, reason, "at {at}"),
             other => panic!("at {at}: {other:?}"),
         }
         assert!(iter.next().is_none(), "reading ends after an error");

@@ -56,16 +56,16 @@ impl<'a> Reader<'a> {
             return Some(u64::from(first));
         }
         let mut value = 0;
-        for place in 0..bytes_max {
-            let byte = *self.bytes.get(place as usize)?;
+        for index in 0..bytes_max {
+            let byte = *self.bytes.get(index as usize)?;
             let bits = u64::from(byte & 0x7f);
-            let shifted = bits << (7 * place);
-            if shifted >> (7 * place) != bits {
+            let shifted = bits << (7 * index);
+            if shifted >> (7 * index) != bits {
                 return None;
             }
             value |= shifted;
             if byte < 0x80 {
-                self.bytes = &self.bytes[place as usize + 1..];
+                self.bytes = &self.bytes[index as usize + 1..];
                 return Some(value);
             }
         }

@@ -15,12 +15,12 @@ const NUMBERS: usize = 3;
 pub(super) const KEY_BYTES: usize = NUMBERS * size_of::<u64>();
 /// Maximum load factor, in tenths. Lookups in a fuller table take too long.
 const LOAD_FACTOR_TENTHS: usize = 9;
-const PLACES_MIN: usize = 64;
+const SLOTS_MIN: usize = 64;
 
 pub(super) struct KeyMap {
     hasher: SipHasher13,
     /// The slots. Untouched slots cost no memory, because the kernel allocates pages on first write.
-    places: Vec<u64>,
+    slots: Vec<u64>,
     left: usize,
 }
 
@@ -28,33 +28,33 @@ impl KeyMap {
     /// Creates a table for `keys` keys, or for as many as fit in `bytes_max`.
     pub(super) fn new(keys: u64, bytes_max: usize) -> Self {
         let wanted = usize::try_from(keys).unwrap_or(usize::MAX) / LOAD_FACTOR_TENTHS;
-        let places = wanted.saturating_mul(10).saturating_add(PLACES_MIN).min(bytes_max / KEY_BYTES);
-        let places = places.max(PLACES_MIN);
+        let slots = wanted.saturating_mul(10).saturating_add(SLOTS_MIN).min(bytes_max / KEY_BYTES);
+        let slots = slots.max(SLOTS_MIN);
         Self {
             hasher: SipHasher13::new_with_keys(rand::random(), rand::random()),
-            places: vec![0; places * NUMBERS],
-            left: places * LOAD_FACTOR_TENTHS / 10,
+            slots: vec![0; slots * NUMBERS],
+            left: slots * LOAD_FACTOR_TENTHS / 10,
         }
     }
 
     /// Records the offset of a key. Offsets must be recorded in increasing order. Returns false if the key is
     /// new and the table is full.
     pub(super) fn note(&mut self, key: &[u8], offset: KafkaOffset) -> bool {
-        let (place, hash) = self.find(key);
-        if self.places[place + 2] == 0 {
+        let (slot, hash) = self.find(key);
+        if self.slots[slot + 2] == 0 {
             if self.left == 0 {
                 return false;
             }
             self.left -= 1;
-            self.places[place..place + 2].copy_from_slice(&hash);
+            self.slots[slot..slot + 2].copy_from_slice(&hash);
         }
-        self.places[place + 2] = offset.0.cast_unsigned() + 1;
+        self.slots[slot + 2] = offset.0.cast_unsigned() + 1;
         true
     }
 
     /// Returns the newest recorded offset of a key.
     pub(super) fn newest(&self, key: &[u8]) -> Option<KafkaOffset> {
-        let offset = self.places[self.find(key).0 + 2].checked_sub(1)?;
+        let offset = self.slots[self.find(key).0 + 2].checked_sub(1)?;
         Some(KafkaOffset(offset.cast_signed()))
     }
 
@@ -64,12 +64,12 @@ impl KeyMap {
         hasher.write(key);
         let hash = hasher.finish128();
         let hash = [hash.h1, hash.h2];
-        let count = self.places.len() / NUMBERS;
+        let count = self.slots.len() / NUMBERS;
         let mut number = ((u128::from(hash[0]) * count as u128) >> 64) as usize;
         loop {
-            let place = number * NUMBERS;
-            if self.places[place + 2] == 0 || self.places[place..place + 2] == hash {
-                return (place, hash);
+            let slot = number * NUMBERS;
+            if self.slots[slot + 2] == 0 || self.slots[slot..slot + 2] == hash {
+                return (slot, hash);
             }
             number = (number + 1) % count;
         }
@@ -102,7 +102,7 @@ mod tests {
 
     #[test]
     fn table_is_no_larger_than_needed() {
-        assert!(KeyMap::new(100, 128 << 20).places.len() < 200 * NUMBERS);
+        assert!(KeyMap::new(100, 128 << 20).slots.len() < 200 * NUMBERS);
         let mut keys = KeyMap::new(0, 0);
         assert!(keys.note(b"", KafkaOffset(0)), "even the smallest table has free slots");
         assert_eq!((keys.newest(b""), keys.newest(b"a")), (Some(KafkaOffset(0)), None));

@@ -31,7 +31,7 @@ use std::sync::Arc;
 
 pub use rebuild::{SegmentBounds, SegmentRebuild};
 pub use replace::Replacement;
-pub(super) use replace::{Discard, ReplaceJob, SettleJob, finish_replacements};
+pub(super) use replace::{Discard, FinalizeJob, ReplaceJob, finish_replacements};
 pub use round::{Compaction, CompactionStep};
 
 use super::PartitionLog;
@@ -156,7 +156,7 @@ impl PartitionLog {
 
     /// Returns the position of the segments `ids` in the segment list, or `None` unless they all still exist
     /// and are consecutive. Retention may have removed some of them.
-    fn place_of(&self, ids: &[u64]) -> Option<usize> {
+    fn position_of(&self, ids: &[u64]) -> Option<usize> {
         let first = self.segments.iter().position(|segment| Some(&segment.files.id) == ids.first())?;
         let there = self.segments.iter().skip(first).take(ids.len()).map(|segment| segment.files.id);
         there.eq(ids.iter().copied()).then_some(first)
@@ -178,7 +178,7 @@ impl PartitionLog {
     ) -> Result<FileJob, Box<FileJob>> {
         assert!(!self.is_busy(), "one job that changes files at a time");
         let cache = Arc::clone(&self.store.cache);
-        let Some(at) = self.place_of(&new.replaced) else { return Err(Box::new(new.discard(cache))) };
+        let Some(at) = self.position_of(&new.replaced) else { return Err(Box::new(new.discard(cache))) };
         let old = self.segments.iter().skip(at).take(new.replaced.len());
         let old = old.map(|segment| Arc::clone(&segment.files)).collect();
         let job = ReplaceJob::new(cache, &new, old);
@@ -200,8 +200,8 @@ impl PartitionLog {
     #[must_use]
     pub fn settle_replacement(&mut self) -> FileJob {
         let base = self.unsettled.take().expect("segments were replaced");
-        self.pending = Some(Pending::Settle);
-        FileJob(Work::Settle(SettleJob { dir: self.dir.clone(), base }))
+        self.pending = Some(Pending::Finalize);
+        FileJob(Work::Finalize(FinalizeJob { dir: self.dir.clone(), base }))
     }
 
     /// Replaces `count` segments at position `at` with the compacted segment.

@@ -114,14 +114,14 @@ impl ReplaceJob {
 }
 
 /// The last step of a replacement: removes the `.swap` suffix from the new segment.
-pub(in crate::partition) struct SettleJob {
+pub(in crate::partition) struct FinalizeJob {
     pub(super) dir: PathBuf,
     pub(super) base: KafkaOffset,
 }
 
-impl SettleJob {
+impl FinalizeJob {
     pub(in crate::partition) fn run(self, disk: &dyn Disk) -> Result<(), FilesError> {
-        settle(disk, &self.dir, self.base)
+        finalize(disk, &self.dir, self.base)
     }
 }
 
@@ -135,9 +135,9 @@ pub(in crate::partition) fn finish_replacements(disk: &dyn Disk, dir: &Path) -> 
         let bytes = disk::read_file(disk, &path, RAFT_FILE_BYTES_MAX);
         let file = RaftFile::decode(&path, bytes.map_err(|error| FilesError::read(&path, error))?, |_| true)?;
         let Some(RaftRecord::Seal(seal)) = file.records.last() else {
-            return Err(FilesError::damaged(
+            return Err(FilesError::corrupt(
                 &path,
-                file.good_bytes,
+                file.valid_bytes,
                 "the seal is missing or does not verify",
             ));
         };
@@ -146,7 +146,7 @@ pub(in crate::partition) fn finish_replacements(disk: &dyn Disk, dir: &Path) -> 
         let len =
             disk.file_len(&dir.join(log.clone() + COMPACTED)).or_else(|_| disk.file_len(&dir.join(log)));
         if len.ok() != Some(seal.log_bytes) {
-            return Err(FilesError::damaged(
+            return Err(FilesError::corrupt(
                 &path,
                 0,
                 "the compacted segment that this file describes is missing or truncated",
@@ -155,7 +155,7 @@ pub(in crate::partition) fn finish_replacements(disk: &dyn Disk, dir: &Path) -> 
         let within = |other: &KafkaOffset| *base < *other && *other < seal.next_offset;
         let old: Vec<KafkaOffset> = names.iter().map(|(other, _)| *other).filter(within).collect();
         take_names(disk, dir, *base, &old)?;
-        settle(disk, dir, *base)?;
+        finalize(disk, dir, *base)?;
     }
     Ok(())
 }
@@ -173,7 +173,7 @@ fn take_names(disk: &dyn Disk, dir: &Path, base: KafkaOffset, old: &[KafkaOffset
     Ok(())
 }
 
-fn settle(disk: &dyn Disk, dir: &Path, base: KafkaOffset) -> Result<(), FilesError> {
+fn finalize(disk: &dyn Disk, dir: &Path, base: KafkaOffset) -> Result<(), FilesError> {
     // ORDER: the `.swap` suffix is removed only after all other renames are durable.
     sync_dir(disk, dir)?;
     let raft = dir.join(file_name(base, Part::Raft.extension()));

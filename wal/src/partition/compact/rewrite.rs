@@ -82,7 +82,7 @@ impl Rewriter {
         out: &mut dyn FnMut(&LogEntry),
     ) -> Result<(), BatchError> {
         match entry.kind {
-            EntryKind::Batch => match self.judge(&entry.data, keys, keys_end, policy)? {
+            EntryKind::Batch => match self.filter_batch(&entry.data, keys, keys_end, policy)? {
                 Some(data) => {
                     self.end_run(out);
                     out(&LogEntry { data, ..entry });
@@ -126,7 +126,7 @@ impl Rewriter {
     }
 
     /// Returns what remains of a batch after compaction, or `None` if the batch is removed entirely.
-    fn judge(
+    fn filter_batch(
         &mut self,
         batch: &Bytes,
         keys: &KeyMap,

@@ -259,5 +259,5 @@ impl Compaction {
 
 fn unreadable(view: &SegmentView, entry: &LogEntry, error: &BatchError) -> FilesError {
     let what = format!("the batch of offset {} cannot be compacted: {error}", entry.base_offset);
-    FilesError::damaged(&view.files.path(Part::Log), 0, what)
+    FilesError::corrupt(&view.files.path(Part::Log), 0, what)
 }

@@ -33,18 +33,18 @@ fn records(log: &[u8]) -> Vec<Written> {
 }
 
 /// Returns a batch with one record per key. A value of `None` is a tombstone.
-fn keyed(maker: &mut Maker, keys: &[(u8, Option<u8>)]) -> LogEntry {
-    maker.clock_ms += 10;
+fn keyed(generator: &mut EntryGenerator, keys: &[(u8, Option<u8>)]) -> LogEntry {
+    generator.clock_ms += 10;
     let mut builder = BatchBuilder::new()
-        .base_offset(KafkaOffset(maker.offset))
-        .leader_epoch(Term(maker.term).leader_epoch());
+        .base_offset(KafkaOffset(generator.offset))
+        .leader_epoch(Term(generator.term).leader_epoch());
     for (key, value) in keys {
         let value = value.map(|value| vec![value; 30]);
-        builder.push(maker.clock_ms, Some(&[*key]), value.as_deref());
+        builder.push(generator.clock_ms, Some(&[*key]), value.as_deref());
     }
     let data = builder.build().unwrap().freeze();
-    let entry = LogEntry { data, ..maker.other(EntryKind::Batch, &[]) };
-    maker.offset += keys.len() as i64;
+    let entry = LogEntry { data, ..generator.other(EntryKind::Batch, &[]) };
+    generator.offset += keys.len() as i64;
     entry
 }
 
@@ -220,7 +220,7 @@ proptest! {
         cut in any::<prop::sample::Index>(),
     ) {
         let mut rig = compacted_rig(segment_bytes);
-        let mut maker = Maker::new();
+        let mut maker = EntryGenerator::new();
         let mut model = Model { entries: Vec::new() };
         let mut start = LogStart::default();
         for action in actions {
@@ -285,11 +285,11 @@ proptest! {
 #[test]
 fn tombstone_outlives_the_deleted_value_and_is_removed_on_expiry() {
     let mut rig = compacted_rig(400);
-    let mut maker = Maker::new();
-    let mut model = Model { entries: vec![keyed(&mut maker, &[(1, Some(1)), (2, Some(2))])] };
+    let mut generator = EntryGenerator::new();
+    let mut model = Model { entries: vec![keyed(&mut generator, &[(1, Some(1)), (2, Some(2))])] };
     let mut go_on = |rig: &mut Rig, model: &mut Model, first: &[(u8, Option<u8>)]| {
-        model.entries.push(keyed(&mut maker, first));
-        (0..9).for_each(|number| model.entries.push(keyed(&mut maker, &[(9, Some(number))])));
+        model.entries.push(keyed(&mut generator, first));
+        (0..9).for_each(|number| model.entries.push(keyed(&mut generator, &[(9, Some(number))])));
         rig.append(&model.entries[rig.log.written().index.0 as usize..]);
     };
     let has = |rig: &Rig, offset: i64| records(&rig.read_all(0)).iter().any(|record| record.0 == offset);
@@ -315,8 +315,8 @@ fn tombstone_outlives_the_deleted_value_and_is_removed_on_expiry() {
 #[test]
 fn segments_that_startup_verifies_are_not_compacted() {
     let mut rig = compacted_rig(300);
-    let mut maker = Maker::new();
-    let entries: Vec<_> = (0..40).map(|number| keyed(&mut maker, &[(1, Some(number))])).collect();
+    let mut generator = EntryGenerator::new();
+    let entries: Vec<_> = (0..40).map(|number| keyed(&mut generator, &[(1, Some(number))])).collect();
     rig.append(&entries[..20]);
     let point = rig.sync();
     rig.append(&entries[20..]);
@@ -338,10 +338,10 @@ fn segments_that_startup_verifies_are_not_compacted() {
 #[test]
 fn the_last_batch_of_a_producer_keeps_its_header() {
     let mut rig = compacted_rig(300);
-    let mut maker = Maker::new();
+    let mut generator = EntryGenerator::new();
     let mut entries = Vec::new();
     for number in 0..30_i32 {
-        let entry = keyed(&mut maker, &[(1, Some(1))]);
+        let entry = keyed(&mut generator, &[(1, Some(1))]);
         let mut builder = BatchBuilder::new()
             .base_offset(entry.base_offset)
             .leader_epoch(entry.term.leader_epoch())
@@ -365,8 +365,9 @@ fn the_last_batch_of_a_producer_keeps_its_header() {
 #[test]
 fn compacted_segment_is_discarded_if_retention_drops_its_sources() {
     let mut rig = compacted_rig(300);
-    let mut maker = Maker::new();
-    let entries: Vec<_> = (0..40).map(|number| keyed(&mut maker, &[(number % 7, Some(number))])).collect();
+    let mut generator = EntryGenerator::new();
+    let entries: Vec<_> =
+        (0..40).map(|number| keyed(&mut generator, &[(number % 7, Some(number))])).collect();
     rig.append(&entries);
     rig.sync();
     let mut round = rig.log.compact(&rig.limits(), policy(&rig)).unwrap();
@@ -411,12 +412,12 @@ fn a_round_survives_a_crash_at_every_step() {
         let (mut rig, point) = begin(&disk);
         disk.crash_after(step);
         let _ = rig.try_compact(joining(&rig));
-        for survival in [Survival::SyncedOnly, Survival::All, Survival::Random] {
-            let mut rig = Rig::at(Arc::new(disk.crash(survival)), store());
+        for crash_policy in [Survival::SyncedOnly, Survival::All, Survival::Random] {
+            let mut rig = Rig::at(Arc::new(disk.crash(crash_policy)), store());
             rig.policy = RollPolicy { segment_bytes: 400, is_compacted: true, ..POLICY };
             for _ in 0..2 {
                 let opened = rig.try_reopen(Some(point), LogStart::default());
-                rig.log = opened.unwrap_or_else(|error| panic!("step {step}, {survival:?}: {error}")).log;
+                rig.log = opened.unwrap_or_else(|error| panic!("step {step}, {crash_policy:?}: {error}")).log;
                 model.check(&rig);
             }
             rig.compact();
@@ -427,12 +428,12 @@ fn a_round_survives_a_crash_at_every_step() {
 
 /// Returns the entries from which the files in `compacted-format-2.txt` were created.
 fn model_of_the_fixture() -> Model {
-    let mut maker = Maker::new();
+    let mut generator = EntryGenerator::new();
     let mut entries = Vec::new();
     for number in 0..40 {
-        entries.push(keyed(&mut maker, &[(number % 5, Some(number)), (number % 3, None)]));
+        entries.push(keyed(&mut generator, &[(number % 5, Some(number)), (number % 3, None)]));
         if number % 13 == 12 {
-            entries.push(maker.election());
+            entries.push(generator.election());
         }
     }
     Model { entries }
@@ -470,9 +471,9 @@ fn the_first_format_of_compacted_partitions_is_read() {
 #[test]
 fn long_runs_of_removed_batches_cost_little() {
     let mut rig = compacted_rig(200_000);
-    let mut maker = Maker::new();
+    let mut generator = EntryGenerator::new();
     let entries: Vec<_> =
-        (0..30_000_u32).map(|number| keyed(&mut maker, &[(0, Some(number as u8))])).collect();
+        (0..30_000_u32).map(|number| keyed(&mut generator, &[(0, Some(number as u8))])).collect();
     rig.append(&entries);
     assert!(rig.compact());
     let closed = rig.log.compacted_to().0 as usize;
@@ -510,9 +511,9 @@ fn long_runs_of_removed_batches_cost_little() {
 fn small_key_map_finishes_in_several_rounds() {
     let mut rig = compacted_rig(100_000);
     rig.wall_ms = 1_000_000;
-    let mut maker = Maker::new();
+    let mut generator = EntryGenerator::new();
     let keys: Vec<(u8, Option<u8>)> = (0..200).map(|key| (key, Some(1))).collect();
-    let entries: Vec<_> = (0..60).map(|_| keyed(&mut maker, &keys)).collect();
+    let entries: Vec<_> = (0..60).map(|_| keyed(&mut generator, &keys)).collect();
     rig.append(&entries);
     rig.sync();
     let (mut rounds, mut before) = (0, KafkaOffset(-1));
@@ -530,23 +531,24 @@ fn small_key_map_finishes_in_several_rounds() {
 #[test]
 fn batch_too_large_to_decompress_is_kept() {
     let mut rig = compacted_rig(1_000);
-    let mut maker = Maker::new();
-    let mut entries = vec![maker.batch(1, 1)];
+    let mut generator = EntryGenerator::new();
+    let mut entries = vec![generator.batch(1, 1)];
     let mut large = BatchBuilder::new()
         .base_offset(KafkaOffset(1))
         .leader_epoch(Term(1).leader_epoch())
         .compression(crate::compress::Compression::Zstd, Default::default());
     large.push(1, Some(&[3]), Some(&vec![7; 150 << 20]));
-    entries.push(LogEntry { data: large.build().unwrap().freeze(), ..maker.other(EntryKind::Batch, &[]) });
-    maker.offset += 1;
-    entries.push(keyed(&mut maker, &[(3, None)]));
-    entries.extend((0..30).map(|number| keyed(&mut maker, &[(5, Some(number))])));
+    entries
+        .push(LogEntry { data: large.build().unwrap().freeze(), ..generator.other(EntryKind::Batch, &[]) });
+    generator.offset += 1;
+    entries.push(keyed(&mut generator, &[(3, None)]));
+    entries.extend((0..30).map(|number| keyed(&mut generator, &[(5, Some(number))])));
     rig.append(&entries);
     for _ in 0..3 {
         rig.wall_ms += 2 * DAY_MS;
-        let more = keyed(&mut maker, &[(5, Some(0)), (6, Some(0)), (7, Some(0))]);
+        let more = keyed(&mut generator, &[(5, Some(0)), (6, Some(0)), (7, Some(0))]);
         rig.append(&[more]);
-        rig.append(&(0..9).map(|number| keyed(&mut maker, &[(5, Some(number))])).collect::<Vec<_>>());
+        rig.append(&(0..9).map(|number| keyed(&mut generator, &[(5, Some(number))])).collect::<Vec<_>>());
         assert!(rig.compact());
     }
     let left = rig.read_all(0);
@@ -556,19 +558,19 @@ fn batch_too_large_to_decompress_is_kept() {
 }
 
 /// Returns the next entry for a transactional batch or a transaction marker of producer 1.
-fn transactional(maker: &mut Maker, data: bytes::BytesMut) -> LogEntry {
+fn transactional(generator: &mut EntryGenerator, data: bytes::BytesMut) -> LogEntry {
     let mut data = data;
-    crate::batch::assign(&mut data, KafkaOffset(maker.offset), Term(maker.term).leader_epoch());
-    let entry = LogEntry { data: data.freeze(), ..maker.other(EntryKind::Batch, &[]) };
-    maker.offset += 1;
+    crate::batch::assign(&mut data, KafkaOffset(generator.offset), Term(generator.term).leader_epoch());
+    let entry = LogEntry { data: data.freeze(), ..generator.other(EntryKind::Batch, &[]) };
+    generator.offset += 1;
     entry
 }
 
-fn in_transaction(maker: &mut Maker, key: u8, value: u8) -> LogEntry {
-    let sequence = maker.offset as i32;
+fn in_transaction(generator: &mut EntryGenerator, key: u8, value: u8) -> LogEntry {
+    let sequence = generator.offset as i32;
     let mut builder = BatchBuilder::new().producer(1, 0, sequence).transactional();
     builder.push(1_000, Some(&[key]), Some(&[value; 30]));
-    transactional(maker, builder.build().unwrap())
+    transactional(generator, builder.build().unwrap())
 }
 
 /// An aborted value does not supersede a committed one, and the remaining records need no markers.
@@ -576,15 +578,15 @@ fn in_transaction(maker: &mut Maker, key: u8, value: u8) -> LogEntry {
 fn compaction_removes_aborted_records_and_markers() {
     let mut rig = Rig::new(SimDisk::new(1));
     rig.policy = RollPolicy { segment_bytes: 400, is_compacted: true, ..POLICY };
-    let mut maker = Maker::new();
+    let mut generator = EntryGenerator::new();
     let marker = |commits| crate::records::Marker { commits, coordinator_epoch: 1 };
-    let committed = in_transaction(&mut maker, 1, 10);
-    let commit = transactional(&mut maker, marker(true).batch(1, 0, 1_000));
-    let aborted = in_transaction(&mut maker, 1, 20);
-    let abort = transactional(&mut maker, marker(false).batch(1, 0, 1_000));
+    let committed = in_transaction(&mut generator, 1, 10);
+    let commit = transactional(&mut generator, marker(true).batch(1, 0, 1_000));
+    let aborted = in_transaction(&mut generator, 1, 20);
+    let abort = transactional(&mut generator, marker(false).batch(1, 0, 1_000));
     let mut entries = vec![committed, commit, aborted, abort];
-    let end = maker.offset;
-    entries.extend((0..60).map(|number| keyed(&mut maker, &[(100 + number, Some(1))])));
+    let end = generator.offset;
+    entries.extend((0..60).map(|number| keyed(&mut generator, &[(100 + number, Some(1))])));
     rig.append(&entries);
     rig.sync();
     assert!(rig.log.segment_count() > 1);
@@ -605,7 +607,7 @@ fn compaction_removes_aborted_records_and_markers() {
     };
     assert_eq!(controls(&rig), 2, "the markers are kept, because other replicas may not have them yet");
     assert_eq!(of_key(&rig), [(0, Some(vec![10; 30]))]);
-    rig.append(&(0..60).map(|number| keyed(&mut maker, &[(100 + number, Some(2))])).collect::<Vec<_>>());
+    rig.append(&(0..60).map(|number| keyed(&mut generator, &[(100 + number, Some(2))])).collect::<Vec<_>>());
     assert!(rig.compact());
     assert_eq!(controls(&rig), 0);
     assert_eq!(of_key(&rig), [(0, Some(vec![10; 30]))]);

@@ -76,14 +76,14 @@ fn check_after_crash(entries: &[LogEntry], disk: SimDisk, durable: Durable, what
 
 #[test]
 fn the_log_up_to_the_checkpoint_survives_a_crash_at_every_step() {
-    crash_everywhere(&Maker::new().mixed(90), RaftIndex(30));
+    crash_everywhere(&EntryGenerator::new().mixed(90), RaftIndex(30));
 }
 
 /// The workload has no term change, so only the roll can trigger the sync of the new directory entries.
 #[test]
 fn a_roll_survives_a_crash_at_every_step() {
-    let mut maker = Maker::new();
-    let entries: Vec<_> = (0..50).map(|_| maker.batch(2, 60)).collect();
+    let mut generator = EntryGenerator::new();
+    let entries: Vec<_> = (0..50).map(|_| generator.batch(2, 60)).collect();
     crash_everywhere(&entries, RaftIndex(5));
 }
 
@@ -106,16 +106,16 @@ fn crash_everywhere(entries: &[LogEntry], dropped: RaftIndex) {
         rig.policy.segment_bytes = 1200;
         disk.crash_after(step);
         let durable = live(&mut rig, entries);
-        for survival in survivals {
-            let what = format!("step {step} of {steps}, {survival:?}");
-            check_after_crash(entries, disk.crash(survival), durable, &what);
+        for crash_policy in survivals {
+            let what = format!("step {step} of {steps}, {crash_policy:?}");
+            check_after_crash(entries, disk.crash(crash_policy), durable, &what);
         }
     }
 }
 
 #[test]
 fn opening_may_be_interrupted_anywhere() {
-    let entries = Maker::new().mixed(80);
+    let entries = EntryGenerator::new().mixed(80);
     let disk = Arc::new(SimDisk::new(3));
     let mut rig = Rig::at(disk.clone(), store());
     crate::disk::sync_parent(&*disk, &rig.store.data_dir).unwrap();
@@ -137,9 +137,9 @@ fn opening_may_be_interrupted_anywhere() {
             LIMITS,
         );
         let finished = opened.is_ok() && !left.has_crashed();
-        for survival in [Survival::SyncedOnly, Survival::Random, Survival::All] {
-            let what = format!("opening, step {step}, {survival:?}");
-            check_after_crash(&entries, left.crash(survival), durable, &what);
+        for crash_policy in [Survival::SyncedOnly, Survival::Random, Survival::All] {
+            let what = format!("opening, step {step}, {crash_policy:?}");
+            check_after_crash(&entries, left.crash(crash_policy), durable, &what);
         }
         if finished {
             assert!(step > 10, "opening truncated some files");
@@ -151,7 +151,7 @@ fn opening_may_be_interrupted_anywhere() {
 #[test]
 fn unsynced_data_is_removed_on_open() {
     let mut rig = Rig::small_segments(900);
-    let entries = Maker::new().mixed(50);
+    let entries = EntryGenerator::new().mixed(50);
     rig.append(&entries);
     let opened = rig.try_reopen(None, LogStart::default()).unwrap();
     assert_eq!(opened.log.written().index, RaftIndex(0));

@@ -8,7 +8,7 @@ use crate::partition::names::Part;
 fn filled(disk: &Arc<SimDisk>) -> (Rig, Vec<LogEntry>, FlushPoint) {
     let mut rig = Rig::at(disk.clone(), store());
     rig.policy.segment_bytes = 3000;
-    let entries = Maker::new().mixed(100);
+    let entries = EntryGenerator::new().mixed(100);
     rig.append(&entries);
     let point = rig.sync();
     assert!(rig.log.segment_count() >= 3);

@@ -21,17 +21,17 @@ fn writes_to_a_displaced_file_never_count_as_synced() {
             let (extension, is_evicted, appends) = (["log", "raft"][case & 1], case & 2 > 0, case & 4 > 0);
             let root = tempfile::tempdir().unwrap();
             let mut rig = Rig::at(Arc::new(OsDisk), FileStore { data_dir: root.path().into(), ..store() });
-            let (mut maker, path) =
-                (Maker::new(), log_path(&rig.dir(), KafkaOffset(0)).with_extension(extension));
-            rig.append(&maker.mixed(3));
+            let (mut generator, path) =
+                (EntryGenerator::new(), log_path(&rig.dir(), KafkaOffset(0)).with_extension(extension));
+            rig.append(&generator.mixed(3));
             rig.sync();
             let (synced, older) = (rig.log.synced(), fs::read(&path).unwrap());
-            rig.append(&maker.mixed(3));
+            rig.append(&generator.mixed(3));
             change(&path, &older);
             while is_evicted && !rig.store.cache.is_empty() {
                 rig.store.cache.make_room();
             }
-            let result = rig.try_append(&maker.mixed(3 * usize::from(appends))).and_then(|()| {
+            let result = rig.try_append(&generator.mixed(3 * usize::from(appends))).and_then(|()| {
                 let job = rig.log.sync().unwrap();
                 rig.run(job)
             });

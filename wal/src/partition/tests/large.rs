@@ -9,15 +9,15 @@ use super::*;
 fn open_many(segment_count: usize) -> Duration {
     let (store, _guard) = on_disk();
     let mut rig = Rig::at(Arc::new(crate::disk::OsDisk), store);
-    let mut maker = Maker::new();
-    let entries: Vec<_> = (0..segment_count).map(|_| maker.batch(1, 10)).collect();
+    let mut generator = EntryGenerator::new();
+    let entries: Vec<_> = (0..segment_count).map(|_| generator.batch(1, 10)).collect();
     rig.policy.segment_bytes = 1;
     rig.append(&entries);
     let point = rig.log.written();
     assert_eq!(rig.log.segment_count(), segment_count);
-    let begun = Instant::now();
+    let started_at = Instant::now();
     rig.reopen(point, LogStart::default());
-    let took = begun.elapsed();
+    let took = started_at.elapsed();
     assert_eq!(rig.log.segment_count(), segment_count);
     assert_eq!(rig.read_all(segment_count as i64 - 3), batch_bytes(&entries[segment_count - 3..]));
     took
@@ -35,8 +35,8 @@ fn opening_reads_only_the_tail_of_the_log() {
     let disk = Arc::new(SimDisk::new(1));
     let mut rig = Rig::at(disk.clone(), store());
     rig.policy.segment_bytes = 400_000;
-    let mut maker = Maker::new();
-    let entries: Vec<_> = (0..500).map(|_| maker.batch(1, 2000)).collect();
+    let mut generator = EntryGenerator::new();
+    let entries: Vec<_> = (0..500).map(|_| generator.batch(1, 2000)).collect();
     rig.append(&entries);
     let point = rig.sync();
     assert_eq!(rig.log.segment_count(), 3);
@@ -56,38 +56,38 @@ fn measure() {
     let mut rig = Rig::at(Arc::new(crate::disk::OsDisk), store);
     rig.log = PartitionLog::new(&rig.store, identity(), LogStart::default(), FileLimits::default());
     rig.policy.segment_bytes = 1 << 30;
-    let mut maker = Maker::new();
+    let mut generator = EntryGenerator::new();
     let mut appending = Duration::ZERO;
     while rig.log.bytes() < 4 << 30 {
-        let entries: Vec<_> = (0..512).map(|_| maker.batch(1, 16_000)).collect();
-        let begun = Instant::now();
+        let entries: Vec<_> = (0..512).map(|_| generator.batch(1, 16_000)).collect();
+        let started_at = Instant::now();
         rig.append(&entries);
-        appending += begun.elapsed();
+        appending += started_at.elapsed();
     }
     report("append", rig.log.bytes(), appending);
-    let begun = Instant::now();
+    let started_at = Instant::now();
     let point = rig.sync();
-    report("sync", 0, begun.elapsed());
-    let begun = Instant::now();
+    report("sync", 0, started_at.elapsed());
+    let started_at = Instant::now();
     rig.reopen(point, LogStart::default());
-    report("open", rig.log.bytes(), begun.elapsed());
-    let begun = Instant::now();
+    report("open", rig.log.bytes(), started_at.elapsed());
+    let started_at = Instant::now();
     let (mut next, mut bytes) = (0, 0);
     while let Some(read) = rig.try_read(next, READ_BYTES_MAX, true) {
         let read = read.unwrap();
         bytes += read.data.len() as u64;
         next = read.next_offset.0;
     }
-    report("read", bytes, begun.elapsed());
+    report("read", bytes, started_at.elapsed());
     report("open 10,000 segments", 0, open_many(10_000));
 
     let mut many = Duration::ZERO;
     rig.policy.segment_bytes = 1 << 30;
     for _ in 0..20_000 {
-        let entry = maker.batch(1, 4000);
-        let begun = Instant::now();
+        let entry = generator.batch(1, 4000);
+        let started_at = Instant::now();
         rig.append(&[entry]);
-        many += begun.elapsed();
+        many += started_at.elapsed();
     }
     report("20,000 appends of 4 KB", 80_000_000, many);
 }

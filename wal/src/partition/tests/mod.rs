@@ -49,14 +49,14 @@ fn batch(base: i64, term: u64, count: i64, timestamp: i64, value_bytes: usize) -
 }
 
 /// Generates consecutive entries.
-struct Maker {
+struct EntryGenerator {
     index: u64,
     offset: i64,
     term: u64,
     clock_ms: i64,
 }
 
-impl Maker {
+impl EntryGenerator {
     fn new() -> Self {
         Self { index: 0, offset: 0, term: 1, clock_ms: 1000 }
     }
@@ -98,10 +98,10 @@ impl Maker {
 
     /// Returns `count` entries: batches of three records, with an occasional election.
     fn mixed(&mut self, count: usize) -> Vec<LogEntry> {
-        let entry = |maker: &mut Self, number: usize| match number % 7 {
-            0 => maker.election(),
-            5 => maker.other(EntryKind::ConfChange, b"peers"),
-            _ => maker.batch(3, 20 + number % 50),
+        let entry = |generator: &mut Self, number: usize| match number % 7 {
+            0 => generator.election(),
+            5 => generator.other(EntryKind::ConfChange, b"peers"),
+            _ => generator.batch(3, 20 + number % 50),
         };
         (0..count).map(|number| entry(self, number)).collect()
     }
@@ -259,7 +259,7 @@ fn batch_bytes(entries: &[LogEntry]) -> Vec<u8> {
 
 #[test]
 fn a_term_is_the_leader_epoch_in_the_batch() {
-    let entry = Maker { index: 0, offset: 5, term: 8, clock_ms: 0 }.batch(2, 1);
+    let entry = EntryGenerator { index: 0, offset: 5, term: 8, clock_ms: 0 }.batch(2, 1);
     let info = crate::batch::peek(&entry.data).unwrap();
     assert_eq!((info.leader_epoch, info.base_offset), (LeaderEpoch(8), KafkaOffset(5)));
 }

@@ -34,7 +34,7 @@ fn action() -> impl Strategy<Value = Action> {
 
 struct Model {
     rig: Rig,
-    maker: Maker,
+    generator: EntryGenerator,
     /// All entries ever created. Those above `written` are considered to be in the tail.
     entries: Vec<LogEntry>,
     log_start: i64,
@@ -45,19 +45,19 @@ impl Model {
     fn step(&mut self, action: &Action) {
         match action {
             Action::Batch { count, value_bytes, clock_step } => {
-                self.maker.clock_ms += clock_step;
-                let entry = self.maker.batch(*count, *value_bytes);
+                self.generator.clock_ms += clock_step;
+                let entry = self.generator.batch(*count, *value_bytes);
                 self.entries.push(entry);
             }
-            Action::Election => self.entries.push(self.maker.election()),
+            Action::Election => self.entries.push(self.generator.election()),
             Action::Other(bytes) => {
-                let entry = self.maker.other(EntryKind::ConfChangeV2, &vec![7; *bytes]);
+                let entry = self.generator.other(EntryKind::ConfChangeV2, &vec![7; *bytes]);
                 self.entries.push(entry);
             }
             Action::LogStart(offset) => {
-                let offset = (*offset).min(self.maker.offset).max(self.log_start);
+                let offset = (*offset).min(self.generator.offset).max(self.log_start);
                 self.log_start = offset;
-                let entry = self.maker.log_start(offset);
+                let entry = self.generator.log_start(offset);
                 self.entries.push(entry);
             }
             Action::Flush => self.flush(),
@@ -129,7 +129,7 @@ proptest! {
         let rig = Rig::small_segments(segment_bytes);
         let mut model = Model {
             rig,
-            maker: Maker::new(),
+            generator: EntryGenerator::new(),
             entries: Vec::new(),
             log_start: 0,
             durable_start: LogStart::default(),

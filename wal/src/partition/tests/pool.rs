@@ -16,8 +16,8 @@ const VALUE_BYTES: usize = 1_500;
 const STALE_TERM: u64 = 1;
 
 fn batches(term: u64, count: usize) -> Vec<LogEntry> {
-    let mut maker = Maker { term, ..Maker::new() };
-    (0..count).map(|_| maker.batch(1, VALUE_BYTES)).collect()
+    let mut generator = EntryGenerator { term, ..EntryGenerator::new() };
+    (0..count).map(|_| generator.batch(1, VALUE_BYTES)).collect()
 }
 
 impl Rig {
@@ -79,18 +79,18 @@ fn any_crash_shows_stale_batch() -> bool {
             }
             is_done
         });
-        for survival in [Survival::All, Survival::SyncedOnly].into_iter().chain([Survival::Random; 6]) {
-            let after = disk.crash(survival);
-            let mut look = |disk: &SimDisk| {
+        for crash_policy in [Survival::All, Survival::SyncedOnly].into_iter().chain([Survival::Random; 6]) {
+            let after = disk.crash(crash_policy);
+            let mut read = |disk: &SimDisk| {
                 shows |= shows_stale_batch(&disk.contents(&rig.first_log()).unwrap_or_default());
             };
-            look(&after);
+            read(&after);
             let mut again = Rig::at(Arc::new(after.clone()), store());
             again.log = again.try_reopen(checkpoint, LogStart::default()).unwrap().log;
             again.append(&entries[again.log.written().index.0 as usize..][..1]);
-            look(&after.crash(Survival::Random));
+            read(&after.crash(Survival::Random));
             again.append(&entries[again.log.written().index.0 as usize..]);
-            assert_eq!(again.read_all(0), batch_bytes(&entries), "step {step}, {survival:?}");
+            assert_eq!(again.read_all(0), batch_bytes(&entries), "step {step}, {crash_policy:?}");
         }
         if is_done {
             break;
@@ -143,14 +143,14 @@ fn startup_keeps_only_directly_written_blocks_beyond_the_checkpoint() {
     let mut rig = with_pooled_file(&disk);
     rig.append(&batches(2, 3));
     let point = rig.sync();
-    let place = Place { segment_base: KafkaOffset(0), position: 20_000, len: 15_000 };
-    let middle = place.middle().start as usize..place.middle().end as usize;
+    let location = Place { segment_base: KafkaOffset(0), position: 20_000, len: 15_000 };
+    let middle = location.middle().start as usize..location.middle().end as usize;
     let mut expected = disk.contents(&rig.first_log()).unwrap();
-    expected.truncate(place.end() as usize);
+    expected.truncate(location.end() as usize);
     expected[point.position as usize..middle.start].fill(0);
     expected[middle.end..].fill(0);
-    let placed = PlacedBehind::new(vec![Placed { index: RaftIndex(9), place }], 0);
-    PartitionLog::open(&disk, &store(), identity(), Some(point), placed, LogStart::default(), LIMITS)
+    let direct = PlacedBehind::new(vec![Placed { index: RaftIndex(9), place: location }], 0);
+    PartitionLog::open(&disk, &store(), identity(), Some(point), direct, LogStart::default(), LIMITS)
         .unwrap();
     assert_eq!(disk.crash(Survival::SyncedOnly).contents(&rig.first_log()), Some(expected));
 }

@@ -5,7 +5,7 @@ use super::*;
 #[test]
 fn reads_cross_segments_and_begin_at_the_batch_that_holds_the_offset() {
     let mut rig = Rig::small_segments(1500);
-    let entries = Maker::new().mixed(120);
+    let entries = EntryGenerator::new().mixed(120);
     rig.append(&entries);
     assert!(rig.log.segment_count() > 4);
     let all = batch_bytes(&entries);
@@ -26,8 +26,8 @@ fn reads_cross_segments_and_begin_at_the_batch_that_holds_the_offset() {
 #[test]
 fn a_read_stops_at_a_batch_boundary_below_its_bounds() {
     let mut rig = Rig::new(SimDisk::new(1));
-    let mut maker = Maker::new();
-    let entries: Vec<_> = (0..4).map(|_| maker.batch(3, 10)).collect();
+    let mut generator = EntryGenerator::new();
+    let entries: Vec<_> = (0..4).map(|_| generator.batch(3, 10)).collect();
     rig.append(&entries);
     let read = |up_to, bytes| {
         let job = rig.log.read(KafkaOffset(0), KafkaOffset(up_to), bytes, true).unwrap();
@@ -46,7 +46,7 @@ fn a_read_stops_at_a_batch_boundary_below_its_bounds() {
 #[test]
 fn entries_are_read_in_raft_order() {
     let mut rig = Rig::small_segments(1500);
-    let entries = Maker::new().mixed(150);
+    let entries = EntryGenerator::new().mixed(150);
     rig.append(&entries);
     for from in 1..=150 {
         assert_eq!(rig.entries(from), entries[from as usize - 1..]);
@@ -59,23 +59,23 @@ fn entries_are_read_in_raft_order() {
     let others: Vec<_> = entries.iter().filter(|entry| entry.kind != EntryKind::Batch).collect();
     assert_eq!(rig.log.other_entries(RaftIndex(1)).collect::<Vec<_>>(), others);
     let terms: Vec<_> = rig.log.term_runs().iter().map(|run| run.term.0).collect();
-    assert_eq!(terms, (2..=maker_term(&entries)).collect::<Vec<_>>());
+    assert_eq!(terms, (2..=generator_term(&entries)).collect::<Vec<_>>());
 }
 
-fn maker_term(entries: &[LogEntry]) -> u64 {
+fn generator_term(entries: &[LogEntry]) -> u64 {
     entries.last().unwrap().term.0
 }
 
 #[test]
 fn timestamp_search_matches_a_linear_scan() {
     let mut rig = Rig::small_segments(1500);
-    let mut maker = Maker::new();
-    let mut entries = maker.mixed(40);
+    let mut generator = EntryGenerator::new();
+    let mut entries = generator.mixed(40);
     // Time goes back and forth.
-    maker.clock_ms -= 3000;
-    entries.extend(maker.mixed(30));
-    maker.clock_ms += 9000;
-    entries.extend(maker.mixed(30));
+    generator.clock_ms -= 3000;
+    entries.extend(generator.mixed(30));
+    generator.clock_ms += 9000;
+    entries.extend(generator.mixed(30));
     rig.append(&entries);
     let mut records = Vec::new();
     for entry in entries.iter().filter(|entry| entry.kind == EntryKind::Batch) {
@@ -105,12 +105,12 @@ fn timestamp_search_matches_a_linear_scan() {
 #[test]
 fn read_job_sees_the_data_written_when_it_was_created() {
     let mut rig = Rig::new(SimDisk::new(1));
-    let mut maker = Maker::new();
-    let first = maker.batch(3, 10);
+    let mut generator = EntryGenerator::new();
+    let first = generator.batch(3, 10);
     rig.append(std::slice::from_ref(&first));
     let job = rig.log.read(KafkaOffset(0), NO_LIMIT, 1 << 20, true).unwrap();
     let held = rig.try_read(0, 1 << 20, true).unwrap().unwrap();
-    rig.append(&[maker.batch(3, 10)]);
+    rig.append(&[generator.batch(3, 10)]);
     match job.run(&*rig.disk) {
         FileDone::Read(Ok(read)) => assert_eq!(read.data, first.data),
         other => panic!("{other:?}"),
@@ -123,7 +123,7 @@ fn bytes_outlive_the_segment_that_they_come_from() {
     let (store, _guard) = on_disk();
     let mut rig = Rig::at(Arc::new(crate::disk::OsDisk), store);
     rig.policy.segment_bytes = 500;
-    let entries = Maker::new().mixed(60);
+    let entries = EntryGenerator::new().mixed(60);
     rig.append(&entries);
     let read = rig.try_read(0, 400, true).unwrap().unwrap();
     let late = rig.log.read(KafkaOffset(0), NO_LIMIT, 100, true).unwrap();
@@ -144,9 +144,9 @@ fn bytes_outlive_the_segment_that_they_come_from() {
 fn large_reads(mut rig: Rig) -> Rig {
     rig.policy.segment_bytes = 6 << 20;
     rig.log.set_past_cache(true);
-    let mut maker = Maker::new();
+    let mut generator = EntryGenerator::new();
     let entries: Vec<_> = (0..200_usize)
-        .map(|number| maker.batch(2, if number % 67 == 40 { 700_000 } else { number * 7_919 % 45_000 }))
+        .map(|number| generator.batch(2, if number % 67 == 40 { 700_000 } else { number * 7_919 % 45_000 }))
         .collect();
     rig.append(&entries);
     assert!(rig.log.segment_count() > 1);
@@ -202,9 +202,9 @@ fn large_uncached_reads_bypass_the_page_cache_twice() {
 #[test]
 fn a_batch_that_the_read_ahead_cuts_off_still_bypasses_the_page_cache() {
     for batch_bytes in [300_000, 420_000, 560_000, 720_000, 900_000] {
-        let (mut rig, mut maker) = (Rig::new(SimDisk::new(1)), Maker::new());
+        let (mut rig, mut generator) = (Rig::new(SimDisk::new(1)), EntryGenerator::new());
         rig.policy.segment_bytes = 64 << 20;
-        rig.append(&(0..8).map(|_| maker.batch(1, batch_bytes)).collect::<Vec<_>>());
+        rig.append(&(0..8).map(|_| generator.batch(1, batch_bytes)).collect::<Vec<_>>());
         let segment = &rig.log.segments[0];
         let map = rig.store.cache.map(&*rig.disk, &segment.files, segment.shape.log_bytes, true).unwrap();
         let mapped = map.hold(0..segment.shape.log_bytes as usize).as_ref().as_ptr_range();
@@ -229,7 +229,7 @@ fn the_cache_stays_bounded() {
     store.cache = Arc::new(FileCache::new(5));
     let mut rig = Rig::at(Arc::new(crate::disk::OsDisk), store);
     rig.policy.segment_bytes = 500;
-    let entries = Maker::new().mixed(100);
+    let entries = EntryGenerator::new().mixed(100);
     rig.append(&entries);
     rig.sync();
     assert_eq!(rig.read_all(0), batch_bytes(&entries));
@@ -259,8 +259,8 @@ fn more_partitions_than_descriptors_are_written_and_read() {
             rig
         })
         .collect();
-    let mut maker = Maker::new();
-    let rounds: Vec<LogEntry> = (0..3).map(|_| maker.batch(1, 300_000)).collect();
+    let mut generator = EntryGenerator::new();
+    let rounds: Vec<LogEntry> = (0..3).map(|_| generator.batch(1, 300_000)).collect();
     for entry in &rounds {
         for rig in &mut rigs {
             rig.append(std::slice::from_ref(entry));
@@ -299,10 +299,10 @@ fn a_backlog_that_was_read_does_not_stay_in_memory() {
     let (store, _guard) = on_disk();
     let mut rig = Rig::at(Arc::new(crate::disk::OsDisk), store);
     rig.policy.segment_bytes = 1 << 30;
-    let mut maker = Maker::new();
+    let mut generator = EntryGenerator::new();
     let size_kib = 128 << 10;
     while rig.log.bytes() < size_kib << 10 {
-        rig.append(&[maker.batch(1, 1_000_000)]);
+        rig.append(&[generator.batch(1, 1_000_000)]);
     }
     let log = rig.log.segments[0].files.path(names::Part::Log);
     let bound_kib = (mapped::IDLE_WINDOWS_MAX + 3) << 10;

@@ -5,14 +5,14 @@ use super::*;
 const WEEK_MS: i64 = 604_800_000;
 
 /// Creates ten batches, two per segment, with timestamps 100 ms apart starting at 1,100.
-fn ten_batches() -> (Rig, Maker, u64) {
-    let mut maker = Maker::new();
-    let entries: Vec<_> = (0..10).map(|_| maker.batch(1, 100)).collect();
+fn ten_batches() -> (Rig, EntryGenerator, u64) {
+    let mut generator = EntryGenerator::new();
+    let entries: Vec<_> = (0..10).map(|_| generator.batch(1, 100)).collect();
     let bytes = entries[0].data.len() as u64;
     let mut rig = Rig::small_segments(2 * bytes);
     rig.append(&entries);
     assert_eq!(rig.log.segment_count(), 5);
-    (rig, maker, bytes)
+    (rig, generator, bytes)
 }
 
 #[test]
@@ -54,7 +54,7 @@ fn segments_are_deleted_while_the_rest_reaches_retention_bytes() {
 #[test]
 fn batches_without_timestamps_age_from_when_they_were_appended() {
     let mut rig = Rig::new(SimDisk::new(1));
-    let mut entry = Maker::new().batch(1, 1);
+    let mut entry = EntryGenerator::new().batch(1, 1);
     entry.data = {
         let mut builder = crate::records::BatchBuilder::new().leader_epoch(LeaderEpoch(1));
         builder.push(-1, None, Some(b"x"));
@@ -70,9 +70,9 @@ fn batches_without_timestamps_age_from_when_they_were_appended() {
 
 #[test]
 fn an_expired_partition_keeps_its_end_offset_and_term() {
-    let (mut rig, mut maker, _) = ten_batches();
+    let (mut rig, mut generator, _) = ten_batches();
     let candidate = rig.log.retention_candidate(-1, 1000, WEEK_MS, KafkaOffset(10)).unwrap();
-    rig.append(&[maker.log_start(candidate.0)]);
+    rig.append(&[generator.log_start(candidate.0)]);
     let start = rig.log.drop_point(candidate).unwrap();
     assert_eq!((start.index, start.term, start.offset), (RaftIndex(10), Term(1), KafkaOffset(10)));
     let job = rig.drop_below(candidate, 0, 60_000).unwrap();
@@ -88,7 +88,7 @@ fn an_expired_partition_keeps_its_end_offset_and_term() {
     let point = rig.sync();
     rig.reopen(point, start);
     assert_eq!((rig.log.written(), rig.log.start()), (written, start));
-    let entry = maker.batch(2, 10);
+    let entry = generator.batch(2, 10);
     rig.append(std::slice::from_ref(&entry));
     assert_eq!(rig.read_all(10), entry.data);
 }
@@ -129,7 +129,7 @@ fn dropped_files_are_unlinked_after_the_delay() {
 
 #[test]
 fn reset_restarts_the_log_at_the_snapshot() {
-    let (mut rig, mut maker, _) = ten_batches();
+    let (mut rig, mut generator, _) = ten_batches();
     rig.sync();
     let start = LogStart {
         index: RaftIndex(500),
@@ -141,8 +141,8 @@ fn reset_restarts_the_log_at_the_snapshot() {
     rig.run(job).unwrap();
     assert_eq!((rig.log.written().index, rig.log.written().next_offset), (RaftIndex(500), KafkaOffset(1000)));
     assert_eq!(rig.log.synced(), rig.log.written());
-    (maker.index, maker.offset, maker.term) = (500, 1000, 9);
-    let entries = maker.mixed(20);
+    (generator.index, generator.offset, generator.term) = (500, 1000, 9);
+    let entries = generator.mixed(20);
     rig.append(&entries);
     assert_eq!(rig.entries(501), entries);
     let point = rig.sync();
@@ -155,12 +155,12 @@ fn reset_restarts_the_log_at_the_snapshot() {
 /// log start offset.
 #[test]
 fn only_segments_below_the_durable_log_start_are_dropped() {
-    let (mut rig, mut maker, _) = ten_batches();
+    let (mut rig, mut generator, _) = ten_batches();
     let end = rig.log.written().next_offset;
     let durable = rig.log.drop_point(end).unwrap();
     let segments = rig.log.segment_count();
 
-    let more: Vec<LogEntry> = (0..4).map(|_| maker.batch(1, 40)).collect();
+    let more: Vec<LogEntry> = (0..4).map(|_| generator.batch(1, 40)).collect();
     rig.append(&more);
     assert!(rig.log.segment_count() > segments, "the segment that was active is sealed now");
     assert!(rig.log.drop_point(end).unwrap().index > durable.index);

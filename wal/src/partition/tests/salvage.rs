@@ -10,7 +10,7 @@ fn filled() -> (Arc<SimDisk>, PathBuf, Vec<LogEntry>, FlushPoint) {
     let disk = Arc::new(SimDisk::new(1));
     let mut rig = Rig::at(disk.clone(), store());
     rig.policy.segment_bytes = 3000;
-    let entries = Maker::new().mixed(120);
+    let entries = EntryGenerator::new().mixed(120);
     rig.append(&entries);
     let point = rig.sync();
     assert!(rig.log.segment_count() >= 4);
@@ -68,18 +68,18 @@ fn any_flipped_bit_leaves_a_run_of_the_original_entries() {
     for path in ["log", "raft"].iter().flat_map(|extension| paths(&disk, &dir, extension)) {
         let len = disk.contents(&path).unwrap().len() as u64;
         for position in (0..len).step_by(61) {
-            let damaged = disk.crash(Survival::All);
-            damaged.flip_bit(&path, position, 2);
-            let salvaged = salvage(&damaged, SalvageTo::Checkpoint(point));
-            let place = format!("{} at {position}: {salvaged:?}", path.display());
+            let corrupt = disk.crash(Survival::All);
+            corrupt.flip_bit(&path, position, 2);
+            let salvaged = salvage(&corrupt, SalvageTo::Checkpoint(point));
+            let location = format!("{} at {position}: {salvaged:?}", path.display());
             if salvaged.end == Some(point) && salvaged.start == LogStart::default() {
-                assert!(salvaged.damage.is_none(), "{place}");
+                assert!(salvaged.damage.is_none(), "{location}");
                 continue;
             }
-            assert!(salvaged.damage.is_some(), "{place}");
-            let kept = opened(damaged, &salvaged);
+            assert!(salvaged.damage.is_some(), "{location}");
+            let kept = opened(corrupt, &salvaged);
             let from = salvaged.start.index.0 as usize;
-            assert_eq!(kept, entries[from..from + kept.len()], "{place}");
+            assert_eq!(kept, entries[from..from + kept.len()], "{location}");
             shorter += 1;
         }
     }
@@ -158,10 +158,15 @@ fn batch_with_a_corrupt_base_offset_is_never_returned() {
 fn valid_batches_of_later_offsets_in_place_of_a_segment_are_never_returned() {
     for is_active in [true, false] {
         let disk = Arc::new(SimDisk::new(1));
-        let (mut rig, mut maker) = (Rig::at(disk.clone(), store()), Maker::new());
-        let mut entries = vec![maker.election(), maker.batch(1, 500), maker.batch(1, 500), maker.election()];
+        let (mut rig, mut generator) = (Rig::at(disk.clone(), store()), EntryGenerator::new());
+        let mut entries = vec![
+            generator.election(),
+            generator.batch(1, 500),
+            generator.batch(1, 500),
+            generator.election(),
+        ];
         rig.policy.segment_bytes = batch_bytes(&entries).len() as u64;
-        entries.extend((!is_active).then(|| maker.batch(1, 500)));
+        entries.extend((!is_active).then(|| generator.batch(1, 500)));
         rig.append(&entries);
         let point = rig.sync();
         let later = [1, 2].map(|base| batch(base, 1, 1, 0, 500)).concat();

@@ -11,7 +11,7 @@ use crate::records::Detail;
 fn log_files_hold_the_batches_and_nothing_else() {
     let disk = Arc::new(SimDisk::new(1));
     let mut rig = Rig::at(disk.clone(), store());
-    let entries = Maker::new().mixed(40);
+    let entries = EntryGenerator::new().mixed(40);
     rig.append(&entries);
     let path = rig.dir().join("00000000000000000000.log");
     assert_eq!(disk.contents(&path).unwrap(), batch_bytes(&entries));
@@ -38,16 +38,16 @@ fn partition_without_entries_has_no_files() {
 
 #[test]
 fn segments_roll_by_size() {
-    let mut maker = Maker::new();
-    let first = maker.batch(1, 100);
+    let mut generator = EntryGenerator::new();
+    let first = generator.batch(1, 100);
     let size = first.data.len() as u64;
     let mut rig = Rig::small_segments(3 * size);
     rig.append(&[first]);
-    rig.append(&(0..6).map(|_| maker.batch(1, 100)).collect::<Vec<_>>());
+    rig.append(&(0..6).map(|_| generator.batch(1, 100)).collect::<Vec<_>>());
     assert_eq!(rig.log.segment_count(), 3);
     assert_eq!(rig.log.segments_to_drop(KafkaOffset(6)), [KafkaOffset(0), KafkaOffset(3)]);
     // A batch larger than the segment size gets a segment of its own.
-    rig.append(&[maker.batch(1, 5000), maker.batch(1, 1)]);
+    rig.append(&[generator.batch(1, 5000), generator.batch(1, 1)]);
     assert_eq!(rig.log.segment_count(), 5);
 }
 
@@ -56,19 +56,19 @@ fn segments_roll_by_the_time_of_their_first_batch() {
     let mut rig = Rig::new(SimDisk::new(1));
     rig.policy.segment_ms = 1000;
     rig.policy.jitter_ms = 100;
-    let mut maker = Maker::new();
-    maker.clock_ms = 50_000;
+    let mut generator = EntryGenerator::new();
+    generator.clock_ms = 50_000;
     // Timestamps 50,100 … 51,000: the last is 900 ms after the first.
-    rig.append(&(0..10).map(|_| maker.batch(1, 1)).collect::<Vec<_>>());
+    rig.append(&(0..10).map(|_| generator.batch(1, 1)).collect::<Vec<_>>());
     assert_eq!(rig.log.segment_count(), 1);
     rig.wall_ms += 1_000_000;
-    rig.append(&[maker.other(EntryKind::Empty, &[])]);
+    rig.append(&[generator.other(EntryKind::Empty, &[])]);
     assert_eq!(
         rig.log.segment_count(),
         1,
         "wall-clock time is ignored, and only a batch triggers a time-based roll"
     );
-    rig.append(&[maker.batch(1, 1)]);
+    rig.append(&[generator.batch(1, 1)]);
     assert_eq!(rig.log.segment_count(), 2);
 }
 
@@ -77,18 +77,18 @@ fn segments_roll_when_kafkas_index_would_be_full() {
     let mut rig = Rig::new(SimDisk::new(1));
     let limits = FileLimits { index_interval_bytes: 0, index_bytes_max: 60 };
     rig.log = PartitionLog::new(&rig.store, identity(), LogStart::default(), limits);
-    let mut maker = Maker::new();
-    rig.append(&(0..20).map(|_| maker.batch(1, 1)).collect::<Vec<_>>());
+    let mut generator = EntryGenerator::new();
+    rig.append(&(0..20).map(|_| generator.batch(1, 1)).collect::<Vec<_>>());
     assert_eq!(rig.log.segment_count(), 4);
 }
 
 #[test]
 fn a_log_start_at_the_end_opens_the_next_segment() {
     let mut rig = Rig::new(SimDisk::new(1));
-    let mut maker = Maker::new();
-    rig.append(&[maker.batch(4, 10), maker.log_start(2)]);
+    let mut generator = EntryGenerator::new();
+    rig.append(&[generator.batch(4, 10), generator.log_start(2)]);
     assert_eq!(rig.log.segment_count(), 1, "the segment still holds offsets 2 and 3");
-    rig.append(&[maker.log_start(4), maker.log_start(4)]);
+    rig.append(&[generator.log_start(4), generator.log_start(4)]);
     assert_eq!(rig.log.segment_count(), 2);
     assert_eq!(rig.log.segments_to_drop(KafkaOffset(4)), [KafkaOffset(0)]);
 }
@@ -98,24 +98,24 @@ fn full_disk_changes_nothing_and_appends_resume_when_space_returns() {
     let disk = Arc::new(SimDisk::new(4));
     let mut rig = Rig::at(disk.clone(), store());
     rig.policy.segment_bytes = 3000;
-    let mut maker = Maker::new();
-    let first = maker.mixed(30);
+    let mut generator = EntryGenerator::new();
+    let first = generator.mixed(30);
     rig.append(&first);
     let before = rig.sync();
-    let more = maker.mixed(60);
+    let more = generator.mixed(60);
     let used: u64 = disk_bytes(&disk, &rig);
-    let mut refused = 0;
-    for room in (0..20_000).step_by(700) {
-        disk.set_faults(SimFaults { capacity: Some(used + room), ..SimFaults::default() });
+    let mut rejected = 0;
+    for free_bytes in (0..20_000).step_by(700) {
+        disk.set_faults(SimFaults { capacity: Some(used + free_bytes), ..SimFaults::default() });
         match rig.try_append(&more) {
-            Err(FilesError::NoSpace { .. }) => refused += 1,
+            Err(FilesError::NoSpace { .. }) => rejected += 1,
             Err(error) => panic!("{error}"),
             Ok(()) => break,
         }
         assert_eq!(rig.log.written(), before);
         assert_eq!(rig.read_all(0), batch_bytes(&first));
     }
-    assert!(refused > 3);
+    assert!(rejected > 3);
     disk.set_faults(SimFaults::default());
     if rig.log.written() == before {
         rig.append(&more);
@@ -134,20 +134,20 @@ fn without_file_descriptors_writing_waits_and_reading_is_refused() {
     let mut rig = Rig::at(disk.clone(), store);
     rig.policy.segment_bytes = 1000;
     disk.set_faults(SimFaults { no_descriptor: 0.4, ..SimFaults::default() });
-    let entries = Maker::new().mixed(200);
-    let mut refused = 0;
+    let entries = EntryGenerator::new().mixed(200);
+    let mut rejected = 0;
     for some in entries.chunks(20) {
         rig.append(some);
         rig.sync();
         match rig.try_read(0, READ_BYTES_MAX, true) {
             Some(Err(FilesError::Read { source, .. })) => {
                 assert!(crate::disk::lacks_descriptor(&source));
-                refused += 1;
+                rejected += 1;
             }
             other => assert!(matches!(other, Some(Ok(_)))),
         }
     }
-    assert!(refused > 0 && disk.counts().no_descriptors > 100);
+    assert!(rejected > 0 && disk.counts().no_descriptors > 100);
     disk.set_faults(SimFaults::default());
     let point = rig.sync();
     rig.reopen(point, LogStart::default());
@@ -163,11 +163,11 @@ fn without_file_descriptors_writing_waits_and_reading_is_refused() {
 fn roll_that_fails_on_a_full_disk_leaves_no_files() {
     let disk = Arc::new(SimDisk::new(4));
     let mut rig = Rig::at(disk.clone(), store());
-    let mut maker = Maker::new();
-    let first = maker.mixed(10);
+    let mut generator = EntryGenerator::new();
+    let first = generator.mixed(10);
     rig.append(&first);
     let listed = disk.list_dir(&rig.dir()).unwrap();
-    let more = maker.mixed(20);
+    let more = generator.mixed(20);
     rig.policy.segment_bytes = 600;
     let used = disk_bytes(&disk, &rig);
     disk.set_faults(SimFaults { capacity: Some(used + 1500), ..SimFaults::default() });
@@ -177,7 +177,7 @@ fn roll_that_fails_on_a_full_disk_leaves_no_files() {
     disk.set_faults(SimFaults::default());
     rig.policy.segment_bytes = 5000;
     rig.append(&more);
-    rig.append(&maker.mixed(200));
+    rig.append(&generator.mixed(200));
     let point = rig.sync();
     assert!(rig.log.segment_count() > 1);
     rig.reopen(point, LogStart::default());
@@ -190,12 +190,12 @@ fn roll_that_fails_on_a_full_disk_leaves_no_files() {
 fn failed_append_keeps_an_existing_snapshot() {
     let disk = Arc::new(SimDisk::new(4));
     let mut rig = Rig::at(disk.clone(), store());
-    let mut maker = Maker::new();
+    let mut generator = EntryGenerator::new();
     let state = ProducerSnapshot { offset: KafkaOffset(10_000), bytes: bytes::Bytes::from_static(b"state") };
     let mut later = |_| Some(state.clone());
     rig.policy.segment_bytes = 600;
     let (wall_ms, policy) = (rig.wall_ms, rig.policy);
-    let entries = maker.mixed(20);
+    let entries = generator.mixed(20);
     let job = rig.log.append(&entries, policy, wall_ms, &mut later).expect("entries to append");
     rig.run(job).unwrap();
     assert_eq!(rig.log.written().index, entries.last().expect("some").index);
@@ -203,7 +203,7 @@ fn failed_append_keeps_an_existing_snapshot() {
     assert_eq!(disk.contents(&path).as_deref(), Some(&b"state"[..]));
     let used = disk_bytes(&disk, &rig);
     disk.set_faults(SimFaults { capacity: Some(used + 1500), ..SimFaults::default() });
-    let more = maker.mixed(20);
+    let more = generator.mixed(20);
     let job = rig.log.append(&more, policy, wall_ms, &mut later).expect("entries to append");
     assert!(matches!(rig.run(job), Err(FilesError::NoSpace { .. })));
     disk.set_faults(SimFaults::default());
@@ -220,30 +220,30 @@ fn disk_bytes(disk: &SimDisk, rig: &Rig) -> u64 {
 fn any_other_error_is_fatal() {
     let disk = Arc::new(SimDisk::new(4));
     let mut rig = Rig::at(disk.clone(), store());
-    let mut maker = Maker::new();
-    rig.append(&maker.mixed(9));
+    let mut generator = EntryGenerator::new();
+    rig.append(&generator.mixed(9));
     disk.set_faults(SimFaults { sync_error: 1.0, ..SimFaults::default() });
     let job = rig.log.sync().unwrap();
     assert!(matches!(rig.run(job), Err(FilesError::Fatal { .. })));
     disk.set_faults(SimFaults { write_error: 1.0, ..SimFaults::default() });
-    assert!(matches!(rig.try_append(&maker.mixed(9)), Err(FilesError::Fatal { .. })));
+    assert!(matches!(rig.try_append(&generator.mixed(9)), Err(FilesError::Fatal { .. })));
 }
 
 #[test]
 #[should_panic(expected = "entries follow one another")]
 fn a_gap_is_refused() {
     let mut rig = Rig::new(SimDisk::new(1));
-    let mut maker = Maker::new();
-    maker.batch(1, 1);
-    rig.append(&[maker.batch(1, 1)]);
+    let mut generator = EntryGenerator::new();
+    generator.batch(1, 1);
+    rig.append(&[generator.batch(1, 1)]);
 }
 
 #[test]
 fn append_job_is_bounded_and_reports_its_progress() {
     let mut rig = Rig::new(SimDisk::new(1));
     rig.policy.segment_bytes = 1 << 30;
-    let mut maker = Maker::new();
-    let entries: Vec<_> = (0..5).map(|_| maker.batch(1, 3 << 20)).collect();
+    let mut generator = EntryGenerator::new();
+    let entries: Vec<_> = (0..5).map(|_| generator.batch(1, 3 << 20)).collect();
     let job = rig.log.append(&entries, rig.policy, 0, &mut snapshot).unwrap();
     rig.run(job).unwrap();
     assert_eq!(rig.log.written().index, RaftIndex(2));
@@ -257,8 +257,8 @@ fn append_job_is_bounded_and_reports_its_progress() {
 #[test]
 fn deletion_renames_at_once_and_the_sweep_finishes_it() {
     let mut rig = Rig::new(SimDisk::new(1));
-    let mut maker = Maker::new();
-    rig.append(&maker.mixed(20));
+    let mut generator = EntryGenerator::new();
+    rig.append(&generator.mixed(20));
     rig.sync();
     let log = std::mem::replace(
         &mut rig.log,
@@ -269,12 +269,12 @@ fn deletion_renames_at_once_and_the_sweep_finishes_it() {
     assert!(moved.ends_with("orders-3.CQkJCQkJCQkJCQkJCQkJCQ-delete"));
 
     // Create a new partition with the same name, and a partition that is not in the cluster metadata.
-    let mut maker = Maker::new();
-    rig.append(&maker.mixed(20));
+    let mut generator = EntryGenerator::new();
+    rig.append(&generator.mixed(20));
     let point = rig.sync();
-    let stranger = PartitionIdentity { topic: "gone".into(), ..identity() };
-    let mut other = PartitionLog::new(&rig.store, stranger, LogStart::default(), LIMITS);
-    let job = other.append(&Maker::new().mixed(3), POLICY, 0, &mut snapshot).unwrap();
+    let unauthenticated = PartitionIdentity { topic: "gone".into(), ..identity() };
+    let mut other = PartitionLog::new(&rig.store, unauthenticated, LogStart::default(), LIMITS);
+    let job = other.append(&EntryGenerator::new().mixed(3), POLICY, 0, &mut snapshot).unwrap();
     other.finished(job.run(&*rig.disk)).unwrap();
 
     let known = BTreeSet::from([identity()]);
@@ -303,8 +303,8 @@ fn deletion_renames_at_once_and_the_sweep_finishes_it() {
 #[test]
 fn dump_lists_the_batches() {
     let mut rig = Rig::new(SimDisk::new(1));
-    let mut maker = Maker::new();
-    rig.append(&[maker.batch(3, 10), maker.batch(2, 10)]);
+    let mut generator = EntryGenerator::new();
+    rig.append(&[generator.batch(3, 10), generator.batch(2, 10)]);
     let path = rig.dir().join("00000000000000000000.log");
     let mut text = Vec::new();
     dump_log(&*rig.disk, &path, Detail::Batches, &mut text).unwrap();
@@ -329,16 +329,16 @@ fn dump_lists_the_batches() {
 /// runs first, each topic touches only its own files.
 #[test]
 fn a_successor_of_the_same_name_waits_for_the_directory() {
-    let mut maker = Maker::new();
+    let mut generator = EntryGenerator::new();
     let mut rig = Rig::small_segments(1 << 20);
-    let entries = maker.mixed(5);
+    let entries = generator.mixed(5);
     rig.append(&entries);
     let successor = PartitionIdentity { topic_id: [10; 16], group: RaftGroupId(78), ..identity() };
     let mut next = PartitionLog::new(&rig.store, successor.clone(), LogStart::default(), LIMITS);
 
     let job = next.append(&entries, POLICY, 0, &mut snapshot).unwrap();
-    let refused = next.finished(job.run(&*rig.disk));
-    assert!(matches!(refused, Err(FilesError::Occupied { .. })), "{refused:?}");
+    let rejected = next.finished(job.run(&*rig.disk));
+    assert!(matches!(rejected, Err(FilesError::Occupied { .. })), "{rejected:?}");
     assert_eq!(next.written(), FlushPoint::default());
 
     let Rig { disk, store, log, .. } = rig;

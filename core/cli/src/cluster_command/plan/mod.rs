@@ -149,42 +149,42 @@ pub fn rebalance(view: &View) -> Vec<Move> {
 pub(super) fn rebalance_shards(view: &View, layout: &Layout) -> Vec<Move> {
     let nodes = view.eligible();
     let mut load = Load::of(view, &nodes);
-    let mut placed: Vec<Vec<i32>> = view.partitions.iter().map(Partition::target).collect();
+    let mut assignments: Vec<Vec<i32>> = view.partitions.iter().map(Partition::target).collect();
     // Balancing the shards can make a further move between nodes possible, so the two kinds of move
     // alternate. No move makes the nodes less balanced, so both loops terminate.
-    even_replicas(&mut load, &mut placed);
+    even_replicas(&mut load, &mut assignments);
     loop {
-        shards::even(shards::Role::Replica, view, layout, &mut load, &mut placed);
-        if !even_replicas(&mut load, &mut placed) {
+        shards::even(shards::Role::Replica, view, layout, &mut load, &mut assignments);
+        if !even_replicas(&mut load, &mut assignments) {
             break;
         }
     }
-    even_leaders(&mut load, &mut placed);
+    even_leaders(&mut load, &mut assignments);
     loop {
-        shards::even(shards::Role::Leader, view, layout, &mut load, &mut placed);
-        if !even_leaders(&mut load, &mut placed) {
+        shards::even(shards::Role::Leader, view, layout, &mut load, &mut assignments);
+        if !even_leaders(&mut load, &mut assignments) {
             break;
         }
     }
     let changed =
-        view.partitions.iter().zip(placed).filter(|(partition, after)| partition.target() != *after);
+        view.partitions.iter().zip(assignments).filter(|(partition, after)| partition.target() != *after);
     changed.map(|(partition, after)| Move::new(partition, after)).collect()
 }
 
 /// Moves one replica at a time from the node with the most replicas to the node with the fewest. Returns
 /// whether any replica moved.
-fn even_replicas(load: &mut Load, placed: &mut [Vec<i32>]) -> bool {
+fn even_replicas(load: &mut Load, assignments: &mut [Vec<i32>]) -> bool {
     let mut has_changed = false;
     let mut by_node: BTreeMap<i32, BTreeSet<usize>> = BTreeMap::new();
-    for (at, replicas) in placed.iter().enumerate() {
+    for (at, replicas) in assignments.iter().enumerate() {
         for node in replicas {
             by_node.entry(*node).or_default().insert(at);
         }
     }
-    while let Some((from, to, at)) = next_replica(load, &by_node, placed) {
-        load.count(&placed[at], -1);
-        placed[at].iter_mut().filter(|node| **node == from).for_each(|node| *node = to);
-        load.count(&placed[at], 1);
+    while let Some((from, to, at)) = next_replica(load, &by_node, assignments) {
+        load.count(&assignments[at], -1);
+        assignments[at].iter_mut().filter(|node| **node == from).for_each(|node| *node = to);
+        load.count(&assignments[at], 1);
         by_node.entry(from).or_default().remove(&at);
         by_node.entry(to).or_default().insert(at);
         has_changed = true;
@@ -197,11 +197,11 @@ fn even_replicas(load: &mut Load, placed: &mut [Vec<i32>]) -> bool {
 fn next_replica(
     load: &Load,
     by_node: &BTreeMap<i32, BTreeSet<usize>>,
-    placed: &[Vec<i32>],
+    assignments: &[Vec<i32>],
 ) -> Option<(i32, i32, usize)> {
     for (from, to) in uneven(&load.replicas) {
         let Some(held) = by_node.get(&from) else { continue };
-        if let Some(at) = held.iter().find(|at| load.may_move(&placed[**at], from, to)) {
+        if let Some(at) = held.iter().find(|at| load.may_move(&assignments[**at], from, to)) {
             return Some((from, to, *at));
         }
     }
@@ -210,22 +210,22 @@ fn next_replica(
 
 /// Moves one preferred leadership at a time from the node that has the most to the node that has the fewest,
 /// among the nodes with a replica of the partition. Returns whether any leadership moved.
-fn even_leaders(load: &mut Load, placed: &mut [Vec<i32>]) -> bool {
+fn even_leaders(load: &mut Load, assignments: &mut [Vec<i32>]) -> bool {
     let mut has_changed = false;
-    while let Some((to, at)) = next_leader(load, placed) {
-        load.count(&placed[at], -1);
-        placed[at].retain(|node| *node != to);
-        placed[at].insert(0, to);
-        load.count(&placed[at], 1);
+    while let Some((to, at)) = next_leader(load, assignments) {
+        load.count(&assignments[at], -1);
+        assignments[at].retain(|node| *node != to);
+        assignments[at].insert(0, to);
+        load.count(&assignments[at], 1);
         has_changed = true;
     }
     has_changed
 }
 
-fn next_leader(load: &Load, placed: &[Vec<i32>]) -> Option<(i32, usize)> {
+fn next_leader(load: &Load, assignments: &[Vec<i32>]) -> Option<(i32, usize)> {
     uneven(&load.leaders).into_iter().find_map(|(from, to)| {
         let fits = |replicas: &&Vec<i32>| replicas.first() == Some(&from) && replicas.contains(&to);
-        let at = placed.iter().position(|replicas| fits(&replicas))?;
+        let at = assignments.iter().position(|replicas| fits(&replicas))?;
         Some((to, at))
     })
 }

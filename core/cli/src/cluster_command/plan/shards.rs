@@ -32,15 +32,15 @@ type Candidates = BTreeMap<(u16, u16), Vec<usize>>;
 struct Search<'a> {
     role: Role,
     load: &'a mut Load,
-    placed: &'a mut [Vec<i32>],
+    assignments: &'a mut [Vec<i32>],
     layout: &'a Layout,
     /// Topic and Raft group of each partition whose group is known.
     partitions: Vec<Option<(usize, u64)>>,
     counts: BTreeMap<(Scope, i32, u16), i64>,
 }
 
-/// Rebalances `placed`, the replica lists of the view's partitions, and updates `load` to match.
-pub(super) fn even(role: Role, view: &View, layout: &Layout, load: &mut Load, placed: &mut [Vec<i32>]) {
+/// Rebalances `assignments`, the replica lists of the view's partitions, and updates `load` to match.
+pub(super) fn even(role: Role, view: &View, layout: &Layout, load: &mut Load, assignments: &mut [Vec<i32>]) {
     let nodes: Vec<i32> =
         load.replicas.keys().copied().filter(|node| layout.shard_count(*node) > 0).collect();
     if nodes.iter().all(|node| layout.shard_count(*node) == 1) {
@@ -53,8 +53,8 @@ pub(super) fn even(role: Role, view: &View, layout: &Layout, load: &mut Load, pl
         scopes.extend((topic.len() > 1).then_some((Some(first), first..partitions.len())));
     }
     scopes.push((None, 0..partitions.len()));
-    let mut search = Search { role, load, placed, layout, partitions, counts: BTreeMap::new() };
-    (0..search.placed.len()).for_each(|at| search.count(at, 1));
+    let mut search = Search { role, load, assignments, layout, partitions, counts: BTreeMap::new() };
+    (0..search.assignments.len()).for_each(|at| search.count(at, 1));
     let pairs = nodes.iter().flat_map(|one| nodes.iter().map(move |other| (*one, *other)));
     let pairs: Vec<_> = pairs.filter(|(one, other)| one != other).collect();
     let mut has_changed = true;
@@ -71,7 +71,7 @@ pub(super) fn even(role: Role, view: &View, layout: &Layout, load: &mut Load, pl
 
 impl Search<'_> {
     fn holders(&self, at: usize) -> &[i32] {
-        let replicas = &self.placed[at];
+        let replicas = &self.assignments[at];
         &replicas[..if self.role == Role::Leader { replicas.len().min(1) } else { replicas.len() }]
     }
 
@@ -95,8 +95,8 @@ impl Search<'_> {
         let mut found = Candidates::new();
         for at in range.filter(|at| self.holders(*at).contains(&from)) {
             let may_go = match self.role {
-                Role::Replica => self.load.may_move(&self.placed[at], from, to),
-                Role::Leader => self.placed[at].contains(&to),
+                Role::Replica => self.load.may_move(&self.assignments[at], from, to),
+                Role::Leader => self.assignments[at].contains(&to),
             };
             let shards = self.partitions[at]
                 .filter(|_| may_go)
@@ -127,8 +127,8 @@ impl Search<'_> {
 
     fn step(&mut self, at: usize, from: i32, to: i32) {
         self.count(at, -1);
-        self.load.count(&self.placed[at], -1);
-        for node in &mut self.placed[at] {
+        self.load.count(&self.assignments[at], -1);
+        for node in &mut self.assignments[at] {
             *node = if *node == from {
                 to
             } else if *node == to {
@@ -137,7 +137,7 @@ impl Search<'_> {
                 *node
             };
         }
-        self.load.count(&self.placed[at], 1);
+        self.load.count(&self.assignments[at], 1);
         self.count(at, 1);
     }
 

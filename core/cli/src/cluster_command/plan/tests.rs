@@ -62,9 +62,9 @@ fn drain_moves_all_replicas_and_prefers_an_existing_replica_as_leader() {
 #[test]
 fn drain_reports_stuck_partitions_unless_shrinking() {
     let view = view_of(&[None; 3], &[&[1, 2, 3], &[2, 3], &[1]]);
-    let told = drain(&view, 1, false);
-    assert_eq!(told.stuck, ["t-0"], "only t-0 is stuck, because the replica of t-2 can move to another node");
-    assert_eq!(told.moves.len(), 1);
+    let plan = drain(&view, 1, false);
+    assert_eq!(plan.stuck, ["t-0"], "only t-0 is stuck, because the replica of t-2 can move to another node");
+    assert_eq!(plan.moves.len(), 1);
     let shrunk = drain(&view, 1, true);
     assert!(shrunk.stuck.is_empty());
     assert_eq!(after(&view, &shrunk.moves).counts(1), (0, 0));

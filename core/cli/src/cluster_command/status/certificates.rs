@@ -6,13 +6,13 @@ use chronik_net_client::transport::{Transport, host_of};
 use chronik_security::tls::expires_at_s;
 use chronik_security::tls::expiry::warning;
 
-use super::Answers;
+use super::Responses;
 use crate::cluster_command::view::View;
 
 /// Returns a warning for each responding node whose certificate expires soon. Empty for plaintext listeners.
-pub(in crate::cluster_command) fn ending(view: &View, answers: &Answers, access: &Access) -> Vec<String> {
+pub(in crate::cluster_command) fn ending(view: &View, responses: &Responses, access: &Access) -> Vec<String> {
     let now_s = jiff::Timestamp::now().as_second();
-    let answering = view.nodes.iter().filter(|(id, _)| answers.get(id).is_some_and(Result::is_ok));
+    let answering = view.nodes.iter().filter(|(id, _)| responses.get(id).is_some_and(Result::is_ok));
     answering
         .filter_map(|(id, node)| warning(&format!("node {id}"), end_s(&node.address, access)?, now_s))
         .collect()

@@ -7,7 +7,7 @@ use chronik_net_codec::{ApiKey, tags};
 use kafka_protocol::messages::{DescribeLogDirsRequest, DescribeLogDirsResponse};
 use serde::Deserialize;
 
-use super::Answers;
+use super::Responses;
 use crate::cluster_command::view::View;
 
 /// The part of a node's report that is needed here. An older node leaves it out.
@@ -20,11 +20,11 @@ struct Report {
 /// The conditions of each node that responds to Metadata requests, or the reason why it did not report them.
 pub(in crate::cluster_command) type Reported = Vec<(i32, Result<Conditions, String>)>;
 
-pub(in crate::cluster_command) fn read(view: &View, answers: &Answers, access: &Access) -> Reported {
+pub(in crate::cluster_command) fn read(view: &View, responses: &Responses, access: &Access) -> Reported {
     let request = DescribeLogDirsRequest::default()
         .with_topics(Some(Vec::new()))
         .with_unknown_tagged_field(tags::ACTIVITY, bytes::Bytes::new());
-    let ask = |address: &str| {
+    let query = |address: &str| {
         let response: Option<DescribeLogDirsResponse> =
             Client::send_to_node(address, access, ApiKey::DescribeLogDirs, &request)
                 .map_err(|error| error.to_string())?;
@@ -38,8 +38,8 @@ pub(in crate::cluster_command) fn read(view: &View, answers: &Answers, access: &
             .map_err(|error| error.to_string())
     };
     let responding =
-        view.nodes.iter().filter(|(id, _)| !view.is_denied && answers.get(id).is_some_and(Result::is_ok));
-    responding.map(|(id, node)| (*id, ask(&node.address))).collect()
+        view.nodes.iter().filter(|(id, _)| !view.is_denied && responses.get(id).is_some_and(Result::is_ok));
+    responding.map(|(id, node)| (*id, query(&node.address))).collect()
 }
 
 /// Returns a line for each fault that the cluster's metadata does not already show.

@@ -46,7 +46,7 @@ pub(super) fn status(view: &View, layout: &Layout) -> Outcome {
             state(view, *id, node),
             node.address.clone(),
             node.rack.clone().unwrap_or_else(|| "-".to_owned()),
-            place(view, *id, node),
+            quorum_role(view, *id, node),
             leads.to_string(),
             holds.to_string(),
         ]
@@ -73,7 +73,7 @@ pub(super) fn status(view: &View, layout: &Layout) -> Outcome {
         text.push_str(&format!("the metadata quorum and reassignments are not shown: {DENIED}\n"));
         json["error"] = json!(DENIED);
     }
-    Outcome { text, json, is_well: !view.is_denied }
+    Outcome { text, json, is_ok: !view.is_denied }
 }
 
 fn state(view: &View, id: i32, node: &Node) -> String {
@@ -86,7 +86,7 @@ fn state(view: &View, id: i32, node: &Node) -> String {
 }
 
 /// Describes a node's role in the metadata quorum.
-fn place(view: &View, id: i32, node: &Node) -> String {
+fn quorum_role(view: &View, id: i32, node: &Node) -> String {
     match &node.member {
         Some(_) if view.controller == Some(id) => "leader".to_owned(),
         Some(member) if member.is_voter && member.lag == 0 => "voter".to_owned(),
@@ -135,36 +135,36 @@ fn json(view: &View) -> Value {
 }
 
 /// The Metadata response of each node that is up, or the error from querying it.
-pub(super) type Answers = BTreeMap<i32, Result<MetadataResponse, String>>;
+pub(super) type Responses = BTreeMap<i32, Result<MetadataResponse, String>>;
 
 /// Sends a Metadata request to every node that is up.
-fn query_each_node(view: &View, access: &Access) -> Answers {
-    let ask = |node: &Node| match Client::send_to_node(&node.address, access, ApiKey::Metadata, &all_topics())
-    {
-        Ok(Some(answer)) => Ok(answer),
-        Ok(None) => Err("does not support Metadata".to_owned()),
-        Err(error) => Err(error.to_string()),
-    };
-    view.nodes.iter().filter(|(_, node)| node.is_up).map(|(id, node)| (*id, ask(node))).collect()
+fn query_each_node(view: &View, access: &Access) -> Responses {
+    let query =
+        |node: &Node| match Client::send_to_node(&node.address, access, ApiKey::Metadata, &all_topics()) {
+            Ok(Some(response)) => Ok(response),
+            Ok(None) => Err("does not support Metadata".to_owned()),
+            Err(error) => Err(error.to_string()),
+        };
+    view.nodes.iter().filter(|(_, node)| node.is_up).map(|(id, node)| (*id, query(node))).collect()
 }
 
 /// Queries each node. While leaders are unknown or differ, looks again for a moment, because that is normal just
 /// after an election or the creation of a topic. Partitions that appear meanwhile are ignored.
-pub(super) fn settled(mut view: View, access: &Access) -> (View, Answers) {
+pub(super) fn query_until_agreed(mut view: View, access: &Access) -> (View, Responses) {
     let known: BTreeSet<String> = view.partitions.iter().map(Partition::name).collect();
     let deadline = Instant::now() + SETTLE_TIME;
     loop {
-        let mut answers = query_each_node(&view, access);
-        for topic in answers.values_mut().flatten().flat_map(|answer| &mut answer.topics) {
+        let mut responses = query_each_node(&view, access);
+        for topic in responses.values_mut().flatten().flat_map(|response| &mut response.topics) {
             let name = topic.name.as_ref().map_or("", |name| name.as_str());
             topic.partitions.retain(|row| known.contains(&format!("{name}-{}", row.partition_index)));
         }
-        let is_unsettled = view.offline().next().is_some() || !disagreements(&answers).is_empty();
+        let is_unsettled = view.offline().next().is_some() || !disagreements(&responses).is_empty();
         if !is_unsettled || view.quorum_error.is_some() || Instant::now() >= deadline {
-            return (view, answers);
+            return (view, responses);
         }
         std::thread::sleep(SETTLE_TIME / 10);
-        let Ok(newer) = View::read(&mut Client::new(access)) else { return (view, answers) };
+        let Ok(newer) = View::read(&mut Client::new(access)) else { return (view, responses) };
         view = newer;
         view.partitions.retain(|partition| known.contains(&partition.name()));
     }
@@ -175,12 +175,12 @@ pub(super) fn settled(mut view: View, access: &Access) -> (View, Answers) {
 /// Certificate messages are shown as notes. Warnings and notes do not change the exit code.
 pub(super) fn health(
     view: &View,
-    answers: &Answers,
+    responses: &Responses,
     reported: &conditions::Reported,
     certificates: Vec<String>,
     warnings: Vec<String>,
 ) -> Outcome {
-    let problems = [problems(view, answers), conditions::problems(view, reported)].concat();
+    let problems = [problems(view, responses), conditions::problems(view, reported)].concat();
     let mut text = String::new();
     match problems.is_empty() {
         true => text.push_str("healthy\n"),
@@ -197,14 +197,14 @@ pub(super) fn health(
     json["conditions"] = json!(conditions.collect::<Vec<_>>());
     json["warnings"] = json!(warnings);
     json["notes"] = json!(notes);
-    Outcome { text, json, is_well: problems.is_empty() }
+    Outcome { text, json, is_ok: problems.is_empty() }
 }
 
-fn problems(view: &View, answers: &Answers) -> Vec<String> {
+fn problems(view: &View, responses: &Responses) -> Vec<String> {
     let mut problems = Vec::new();
     if view.is_denied {
         problems.push(format!("the metadata quorum cannot be checked: {DENIED}"));
-    } else if let Some(id) = view.quorum_error.as_ref().and_then(|_| cut_off_node(view, answers)) {
+    } else if let Some(id) = view.quorum_error.as_ref().and_then(|_| cut_off_node(view, responses)) {
         problems.push(format!("the queried node reaches no leader of the metadata quorum, and node {id} is cut off from a majority of the nodes"));
     } else if let Some(error) = &view.quorum_error {
         problems.push(format!(
@@ -213,7 +213,7 @@ fn problems(view: &View, answers: &Answers) -> Vec<String> {
         ));
     }
     for (id, node) in &view.nodes {
-        match answers.get(id) {
+        match responses.get(id) {
             _ if !node.is_up => problems.push(format!("node {id} ({}) is down", node.address)),
             Some(Err(error)) => {
                 problems.push(format!(
@@ -236,23 +236,23 @@ fn problems(view: &View, answers: &Answers) -> Vec<String> {
     }
     partitions(&mut problems, "without a leader", view.offline());
     partitions(&mut problems, "with replicas that are not in sync", view.under_replicated());
-    problems.extend(disagreements(answers));
+    problems.extend(disagreements(responses));
     problems
 }
 
 /// Returns a node that responds to this machine, but that a majority of the nodes no longer lists.
-fn cut_off_node(view: &View, answers: &Answers) -> Option<i32> {
+fn cut_off_node(view: &View, responses: &Responses) -> Option<i32> {
     let omissions = |id| {
-        answers
+        responses
             .values()
             .flatten()
-            .filter(|answer| 2 * answer.brokers.len() > view.nodes.len())
-            .filter(|answer| answer.brokers.iter().all(|broker| broker.node_id.0 != id))
+            .filter(|response| 2 * response.brokers.len() > view.nodes.len())
+            .filter(|response| response.brokers.iter().all(|broker| broker.node_id.0 != id))
             .count()
     };
-    answers
+    responses
         .iter()
-        .find(|(id, answer)| answer.is_ok() && 2 * omissions(**id) > view.nodes.len())
+        .find(|(id, response)| response.is_ok() && 2 * omissions(**id) > view.nodes.len())
         .map(|(id, _)| *id)
 }
 
@@ -274,11 +274,11 @@ fn listed(names: &[String]) -> String {
 }
 
 /// Returns a message for each partition for which the nodes report different leaders.
-fn disagreements(answers: &Answers) -> Vec<String> {
+fn disagreements(responses: &Responses) -> Vec<String> {
     let mut named: BTreeMap<(String, i32), BTreeMap<i32, Vec<i32>>> = BTreeMap::new();
-    for (id, answer) in answers {
-        let Ok(answer) = answer else { continue };
-        for topic in &answer.topics {
+    for (id, response) in responses {
+        let Ok(response) = response else { continue };
+        for topic in &response.topics {
             let name = topic.name.as_ref().map(|name| name.to_string()).unwrap_or_default();
             for row in &topic.partitions {
                 let leaders = named.entry((name.clone(), row.partition_index)).or_default();
@@ -288,9 +288,9 @@ fn disagreements(answers: &Answers) -> Vec<String> {
     }
     let differ = named.into_iter().filter(|(_, leaders)| leaders.len() > 1);
     let differ = differ.take(NAMED_MAX).map(|((topic, index), leaders)| {
-        let said: Vec<String> =
+        let output: Vec<String> =
             leaders.iter().map(|(leader, nodes)| format!("{leader} (according to node {nodes:?})")).collect();
-        format!("the nodes report different leaders for {topic}-{index}: {}", said.join(", "))
+        format!("the nodes report different leaders for {topic}-{index}: {}", output.join(", "))
     });
     differ.collect()
 }

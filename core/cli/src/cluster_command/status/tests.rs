@@ -35,11 +35,11 @@ fn status(view: &View) -> Outcome {
     super::status(view, &Layout::default())
 }
 
-fn health(view: &View, answers: &Answers, certificates: Vec<String>) -> Outcome {
-    super::health(view, answers, &Vec::new(), certificates, Vec::new())
+fn health(view: &View, responses: &Responses, certificates: Vec<String>) -> Outcome {
+    super::health(view, responses, &Vec::new(), certificates, Vec::new())
 }
 
-fn agreed() -> Answers {
+fn agreed() -> Responses {
     (1..=3).map(|id| (id, leaders(&[1, 2]))).collect()
 }
 
@@ -70,7 +70,7 @@ fn a_node_that_is_drained_is_shown_as_such() {
 #[test]
 fn cluster_without_problems_is_healthy() {
     let outcome = health(&three(), &agreed(), Vec::new());
-    assert_eq!((outcome.text.as_str(), outcome.is_well), ("healthy\n", true));
+    assert_eq!((outcome.text.as_str(), outcome.is_ok), ("healthy\n", true));
     assert_eq!(outcome.json["healthy"], true);
 }
 
@@ -81,11 +81,11 @@ fn health_reports_every_problem() {
     view.nodes.get_mut(&2).unwrap().member = None;
     view.partitions[0].leader = None;
     view.partitions[1].in_sync = vec![2];
-    let mut answers = agreed();
-    answers.insert(1, Err("connection refused".to_owned()));
-    answers.insert(3, leaders(&[1, 1]));
-    let outcome = health(&view, &answers, Vec::new());
-    assert!(!outcome.is_well);
+    let mut responses = agreed();
+    responses.insert(1, Err("connection refused".to_owned()));
+    responses.insert(3, leaders(&[1, 1]));
+    let outcome = health(&view, &responses, Vec::new());
+    assert!(!outcome.is_ok);
     for part in [
         "node 3 (h3:9092) is down",
         "node 1 (h1:9092) cannot be reached from this machine: connection refused",
@@ -157,12 +157,12 @@ fn certificate_that_expires_soon_is_noted() {
     let access = Access::with(&node.address, &properties).ok().unwrap();
     let mut view = three();
     view.nodes.get_mut(&2).unwrap().address = node.address.clone();
-    let answers = Answers::from([(2, leaders(&[1, 2])), (3, Err("gone".to_owned()))]);
-    let told = certificates::ending(&view, &answers, &access);
-    assert!(told.len() == 1 && told[0].starts_with("the certificate for node 2 expires in "), "{told:?}");
-    assert!(certificates::ending(&view, &answers, &Access::plain(&node.address)).is_empty());
-    let outcome = health(&three(), &agreed(), told);
-    assert!(outcome.is_well && outcome.text.starts_with("healthy\nnote: the certificate for node 2 "));
+    let responses = Responses::from([(2, leaders(&[1, 2])), (3, Err("gone".to_owned()))]);
+    let text = certificates::ending(&view, &responses, &access);
+    assert!(text.len() == 1 && text[0].starts_with("the certificate for node 2 expires in "), "{text:?}");
+    assert!(certificates::ending(&view, &responses, &Access::plain(&node.address)).is_empty());
+    let outcome = health(&three(), &agreed(), text);
+    assert!(outcome.is_ok && outcome.text.starts_with("healthy\nnote: the certificate for node 2 "));
 }
 
 #[test]
@@ -174,15 +174,15 @@ fn a_missing_acl_is_not_reported_as_a_missing_leader() {
         View::from(&Default::default(), &Default::default(), &Default::default(), &quorum)
     };
     let denied = view(ResponseError::ClusterAuthorizationFailed);
-    for outcome in [status(&denied), health(&denied, &Answers::new(), Vec::new())] {
-        assert!(!outcome.is_well && outcome.json.to_string().contains(DENIED));
+    for outcome in [status(&denied), health(&denied, &Responses::new(), Vec::new())] {
+        assert!(!outcome.is_ok && outcome.json.to_string().contains(DENIED));
         assert!(
             outcome.text.contains(DENIED) && !outcome.text.contains("no reachable leader"),
             "{}",
             outcome.text
         );
     }
-    let other = health(&view(ResponseError::NotLeaderOrFollower), &Answers::new(), Vec::new());
+    let other = health(&view(ResponseError::NotLeaderOrFollower), &Responses::new(), Vec::new());
     assert!(other.text.contains("no reachable leader (NOT_LEADER_OR_FOLLOWER)"), "{}", other.text);
 }
 
@@ -192,9 +192,9 @@ fn text_from_a_node_cannot_add_a_line() {
     let mut view = three();
     view.cluster_id = forged.to_owned();
     view.nodes.get_mut(&1).unwrap().rack = Some(forged.to_owned());
-    let mut answers = agreed();
-    answers.insert(1, Err(forged.to_owned()));
-    for (outcome, lines) in [(status(&view), 5), (health(&view, &answers, vec![forged.to_owned()]), 2)] {
+    let mut responses = agreed();
+    responses.insert(1, Err(forged.to_owned()));
+    for (outcome, lines) in [(status(&view), 5), (health(&view, &responses, vec![forged.to_owned()]), 2)] {
         assert_eq!(outcome.text.matches(r"x\nhealthy\u{1b}[2J").count(), 2, "{}", outcome.text);
         assert_eq!(outcome.text.lines().count(), lines, "{}", outcome.text);
     }
@@ -202,11 +202,11 @@ fn text_from_a_node_cannot_add_a_line() {
 
 #[test]
 fn an_isolated_node_is_named_instead_of_a_lost_quorum() {
-    let (view, mut answers) = (View { quorum_error: Some("no leader".to_owned()), ..three() }, agreed());
-    for answer in answers.values_mut().flatten() {
-        answer.brokers.resize_with(2, Default::default);
-        (1..).zip(&mut answer.brokers).for_each(|(id, broker)| broker.node_id.0 = id);
+    let (view, mut responses) = (View { quorum_error: Some("no leader".to_owned()), ..three() }, agreed());
+    for response in responses.values_mut().flatten() {
+        response.brokers.resize_with(2, Default::default);
+        (1..).zip(&mut response.brokers).for_each(|(id, broker)| broker.node_id.0 = id);
     }
-    let text = health(&view, &answers, Vec::new()).text;
+    let text = health(&view, &responses, Vec::new()).text;
     assert!(text.contains("node 3 is cut off") && !text.contains("no changes are possible"), "{text}");
 }

@@ -36,21 +36,21 @@ fn client(node: &Node, properties: &str) -> Client {
     }
 }
 
-fn ask(client: &mut Client) -> Result<MetadataResponse, Error> {
+fn send(client: &mut Client) -> Result<MetadataResponse, Error> {
     client.ask(ApiKey::Metadata, &MetadataRequest::default())
 }
 
 /// Returns the reason why the node rejects this client. Checks that it is one line, begins with the address,
 /// and omits the password.
-fn refusal(node: &Node, properties: &str) -> String {
-    let Err(failure) = ask(&mut client(node, properties)) else {
+fn rejection(node: &Node, properties: &str) -> String {
+    let Err(failure) = send(&mut client(node, properties)) else {
         panic!("unexpectedly accepted with {properties}")
     };
     assert!(matches!(failure, Error::Refused(_)), "{failure:?}");
     let text = failure.to_string();
-    let why = text.strip_prefix(&format!("{}: ", node.address)).unwrap_or_else(|| panic!("{text}"));
-    assert!(!why.contains('\n') && !why.contains(USER.1), "{why}");
-    why.to_owned()
+    let reason = text.strip_prefix(&format!("{}: ", node.address)).unwrap_or_else(|| panic!("{text}"));
+    assert!(!reason.contains('\n') && !reason.contains(USER.1), "{reason}");
+    reason.to_owned()
 }
 
 #[test]
@@ -60,7 +60,7 @@ fn client_connects_with_every_security_protocol() {
         let trust = if protocol.has_tls() { node.trust() } else { String::new() };
         let login = if protocol.has_sasl() { SCRAM } else { "" };
         let mut client = client(&node, &format!("security.protocol={}\n{trust}{login}", protocol.name()));
-        assert!(ask(&mut client).is_ok() && ask(&mut client).is_ok(), "{protocol:?}");
+        assert!(send(&mut client).is_ok() && send(&mut client).is_ok(), "{protocol:?}");
         assert_eq!(node.connections.load(Ordering::Relaxed), 1);
     }
 }
@@ -70,49 +70,49 @@ fn authentication_errors_name_the_mechanism() {
     let node = start(Protocol::SaslSsl);
     let login = |mechanism: &str, password: &str| {
         let login = format!("sasl.mechanism={mechanism}\nsasl.username=admin\nsasl.password={password}\n");
-        refusal(&node, &format!("security.protocol=SASL_SSL\n{}{login}", node.trust()))
+        rejection(&node, &format!("security.protocol=SASL_SSL\n{}{login}", node.trust()))
     };
     let wrong = login("SCRAM-SHA-512", "hunter3");
     assert_eq!(node.connections.load(Ordering::Relaxed), 1, "a wrong password is not retried");
     assert!(wrong.starts_with("SCRAM-SHA-512 authentication failed for user 'admin': "), "{wrong}");
     let other = login("SCRAM-SHA-256", "hunter2");
     assert!(other.contains("does not support SCRAM-SHA-256") && other.contains("(SCRAM-SHA-512)"), "{other}");
-    let none = refusal(&node, &format!("security.protocol=SSL\n{}", node.trust()));
+    let none = rejection(&node, &format!("security.protocol=SSL\n{}", node.trust()));
     assert!(
         none.contains("requires SASL authentication with SCRAM-SHA-512: set security.protocol=SASL_SSL"),
         "{none}"
     );
-    let needless = refusal(&start(Protocol::SaslPlaintext), "");
+    let needless = rejection(&start(Protocol::SaslPlaintext), "");
     assert!(needless.contains("set security.protocol=SASL_PLAINTEXT"), "{needless}");
     let open = start(Protocol::Ssl);
-    let needless = refusal(&open, &format!("security.protocol=SASL_SSL\n{}{SCRAM}", open.trust()));
+    let needless = rejection(&open, &format!("security.protocol=SASL_SSL\n{}{SCRAM}", open.trust()));
     assert!(needless.contains("does not use SASL"), "{needless}");
 }
 
 #[test]
 fn tls_mismatch_is_diagnosed() {
     let (secured, plain) = (start(Protocol::SaslSsl), start(Protocol::Plaintext));
-    let tls = refusal(&secured, "");
+    let tls = rejection(&secured, "");
     assert!(tls.starts_with("the listener uses TLS, but this client uses plaintext"), "{tls}");
-    let text = refusal(&plain, &format!("security.protocol=SASL_SSL\n{}{SCRAM}", secured.trust()));
+    let text = rejection(&plain, &format!("security.protocol=SASL_SSL\n{}{SCRAM}", secured.trust()));
     assert!(text.starts_with("the listener uses plaintext, but this client uses TLS"), "{text}");
 }
 
 #[test]
 fn certificate_errors_are_explained() {
-    let (node, stranger) = (start(Protocol::Ssl), Authority::new("Other CA", 10).unwrap());
+    let (node, unauthenticated) = (start(Protocol::Ssl), Authority::new("Other CA", 10).unwrap());
     let ssl = |authority: &Authority| {
         let pem = authority.certificate_pem().replace('\n', "\\n");
         format!("security.protocol=SSL\nssl.truststore.certificates={pem}\n")
     };
-    let unknown = refusal(&node, &ssl(&stranger));
+    let unknown = rejection(&node, &ssl(&unauthenticated));
     assert!(unknown.starts_with("the node's certificate is not trusted: ssl.truststore."), "{unknown}");
 
     let mut other = Node { address: node.address.replace("localhost", "127.0.0.1"), ..node };
-    let host = refusal(&other, &ssl(&other.authority));
+    let host = rejection(&other, &ssl(&other.authority));
     assert!(host.starts_with("the node's certificate is for another host (localhost): "), "{host}");
     let anyhow = format!("{}ssl.endpoint.identification.algorithm=\n", ssl(&other.authority));
-    assert!(ask(&mut client(&other, &anyhow)).is_ok());
+    assert!(send(&mut client(&other, &anyhow)).is_ok());
 
     other = Node::start(
         SecurityRequirements {
@@ -121,17 +121,17 @@ fn certificate_errors_are_explained() {
         },
         metadata,
     );
-    let none = refusal(&other, &ssl(&other.authority));
+    let none = rejection(&other, &ssl(&other.authority));
     assert!(none.starts_with("the listener requires a client certificate"), "{none}");
     let identity = |authority: &Authority| {
         let issued = authority.client("alice", 5).unwrap();
         let [certificate, key] = [issued.certificate_pem, issued.key_pem].map(|pem| pem.replace('\n', "\\n"));
         format!("ssl.keystore.certificate.chain={certificate}\nssl.keystore.key={key}\n")
     };
-    let wrong = refusal(&other, &format!("{}{}", ssl(&other.authority), identity(&stranger)));
+    let wrong = rejection(&other, &format!("{}{}", ssl(&other.authority), identity(&unauthenticated)));
     assert!(wrong.starts_with("the node rejected the client certificate"), "{wrong}");
     let right = format!("{}{}", ssl(&other.authority), identity(&other.authority));
-    assert!(ask(&mut client(&other, &right)).is_ok());
+    assert!(send(&mut client(&other, &right)).is_ok());
 }
 
 #[test]
@@ -146,13 +146,13 @@ fn expiring_session_is_renewed_on_the_same_connection() {
     // The second pause is longer than the session lifetime.
     for pause_ms in [0, 1_150, 1_400] {
         sleep(Duration::from_millis(pause_ms));
-        assert!(ask(&mut client).is_ok());
+        assert!(send(&mut client).is_ok());
     }
     assert_eq!(node.connections.load(Ordering::Relaxed), 1);
 }
 
 #[test]
 fn closed_port_is_unreachable_rather_than_refused() {
-    let failure = ask(&mut Client::new(&Access::plain("127.0.0.1:1"))).unwrap_err();
+    let failure = send(&mut Client::new(&Access::plain("127.0.0.1:1"))).unwrap_err();
     assert!(matches!(failure, Error::Unreachable(_)), "{failure:?}");
 }

@@ -31,7 +31,7 @@ pub(crate) const HOST: &str = "localhost";
 pub(crate) const USER: (&str, &str) = ("admin", "hunter2");
 
 /// Produces the response to a request of this API and version.
-pub(crate) type Answer = fn(ApiKey, i16, &mut Bytes) -> BytesMut;
+pub(crate) type Responder = fn(ApiKey, i16, &mut Bytes) -> BytesMut;
 
 /// The node's security requirements for clients.
 pub(crate) struct SecurityRequirements {
@@ -62,11 +62,11 @@ struct Serving {
     tls: Option<Arc<ServerConfig>>,
     gate: Arc<Gate>,
     users: SecurityState,
-    answer: Answer,
+    responder: Responder,
 }
 
 impl Node {
-    pub(crate) fn start(demands: SecurityRequirements, answer: Answer) -> Self {
+    pub(crate) fn start(demands: SecurityRequirements, response: Responder) -> Self {
         let authority = Authority::new("Test CA", 10).unwrap();
         let tls = demands.protocol.has_tls().then(|| configuration(&authority, demands.client_auth));
         let mut users = SecurityState::default();
@@ -81,7 +81,8 @@ impl Node {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = format!("{HOST}:{}", listener.local_addr().unwrap().port());
         let connections = Arc::new(AtomicUsize::new(0));
-        let (count, serving) = (connections.clone(), Arc::new(Serving { tls, gate, users, answer }));
+        let (count, serving) =
+            (connections.clone(), Arc::new(Serving { tls, gate, users, responder: response }));
         thread::spawn(move || {
             for stream in listener.incoming() {
                 count.fetch_add(1, Ordering::Relaxed);
@@ -154,9 +155,9 @@ impl Serving {
             if length > frame.len() || stream.read_exact(&mut frame).is_err() {
                 return;
             }
-            let Some(answer) = self.take(&mut client, frame.into()) else { return };
-            let length = u32::try_from(answer.len()).unwrap().to_be_bytes();
-            if stream.write_all(&[&length[..], &answer].concat()).and_then(|()| stream.flush()).is_err() {
+            let Some(response) = self.take(&mut client, frame.into()) else { return };
+            let length = u32::try_from(response.len()).unwrap().to_be_bytes();
+            if stream.write_all(&[&length[..], &response].concat()).and_then(|()| stream.flush()).is_err() {
                 return;
             }
         }
@@ -167,14 +168,14 @@ impl Serving {
         let key = i16::from_be_bytes(*frame.first_chunk().unwrap());
         let version = i16::from_be_bytes([frame[2], frame[3]]);
         let api = ApiKey::from_key(key).unwrap();
-        let admission = client.admit(Some(key), &self.users, now_ms);
+        let verification = client.admit(Some(key), &self.users, now_ms);
         let header = RequestHeader::decode(&mut frame, api.request_header_version(version)).unwrap();
-        let mut answer = BytesMut::new();
+        let mut reply = BytesMut::new();
         ResponseHeader::default()
             .with_correlation_id(header.correlation_id)
-            .encode(&mut answer, api.response_header_version(version))
+            .encode(&mut reply, api.response_header_version(version))
             .unwrap();
-        let body = match admission {
+        let body = match verification {
             Admission::Close(_) | Admission::Token => return None,
             _ if api == ApiKey::ApiVersions => {
                 client.told_versions();
@@ -200,10 +201,10 @@ impl Serving {
                 };
                 encoded(&response, version)
             }
-            _ => (self.answer)(api, version, &mut frame),
+            _ => (self.responder)(api, version, &mut frame),
         };
-        answer.extend_from_slice(&body);
-        Some(answer)
+        reply.extend_from_slice(&body);
+        Some(reply)
     }
 }
 

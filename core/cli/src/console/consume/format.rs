@@ -171,11 +171,11 @@ mod tests {
 
     #[test]
     fn invalid_format_error_explains_the_syntax() {
-        for (wrong, why) in
+        for (wrong, reason) in
             [("values", "must be value"), ("%x", "no field %x"), ("50%", "single %"), (r"%k\", "backslash")]
         {
             let error = wrong.parse::<Format>().unwrap_err();
-            assert!(error.contains(why), "{wrong}: {error}");
+            assert!(error.contains(reason), "{wrong}: {error}");
         }
         assert!(r"%s\n".parse::<Format>().unwrap().ends_with(b"\n"));
     }

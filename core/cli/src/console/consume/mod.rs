@@ -68,9 +68,12 @@ fn alone(brokers: &mut Brokers, args: &ConsumeArgs) -> Result<(), Failure> {
         true => (0..count).collect(),
         false => args.partition.clone(),
     };
-    let place = args.from.unwrap_or(if args.until_end { Place::Beginning } else { Place::End });
-    let mut reader =
-        Reader::new(&args.topic, positions(brokers, args, &partitions, place)?, Box::new(warn_deleted));
+    let start_position = args.from.unwrap_or(if args.until_end { Place::Beginning } else { Place::End });
+    let mut reader = Reader::new(
+        &args.topic,
+        positions(brokers, args, &partitions, start_position)?,
+        Box::new(warn_deleted),
+    );
     let mut printer = Printer::new(args);
     while !reader.is_done() && printer.round(brokers, &mut reader)? {}
     Ok(())
@@ -157,19 +160,19 @@ fn shared_positions(
     Ok(positions)
 }
 
-/// Resolves `place` in each partition. With `--until-end`, also records the end offset.
+/// Resolves `start_position` in each partition. With `--until-end`, also records the end offset.
 fn positions(
     brokers: &mut Brokers,
     args: &ConsumeArgs,
     partitions: &[i32],
-    place: Place,
+    start_position: Place,
 ) -> Result<Vec<Position>, Failure> {
     let extents = extents(brokers, &args.topic, partitions)?;
-    let starts = resolve(brokers, &args.topic, &extents, place)?;
+    let starts = resolve(brokers, &args.topic, &extents, start_position)?;
     let position = |(index, start): (&i32, &i64)| Position {
         partition: *index,
         next: *start,
-        least: if let Place::Offset(offset) = place { offset } else { 0 },
+        least: if let Place::Offset(offset) = start_position { offset } else { 0 },
         end: extents.get(index).map(|extent| extent.end).filter(|_| args.until_end),
     };
     Ok(starts.iter().map(position).collect())

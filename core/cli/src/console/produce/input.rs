@@ -289,8 +289,8 @@ mod tests {
         assert_eq!(record.headers.len(), 1);
         let record = layout(Some(b":"), Some(b"NULL")).record(Bytes::from_static(b"k:NULL")).unwrap();
         assert_eq!(record.value, None);
-        let refused = layout(Some(b":"), None).record(Bytes::from_static(b"kv"));
-        assert_eq!(refused.unwrap_err(), "no ':' between key and value");
+        let rejected = layout(Some(b":"), None).record(Bytes::from_static(b"kv"));
+        assert_eq!(rejected.unwrap_err(), "no ':' between key and value");
         assert_eq!(layout(None, None).record(Bytes::from_static(b"k:v")).unwrap().key, None);
     }
 }

@@ -25,8 +25,8 @@ pub(super) fn from_json(line: &[u8], now_ms: i64) -> Result<Record, String> {
         return Err("the object has no \"value\"".to_owned());
     }
     let mut record = Record { timestamp: now_ms, ..Record::default() };
-    for (place, (name, raw)) in fields.iter().enumerate() {
-        if fields[..place].iter().any(|(earlier, _)| earlier == name) {
+    for (index, (name, raw)) in fields.iter().enumerate() {
+        if fields[..index].iter().any(|(earlier, _)| earlier == name) {
             return Err(format!("the object has {name:?} twice"));
         }
         match name.as_str() {
@@ -114,7 +114,7 @@ mod tests {
     use crate::console::text::bytes_to_json;
 
     fn record(line: &str) -> Record {
-        from_json(line.as_bytes(), 77).unwrap_or_else(|why| panic!("{line}: {why}"))
+        from_json(line.as_bytes(), 77).unwrap_or_else(|reason| panic!("{line}: {reason}"))
     }
 
     #[test]
@@ -137,7 +137,7 @@ mod tests {
 
     #[test]
     fn a_line_is_rejected_rather_than_changed() {
-        for (line, why) in [
+        for (line, reason) in [
             ("{", "invalid JSON"),
             ("5", "not a JSON object"),
             ("{}", "no \"value\""),
@@ -152,7 +152,7 @@ mod tests {
             (r#"{"value":"\ud800"}"#, "invalid string"),
         ] {
             let error = from_json(line.as_bytes(), 0).unwrap_err();
-            assert!(error.contains(why), "{line}: {error}");
+            assert!(error.contains(reason), "{line}: {error}");
         }
     }
 

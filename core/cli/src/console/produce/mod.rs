@@ -28,10 +28,10 @@ const REPORTED_MAX: usize = 1000;
 /// Runs the command.
 #[must_use]
 pub fn run(args: &ProduceArgs) -> ExitCode {
-    tell(args.client.json, carry_out(args))
+    tell(args.client.json, execute(args))
 }
 
-fn carry_out(args: &ProduceArgs) -> Result<Outcome, Failure> {
+fn execute(args: &ProduceArgs) -> Result<Outcome, Failure> {
     let mut brokers = Brokers::new(access::of(&args.client)?);
     let partitions = brokers.leaders(&args.topic)?.len();
     if let Some(partition) = args.partition.filter(|partition| *partition as usize >= partitions) {
@@ -56,23 +56,23 @@ fn carry_out(args: &ProduceArgs) -> Result<Outcome, Failure> {
     for lines in read_ahead(input, args.delimiter.clone()) {
         let lines = lines.map_err(|error| Failure::Refused(format!("cannot read the input: {error}")))?;
         let mut records = Vec::with_capacity(lines.len());
-        let mut refused = Vec::new();
+        let mut rejected = Vec::new();
         for Line { number, bytes } in lines {
             if bytes.as_ref().is_ok_and(|bytes| layout.is_blank(bytes)) {
                 continue;
             }
             match bytes.and_then(|bytes| layout.record(bytes)) {
                 Ok(record) => records.push(Outgoing { line: number, record }),
-                Err(why) => refused.push(Unsent { line: number, why }),
+                Err(reason) => rejected.push(Unsent { line: number, why: reason }),
             }
         }
         tally.stored += records.len() as u64;
         let (unsent, given_up) = sender.store(records);
         tally.stored -= unsent.len() as u64;
-        refused.extend(unsent);
-        tally.tell(refused);
-        if let Some(why) = given_up {
-            return Ok(tally.outcome(&args.topic, Some(&why)));
+        rejected.extend(unsent);
+        tally.report(rejected);
+        if let Some(reason) = given_up {
+            return Ok(tally.outcome(&args.topic, Some(&reason)));
         }
     }
     Ok(tally.outcome(&args.topic, None))
@@ -98,12 +98,12 @@ fn open(args: &ProduceArgs) -> Result<Box<dyn Read + Send>, Failure> {
 struct Tally {
     stored: u64,
     not_stored: u64,
-    told: Vec<Value>,
+    reported: Vec<Value>,
 }
 
 impl Tally {
     /// Reports the lines that were not stored, grouping consecutive lines with the same reason.
-    fn tell(&mut self, mut unsent: Vec<Unsent>) {
+    fn report(&mut self, mut unsent: Vec<Unsent>) {
         self.not_stored += unsent.len() as u64;
         unsent.sort_by_key(|one| one.line);
         for run in unsent.chunk_by(|one, next| next.line == one.line + 1 && next.why == one.why) {
@@ -113,14 +113,14 @@ impl Tally {
                 false => format!("lines {} to {} are", first.line, last.line),
             };
             progress(&format!("{lines} not stored: {}", first.why));
-            if self.told.len() < REPORTED_MAX {
-                self.told.push(json!({ "first": first.line, "last": last.line, "reason": first.why }));
+            if self.reported.len() < REPORTED_MAX {
+                self.reported.push(json!({ "first": first.line, "last": last.line, "reason": first.why }));
             }
         }
     }
 
     fn outcome(&self, topic: &str, given_up: Option<&str>) -> Outcome {
-        let Self { stored, not_stored, told } = self;
+        let Self { stored, not_stored, reported: formatted } = self;
         let mut text = format!("{stored} record(s) stored in {topic}");
         if *not_stored > 0 {
             text.push_str(&format!(", {not_stored} not stored"));
@@ -130,9 +130,9 @@ impl Tally {
         }
         text.push('\n');
         let json = json!({
-            "topic": topic, "stored": stored, "not_stored": not_stored, "lines_not_stored": told,
+            "topic": topic, "stored": stored, "not_stored": not_stored, "lines_not_stored": formatted,
             "given_up": given_up
         });
-        Outcome { text, json, is_well: *not_stored == 0 && given_up.is_none() }
+        Outcome { text, json, is_ok: *not_stored == 0 && given_up.is_none() }
     }
 }

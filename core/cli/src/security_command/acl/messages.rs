@@ -45,9 +45,9 @@ pub(super) fn deletion(filter: &Filter) -> DeleteAclsFilter {
 }
 
 /// Returns all bindings of a response, or `None` if one has an unknown code.
-pub(super) fn described(answer: &DescribeAclsResponse) -> Option<Vec<Binding>> {
+pub(super) fn described(response: &DescribeAclsResponse) -> Option<Vec<Binding>> {
     let rows =
-        answer.resources.iter().flat_map(|resource| resource.acls.iter().map(move |acl| (resource, acl)));
+        response.resources.iter().flat_map(|resource| resource.acls.iter().map(move |acl| (resource, acl)));
     let binding = |(resource, acl): (&DescribeAclsResource, &AclDescription)| {
         Some(Binding {
             resource: ResourceType::from_code(resource.resource_type)?,

@@ -25,10 +25,10 @@ use crate::cluster_command::{Failure, Outcome, table, tell};
 /// Runs one command.
 #[must_use]
 pub fn run(args: &AclArgs) -> ExitCode {
-    tell(args.client.json, carry_out(args))
+    tell(args.client.json, execute(args))
 }
 
-pub(super) fn carry_out(args: &AclArgs) -> Result<Outcome, Failure> {
+pub(super) fn execute(args: &AclArgs) -> Result<Outcome, Failure> {
     match &args.command {
         AclCommand::Add(rule) => {
             let bindings = rules::bindings(rule).map_err(Failure::Refused)?;
@@ -53,34 +53,34 @@ pub(super) fn carry_out(args: &AclArgs) -> Result<Outcome, Failure> {
 fn add(client: &mut Client, bindings: &[Binding]) -> Result<Outcome, Failure> {
     let request =
         CreateAclsRequest::default().with_creations(bindings.iter().map(messages::creation).collect());
-    let answer: CreateAclsResponse = client.ask(ApiKey::CreateAcls, &request)?;
-    let (mut added, mut refused) = (Vec::new(), Vec::new());
-    for (binding, row) in bindings.iter().zip(&answer.results) {
+    let response: CreateAclsResponse = client.ask(ApiKey::CreateAcls, &request)?;
+    let (mut added, mut rejected) = (Vec::new(), Vec::new());
+    for (binding, row) in bindings.iter().zip(&response.results) {
         match row.error_code {
             0 => added.push(binding.clone()),
             code => {
-                let why = why(code, row.error_message.as_ref());
-                progress(&format!("not added: {binding}: {why}"));
-                refused.push(json!({ "acl": binding, "reason": why }));
+                let reason = explain(code, row.error_message.as_ref());
+                progress(&format!("not added: {binding}: {reason}"));
+                rejected.push(json!({ "acl": binding, "reason": reason }));
             }
         }
     }
     let text = if added.is_empty() { String::new() } else { shown(&added) };
-    let is_well = added.len() == bindings.len();
-    Ok(Outcome { text, json: json!({ "added": added, "refused": refused }), is_well })
+    let is_ok = added.len() == bindings.len();
+    Ok(Outcome { text, json: json!({ "added": added, "refused": rejected }), is_ok })
 }
 
 /// Returns the bindings that match any of the filters, without duplicates.
 fn find(client: &mut Client, filters: &[Filter]) -> Result<Vec<Binding>, Failure> {
     let mut found = BTreeSet::new();
     for filter in filters {
-        let answer: DescribeAclsResponse =
+        let response: DescribeAclsResponse =
             client.ask(ApiKey::DescribeAcls, &messages::description(filter))?;
-        if answer.error_code != 0 {
-            let why = why(answer.error_code, answer.error_message.as_ref());
-            return Err(Failure::Refused(format!("cannot list ACLs: {why}")));
+        if response.error_code != 0 {
+            let reason = explain(response.error_code, response.error_message.as_ref());
+            return Err(Failure::Refused(format!("cannot list ACLs: {reason}")));
         }
-        found.extend(messages::described(&answer).ok_or_else(newer)?);
+        found.extend(messages::described(&response).ok_or_else(newer)?);
     }
     Ok(found.into_iter().collect())
 }
@@ -101,31 +101,31 @@ pub(super) fn count_of(client: &mut Client, principal: &str) -> usize {
 
 fn delete(client: &mut Client, filters: &[Filter]) -> Result<Outcome, Failure> {
     let request = DeleteAclsRequest::default().with_filters(filters.iter().map(messages::deletion).collect());
-    let answer: DeleteAclsResponse = client.ask(ApiKey::DeleteAcls, &request)?;
+    let response: DeleteAclsResponse = client.ask(ApiKey::DeleteAcls, &request)?;
     let mut deleted = BTreeSet::new();
-    let mut refused = Vec::new();
-    for result in &answer.filter_results {
+    let mut rejected = Vec::new();
+    for result in &response.filter_results {
         if result.error_code != 0 {
-            refused.push(why(result.error_code, result.error_message.as_ref()));
+            rejected.push(explain(result.error_code, result.error_message.as_ref()));
         }
         for row in &result.matching_acls {
             match row.error_code {
                 0 => deleted.extend([messages::deleted(row).ok_or_else(newer)?]),
-                code => refused.push(why(code, row.error_message.as_ref())),
+                code => rejected.push(explain(code, row.error_message.as_ref())),
             }
         }
     }
     let deleted: Vec<Binding> = deleted.into_iter().collect();
-    refused.dedup();
-    refused.iter().for_each(|why| progress(&format!("some ACLs were not deleted: {why}")));
-    if deleted.is_empty() && refused.is_empty() {
+    rejected.dedup();
+    rejected.iter().for_each(|reason| progress(&format!("some ACLs were not deleted: {reason}")));
+    if deleted.is_empty() && rejected.is_empty() {
         return Err(Failure::Refused(
             "there is no matching ACL; chronik-server acl list shows all ACLs".to_owned(),
         ));
     }
     let text = if deleted.is_empty() { String::new() } else { format!("deleted:\n{}", shown(&deleted)) };
-    let is_well = refused.is_empty();
-    Ok(Outcome { text, json: json!({ "deleted": deleted, "refused": refused }), is_well })
+    let is_ok = rejected.is_empty();
+    Ok(Outcome { text, json: json!({ "deleted": deleted, "refused": rejected }), is_ok })
 }
 
 fn newer() -> Failure {
@@ -133,7 +133,7 @@ fn newer() -> Failure {
 }
 
 /// Formats an error, with its fix if one is known.
-fn why(code: i16, message: Option<&StrBytes>) -> String {
+fn explain(code: i16, message: Option<&StrBytes>) -> String {
     match ResponseError::try_from_code(code) {
         Some(ResponseError::SecurityDisabled) => {
             "ACLs are disabled: add [authorization] to the node files".to_owned()

@@ -25,14 +25,14 @@ pub(super) struct Found {
     pub(super) nodes: Vec<NodeAddresses>,
     pub(super) users: Option<String>,
     /// The path of each existing node file, by node id.
-    pub(super) made: BTreeMap<i32, PathBuf>,
+    pub(super) existing: BTreeMap<i32, PathBuf>,
 }
 
 /// Reads a directory. Returns `None` if it is empty or does not exist.
 ///
 /// # Errors
 /// If it contains something other than the output of an earlier run.
-pub(super) fn look(directory: &Path) -> Result<Option<Found>, String> {
+pub(super) fn read_directory(directory: &Path) -> Result<Option<Found>, String> {
     let failed = |error: io::Error| format!("cannot read {}: {error}", directory.display());
     let entries = match fs::read_dir(directory) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
@@ -55,7 +55,7 @@ pub(super) fn look(directory: &Path) -> Result<Option<Found>, String> {
         ca_key: read(&directory.join(CA_KEY))?,
         nodes: Vec::new(),
         users: None,
-        made: BTreeMap::new(),
+        existing: BTreeMap::new(),
     };
     for folder in std::iter::once(directory.to_owned()).chain(entries) {
         let file = folder.join(NODE_FILE);
@@ -66,7 +66,7 @@ pub(super) fn look(directory: &Path) -> Result<Option<Found>, String> {
         let nodes = listed(&text).map_err(|problem| format!("{}: {problem}", file.display()))?;
         found.nodes =
             joined(&found.nodes, &nodes).map_err(|problem| format!("{}: {problem}", file.display()))?;
-        found.made.extend(node_id(&text).map(|id| (id, file)));
+        found.existing.extend(node_id(&text).map(|id| (id, file)));
         if found.users.is_none() && folder.join(USERS).exists() {
             found.users = Some(read(&folder.join(USERS))?);
         }

@@ -45,14 +45,14 @@ const DAYS: u32 = 3_650;
 /// Runs the command.
 #[must_use]
 pub fn run(args: &InitArgs) -> ExitCode {
-    tell(false, carry_out(args).map_err(Failure::Refused))
+    tell(false, execute(args).map_err(Failure::Refused))
 }
 
-fn carry_out(args: &InitArgs) -> Result<Outcome, String> {
-    let found = directory::look(&args.dir)?;
+fn execute(args: &InitArgs) -> Result<Outcome, String> {
+    let found = directory::read_directory(&args.dir)?;
     let plan = plan(args, found, now_s())?;
     files::write(&args.dir, &plan.files)?;
-    Ok(Outcome::done(plan.told, Value::Null))
+    Ok(Outcome::done(plan.summary, Value::Null))
 }
 
 fn now_s() -> i64 {
@@ -64,7 +64,7 @@ fn now_s() -> i64 {
 /// because it holds keys.
 struct Plan {
     files: Vec<(PathBuf, String)>,
-    told: String,
+    summary: String,
 }
 
 fn plan(args: &InitArgs, found: Option<Found>, now_s: i64) -> Result<Plan, String> {
@@ -76,15 +76,15 @@ fn plan(args: &InitArgs, found: Option<Found>, now_s: i64) -> Result<Plan, Strin
         }
         (named, _) => named.to_vec(),
     };
-    let new = named.iter().map(|name| place(args, name)).collect::<Result<Vec<_>, _>>()?;
+    let new = named.iter().map(|name| addresses_of(args, name)).collect::<Result<Vec<_>, _>>()?;
     let is_alone = found.is_none() && matches!(named[..], [NodeName::Id(_)]);
     if let Some(twice) =
         (1..new.len()).find(|index| new[..*index].iter().any(|other| other.id == new[*index].id))
     {
         return Err(format!("two nodes have the id {}", new[twice].id));
     }
-    let made = found.iter().flat_map(|found| &found.made);
-    if let Some((id, file)) = made.into_iter().find(|(id, _)| new.iter().any(|node| node.id == **id)) {
+    let existing = found.iter().flat_map(|found| &found.existing);
+    if let Some((id, file)) = existing.into_iter().find(|(id, _)| new.iter().any(|node| node.id == **id)) {
         return Err(format!(
             "node {id} already has a node file, {}, which is not overwritten",
             file.display()
@@ -111,7 +111,7 @@ fn plan(args: &InitArgs, found: Option<Found>, now_s: i64) -> Result<Plan, Strin
     for (node, name) in new.iter().zip(&named) {
         let folder = if is_alone { PathBuf::new() } else { folder(node) };
         let listens = match name {
-            NodeName::Placed(_) => BindAddresses::default(),
+            NodeName::WithAddresses(_) => BindAddresses::default(),
             NodeName::Id(_) => BindAddresses { kafka: Some(&args.kafka), raft: args.raft.as_ref() },
         };
         let data_dir = data_dir(args, node, &all, &folder)?;
@@ -125,12 +125,12 @@ fn plan(args: &InitArgs, found: Option<Found>, now_s: i64) -> Result<Plan, Strin
         of_node.push((USERS, users));
         files.extend(of_node.into_iter().map(|(name, text)| (folder.join(name), text)));
     }
-    Ok(Plan { files, told: told(args, &new, found.is_some(), is_alone) })
+    Ok(Plan { files, summary: summarize(args, &new, found.is_some(), is_alone) })
 }
 
-fn place(args: &InitArgs, name: &NodeName) -> Result<NodeAddresses, String> {
+fn addresses_of(args: &InitArgs, name: &NodeName) -> Result<NodeAddresses, String> {
     match name {
-        NodeName::Placed(place) => Ok(place.clone()),
+        NodeName::WithAddresses(addresses) => Ok(addresses.clone()),
         NodeName::Id(id) => NodeAddresses::listening(
             *id,
             args.host.first().map(String::as_str),
@@ -223,15 +223,15 @@ fn data_dir(
     own: &Path,
 ) -> Result<PathBuf, String> {
     let is_alone = all.iter().filter(|other| other.kafka.host == node.kafka.host).count() == 1;
-    let place = match &args.data_dir {
+    let addresses = match &args.data_dir {
         None => args.dir.join(own).join("data"),
         Some(data_dir) if is_alone => data_dir.clone(),
         Some(data_dir) => data_dir.join(folder(node)),
     };
-    std::path::absolute(&place).map_err(|error| format!("{}: {error}", place.display()))
+    std::path::absolute(&addresses).map_err(|error| format!("{}: {error}", addresses.display()))
 }
 
-fn told(args: &InitArgs, new: &[NodeAddresses], is_added: bool, is_alone: bool) -> String {
+fn summarize(args: &InitArgs, new: &[NodeAddresses], is_added: bool, is_alone: bool) -> String {
     let directory = args.dir.display();
     let mut text = match is_alone {
         true => format!("{directory} is ready. Start the node:\n"),

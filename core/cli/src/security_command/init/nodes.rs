@@ -32,7 +32,7 @@ pub struct NodeAddresses {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum NodeName {
     /// With its addresses.
-    Placed(NodeAddresses),
+    WithAddresses(NodeAddresses),
     /// By id only; other flags give its addresses.
     Id(i32),
 }
@@ -45,7 +45,7 @@ impl NodeName {
     pub fn parse(text: &str) -> Result<Self, String> {
         match text.trim().parse() {
             Ok(id) if id >= 0 => Ok(Self::Id(id)),
-            _ => NodeAddresses::parse(text).map(Self::Placed),
+            _ => NodeAddresses::parse(text).map(Self::WithAddresses),
         }
     }
 }

@@ -32,10 +32,11 @@ fn files(args: &InitArgs, node: &str) -> Files {
 
 #[test]
 fn a_new_cluster_has_all_that_it_needs() {
-    let place = tempfile::tempdir().unwrap();
-    let args = args(place.path(), &["1=a.example:9093,a.internal:5001", "2=b.example:9093,b.internal:5001"]);
-    let told = carry_out(&args).unwrap().text;
-    assert_eq!(told.matches("chronik-server start --config ").count(), 2);
+    let directory = tempfile::tempdir().unwrap();
+    let args =
+        args(directory.path(), &["1=a.example:9093,a.internal:5001", "2=b.example:9093,b.internal:5001"]);
+    let output = execute(&args).unwrap().text;
+    assert_eq!(output.matches("chronik-server start --config ").count(), 2);
 
     let text = fs::read_to_string(args.dir.join("admin.properties")).unwrap();
     let security = ClientSecurity::from_properties(&text).unwrap();
@@ -74,20 +75,20 @@ fn a_new_cluster_has_all_that_it_needs() {
 
 #[test]
 fn adds_nodes_to_an_existing_cluster() {
-    let place = tempfile::tempdir().unwrap();
-    let first = args(place.path(), &[]);
-    carry_out(&first).unwrap();
-    let again = carry_out(&first).unwrap_err();
+    let directory = tempfile::tempdir().unwrap();
+    let first = args(directory.path(), &[]);
+    execute(&first).unwrap();
+    let again = execute(&first).unwrap_err();
     assert!(again.ends_with("already contains a cluster: use --node to add a node"), "{again}");
-    let same = carry_out(&args(place.path(), &["1=localhost:9093,localhost:5001"])).unwrap_err();
+    let same = execute(&args(directory.path(), &["1=localhost:9093,localhost:5001"])).unwrap_err();
     assert!(
         same.contains("node 1 already has a node file") && same.ends_with("which is not overwritten"),
         "{same}"
     );
 
-    let second = args(place.path(), &["2=localhost:9094,localhost:5002"]);
-    let told = carry_out(&second).unwrap().text;
-    assert!(told.contains("cluster add 2 --command-config"), "{told}");
+    let second = args(directory.path(), &["2=localhost:9094,localhost:5002"]);
+    let text = execute(&second).unwrap().text;
+    assert!(text.contains("cluster add 2 --command-config"), "{text}");
     let read = |name: &str| fs::read_to_string(second.dir.join(name)).unwrap();
     assert_eq!(nodes::listed(&read("node-2/node.toml")).unwrap().len(), 2);
     assert_eq!(read("ca.pem"), read("node-2/ca.pem"));
@@ -96,10 +97,13 @@ fn adds_nodes_to_an_existing_cluster() {
 
 #[test]
 fn single_node_file_is_next_to_admin_properties() {
-    let place = tempfile::tempdir().unwrap();
-    let args = args(place.path(), &[]);
-    let told = carry_out(&args).unwrap().text;
-    assert!(told.contains("secured/node.toml\n") && told.contains("secured/admin.properties\n"), "{told}");
+    let directory = tempfile::tempdir().unwrap();
+    let args = args(directory.path(), &[]);
+    let output = execute(&args).unwrap().text;
+    assert!(
+        output.contains("secured/node.toml\n") && output.contains("secured/admin.properties\n"),
+        "{output}"
+    );
     let path = args.dir.join(NODE_FILE).display().to_string();
     let text = fs::read_to_string(&path).unwrap();
     let config = resolve(Some((&path, &text)), &BTreeMap::new(), &StartArgs::default()).unwrap();
@@ -110,29 +114,29 @@ fn single_node_file_is_next_to_admin_properties() {
     assert!(way_in.contains("\nbootstrap.servers=kafka.example:9093\n"), "{way_in}");
 
     let more = InitArgs { node: vec![NodeName::Id(2)], host: vec!["two.example".to_owned()], ..args };
-    carry_out(&more).unwrap();
+    execute(&more).unwrap();
     let text = fs::read_to_string(more.dir.join("node-2").join(NODE_FILE)).unwrap();
     assert!(text.contains("raft = \"two.example:5002\""), "{text}");
 }
 
 #[test]
 fn unusable_input_is_reported() {
-    let place = tempfile::tempdir().unwrap();
-    let twice = carry_out(&args(place.path(), &["1=a:1,a:2", "1=b:1,b:2"])).unwrap_err();
+    let directory = tempfile::tempdir().unwrap();
+    let twice = execute(&args(directory.path(), &["1=a:1,a:2", "1=b:1,b:2"])).unwrap_err();
     assert_eq!(twice, "two nodes have the id 1");
-    let odd = carry_out(&args(place.path(), &["1=no!de:1,a:2"])).unwrap_err();
+    let odd = execute(&args(directory.path(), &["1=no!de:1,a:2"])).unwrap_err();
     assert!(odd.contains("'no!de' is neither a host name nor an IP address"), "{odd}");
 
-    let full = args(place.path(), &[]);
+    let full = args(directory.path(), &[]);
     fs::create_dir(&full.dir).unwrap();
     fs::write(full.dir.join("thesis.txt"), "mine").unwrap();
-    let error = carry_out(&full).unwrap_err();
+    let error = execute(&full).unwrap_err();
     assert!(error.contains("is not empty") && error.contains("specify a new directory"), "{error}");
     fs::remove_file(full.dir.join("thesis.txt")).unwrap();
-    carry_out(&full).unwrap();
+    execute(&full).unwrap();
 
-    let found = || directory::look(&full.dir).unwrap();
-    let more = args(place.path(), &["2=a:1,a:2"]);
+    let found = || directory::read_directory(&full.dir).unwrap();
+    let more = args(directory.path(), &["2=a:1,a:2"]);
     let in_twenty_years = now_s() + 20 * 365 * 24 * 60 * 60;
     let expired = plan(&more, found(), in_twenty_years).err().unwrap();
     assert!(expired.contains("secured/ca.pem has expired"), "{expired}");

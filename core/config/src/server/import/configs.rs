@@ -160,12 +160,16 @@ impl Broker {
                 )
             }
             (Err(ConfigError::Unknown { nearest, .. }), _) if !name.starts_with("listener.name.") => {
-                let meant = nearest.map(|meant| format!(" (did you mean {meant}?)")).unwrap_or_default();
-                Conversion::Ignore(format!("it is not a broker config of Apache Kafka 4{meant}"))
+                let suggestion =
+                    nearest.map(|suggestion| format!(" (did you mean {suggestion}?)")).unwrap_or_default();
+                Conversion::Ignore(format!("it is not a broker config of Apache Kafka 4{suggestion}"))
             }
             // The message repeats the name and the value before the remedy.
-            (_, Err(why)) => Conversion::Reject(
-                why.rsplit_once("not supported by chronik: ").map_or(&*why, |(_, remedy)| remedy).to_owned(),
+            (_, Err(cause)) => Conversion::Reject(
+                cause
+                    .rsplit_once("not supported by chronik: ")
+                    .map_or(&*cause, |(_, remedy)| remedy)
+                    .to_owned(),
             ),
         }
     }

@@ -41,7 +41,7 @@ pub(super) fn read_all(
     let mut inputs = Inputs::default();
     for file in files {
         let added = read(file).and_then(|text| inputs.add_file(file, &text, host_name, variables, read));
-        added.map_err(|why| format!("{}: {why}", file.display()))?;
+        added.map_err(|reason| format!("{}: {reason}", file.display()))?;
     }
     if inputs.brokers.is_empty() {
         return Err("no file configures a broker. Every chronik node is also a controller, so pass the brokers' files"
@@ -129,8 +129,8 @@ impl Inputs {
                 match read(&path) {
                     Ok(text) => environment.extend(env_file(&text)),
                     Err(_) if entry["required"].as_bool() == Some(false) => {}
-                    Err(why) => {
-                        return Err(format!("the env_file {} of service {name}: {why}", path.display()));
+                    Err(reason) => {
+                        return Err(format!("the env_file {} of service {name}: {reason}", path.display()));
                     }
                 }
             }

@@ -49,8 +49,8 @@ fn addresses(list: &str) -> Option<Vec<(String, &str, &str)>> {
 
 impl Broker {
     /// Takes an address property. One with a placeholder is rejected.
-    fn take_address(&mut self, name: &str, place: &str) -> Option<String> {
-        let value = self.take(&[name], place)?;
+    fn take_address(&mut self, name: &str, location: &str) -> Option<String> {
+        let value = self.take(&[name], location)?;
         if value.contains("${") {
             self.reject(name, PLACEHOLDER_REMEDY);
         }

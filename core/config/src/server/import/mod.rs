@@ -108,7 +108,7 @@ pub fn import_cluster(
         users.take_from(broker, !jaas_files.is_empty());
     }
     for (name, text) in &jaas_files {
-        users.add_file(text).map_err(|why| format!("{name}: {why}"))?;
+        users.add_file(text).map_err(|reason| format!("{name}: {reason}"))?;
     }
     cluster::assign_ids(&mut brokers)?;
     let layout = cluster::Layout::of(&mut brokers, &controller_ids, is_complete, &mut warnings)?;
@@ -158,10 +158,10 @@ impl Broker {
         let _ = writeln!(self.import.node_file, "{line}");
     }
 
-    /// Takes the first of several equivalent properties that is set, and reports it as converted to `place`.
-    fn take(&mut self, names: &[&str], place: &str) -> Option<String> {
+    /// Takes the first of several equivalent properties that is set, and reports it as converted to `location`.
+    fn take(&mut self, names: &[&str], location: &str) -> Option<String> {
         let (name, value) = names.iter().find_map(|name| self.left.remove_entry(*name))?;
-        self.import.converted.insert(name.clone(), place.to_owned());
+        self.import.converted.insert(name.clone(), location.to_owned());
         names.iter().for_each(|other| self.ignore(other, &format!("{name} takes precedence")));
         Some(value)
     }

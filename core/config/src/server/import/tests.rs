@@ -73,7 +73,7 @@ fn other_files_are_rejected() {
 
 /// Imports the files, other than those whose name begins with a dot, and resolves each node file.
 fn cluster(files: &[(&str, &str)]) -> (ClusterImport, Vec<ServerConfig>) {
-    let cluster = try_cluster(files).unwrap_or_else(|why| panic!("{why}"));
+    let cluster = try_cluster(files).unwrap_or_else(|reason| panic!("{reason}"));
     let resolve = |node: &Import| {
         resolve_all(Some(("node.toml", &node.node_file)), &BTreeMap::new(), &StartArgs::default())
             .unwrap_or_else(|errors| panic!("{errors:?}\n{}", node.node_file))
@@ -218,11 +218,12 @@ services:
 
 #[test]
 fn files_of_different_clusters_are_rejected() {
-    for (second, said) in
+    for (second, expected) in
         [("broker.id=1", "both have the id 1"), ("broker.id=2\nzookeeper.connect=y:1", "different clusters")]
     {
-        let why = try_cluster(&[("a", "broker.id=1\nzookeeper.connect=z:1"), ("b", second)]).err().unwrap();
-        assert!(why.contains(said), "{why}");
+        let reason =
+            try_cluster(&[("a", "broker.id=1\nzookeeper.connect=z:1"), ("b", second)]).err().unwrap();
+        assert!(reason.contains(expected), "{reason}");
     }
 }
 

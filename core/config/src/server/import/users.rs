@@ -12,7 +12,7 @@ use chronik_security::sasl::{Mechanism, random_text, salted_password};
 
 use super::{Broker, items};
 
-const PLACE: &str = "the file of [users] first";
+const LOCATION: &str = "the file of [users] first";
 
 /// Pairs of variables in Bitnami's image, with names and passwords.
 const OF_BITNAMI: [[&str; 2]; 2] =
@@ -36,8 +36,8 @@ impl Users {
         for name in broker.left.keys().filter(is_of_clients).cloned().collect::<Vec<_>>() {
             match self.add_module(&broker.left[&name]) {
                 Ok(0) => broker.ignore(&name, "it names no user"),
-                Ok(_) => drop(broker.take(&[&name], PLACE)),
-                Err(why) => broker.reject(&name, &why),
+                Ok(_) => drop(broker.take(&[&name], LOCATION)),
+                Err(reason) => broker.reject(&name, &reason),
             }
         }
         broker.ignore(
@@ -52,11 +52,11 @@ impl Users {
             .filter(|names| names.iter().all(|name| broker.left.contains_key(*name)))
             .collect::<Vec<_>>()
         {
-            let [users, passwords] = names.map(|name| broker.take(&[name], PLACE).unwrap_or_default());
-            if let Err(why) =
+            let [users, passwords] = names.map(|name| broker.take(&[name], LOCATION).unwrap_or_default());
+            if let Err(reason) =
                 items(&users).zip(items(&passwords)).try_for_each(|(user, password)| self.add(user, password))
             {
-                broker.reject(names[0], &why);
+                broker.reject(names[0], &reason);
             }
         }
         if !has_jaas_file
@@ -89,7 +89,7 @@ impl Users {
     /// Returns the number of users in a login module.
     fn add_module(&mut self, text: &str) -> Result<usize, String> {
         let (class, options) =
-            login_module(text).map_err(|why| format!("a login module cannot be parsed: {why}"))?;
+            login_module(text).map_err(|reason| format!("a login module cannot be parsed: {reason}"))?;
         let option =
             |wanted: &str| options.iter().rfind(|(name, _)| name == wanted).map(|(_, value)| value.as_str());
         let users: Vec<(&str, &str)> = match class.as_str() {

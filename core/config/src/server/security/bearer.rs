@@ -33,13 +33,14 @@ impl Settings {
         let missing: Vec<&str> = missing.into_iter().filter(|(_, is)| *is).map(|(keys, _)| keys[0]).collect();
         let (Some(jwks), Some(issuer)) = (jwks, issuer) else {
             let there = self.values.keys().find(|key| key.starts_with("oauth."));
-            let asked = [&format!("listeners.{listener}.sasl_mechanisms"), "kafka.sasl.enabled.mechanisms"];
-            let asked = asked.into_iter().find(|key| self.text(key).is_some()).unwrap_or_default();
+            let requested =
+                [&format!("listeners.{listener}.sasl_mechanisms"), "kafka.sasl.enabled.mechanisms"];
+            let requested = requested.into_iter().find(|key| self.text(key).is_some()).unwrap_or_default();
             let problem = format!(
                 "listener {listener} enables OAUTHBEARER, but token verification is not configured: add {}",
                 missing.join(", ")
             );
-            return Err(self.error(there.map_or(asked, String::as_str), problem));
+            return Err(self.error(there.map_or(requested, String::as_str), problem));
         };
         Ok(bearer::Settings {
             jwks,

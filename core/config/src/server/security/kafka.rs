@@ -70,7 +70,7 @@ pub(in crate::server) fn check(
     if !listeners.iter().any(|known| known.to_ascii_lowercase() == listener) {
         let lower: Vec<String> = listeners.iter().map(|known| known.to_ascii_lowercase()).collect();
         let hint = match nearest(listener, lower.iter().map(String::as_str)) {
-            Some(meant) => format!("did you mean listener.name.{meant}.{config}?"),
+            Some(suggestion) => format!("did you mean listener.name.{suggestion}.{config}?"),
             None => format!("add [listeners.{}]", listener.to_ascii_uppercase()),
         };
         return Err(format!("{name}: there is no such listener; {hint}"));

@@ -66,7 +66,7 @@ impl Settings {
             let is_there = names.iter().any(|known| known.eq_ignore_ascii_case(name));
             if !is_there && protocol != Protocol::Plaintext && protocol.name() != name {
                 let hint = match nearest(name, names.iter().map(String::as_str)) {
-                    Some(meant) => format!("did you mean {meant}?"),
+                    Some(suggestion) => format!("did you mean {suggestion}?"),
                     None if name == DEFAULT_LISTENER => {
                         "the listener of [bind] kafka is always plaintext; add another one to [listeners]"
                             .to_owned()
@@ -191,8 +191,8 @@ impl ListenerView<'_> {
         };
         let client_auth =
             self.find("ssl_client_auth", "ssl.client.auth", |key| settings.word(key, CLIENT_AUTH))?;
-        if let Some((key, asked)) = &client_auth
-            && *asked != ClientAuth::None
+        if let Some((key, requested)) = &client_auth
+            && *requested != ClientAuth::None
             && files.trusted.is_none()
         {
             let problem = format!(

@@ -127,8 +127,8 @@ fn the_manuals_secured_node_is_read() {
         ["CLIENTS", "MACHINES"],
         "no plaintext listener is added"
     );
-    let told = Endpoint { host: "broker1.example".into(), port: 9093 };
-    assert_eq!(config.listeners["CLIENTS"].advertise, told, "taken from the peer list");
+    let expected = Endpoint { host: "broker1.example".into(), port: 9093 };
+    assert_eq!(config.listeners["CLIENTS"].advertise, expected, "taken from the peer list");
 }
 
 #[test]
@@ -179,7 +179,7 @@ fn questionable_settings_get_one_warning_each() {
                   [oauth]\nissuer = \"i\"\naudience = \"a\"\njwks = \"j\"\n";
     let login = "[listeners.L]\nbind = \"127.0.0.1:1\"\nsecurity_protocol = \"SASL_SSL\"\nsasl_mechanisms = \"PLAIN\"\n\
                  [kafka]\n\"ssl.client.auth\" = \"required\"\n";
-    for (text, said) in [
+    for (text, expected) in [
         (
             open.to_owned(),
             "unauthenticated clients have full access on these listeners: PLAINTEXT (0.0.0.0:9092)",
@@ -205,7 +205,7 @@ fn questionable_settings_get_one_warning_each() {
     ] {
         let warnings = security(&text).warnings;
         assert_eq!(warnings.len(), 1, "{text}: {warnings:?}");
-        assert!(warnings[0].contains(said) && !warnings[0].contains('\n'), "{}", warnings[0]);
+        assert!(warnings[0].contains(expected) && !warnings[0].contains('\n'), "{}", warnings[0]);
     }
     for quiet in ["", "bind.kafka = \"[::1]:1\"", "bind.kafka = \"localhost:1\""] {
         assert_eq!(security(quiet).warnings, Vec::<String>::new(), "{quiet}");

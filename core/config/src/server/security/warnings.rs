@@ -38,13 +38,13 @@ fn open_listeners(config: &ServerConfig) -> Option<String> {
     let open: Vec<String> = open
         .map(|(name, listener)| format!("{name} ({}:{})", listener.bind.host, listener.bind.port))
         .collect();
-    let rights = match &config.security.authorization {
+    let permissions = match &config.security.authorization {
         Some(authorization) if authorization.enforce => "have the permissions of User:ANONYMOUS",
         _ => "have full access",
     };
     (!open.is_empty()).then(|| {
         format!(
-            "unauthenticated clients {rights} on these listeners: {}; set a security_protocol with SASL, or \
+            "unauthenticated clients {permissions} on these listeners: {}; set a security_protocol with SASL, or \
              restrict network access to them",
             open.join(", ")
         )
@@ -86,12 +86,13 @@ fn any_audience(config: &ServerConfig) -> Option<String> {
 
 /// Warns that `ssl.client.auth` does not apply to SASL_SSL listeners. Kafka behaves and warns the same way.
 fn client_auth_ignored(config: &ServerConfig) -> Option<String> {
-    let is_asked = config.kafka.get("ssl.client.auth").is_some_and(|asked| asked != "none");
+    let is_requested = config.kafka.get("ssl.client.auth").is_some_and(|requested| requested != "none");
     let is_spared = |security: &ListenerSecurity| {
         let asks = security.tls.as_ref().is_none_or(|tls| tls.client_auth != ClientAuth::None);
         security.protocol == Protocol::SaslSsl && !asks
     };
-    let (name, _) = config.security.listeners.iter().find(|(_, security)| is_asked && is_spared(security))?;
+    let (name, _) =
+        config.security.listeners.iter().find(|(_, security)| is_requested && is_spared(security))?;
     Some(format!(
         "ssl.client.auth does not apply to SASL clients: set ssl_client_auth of listener {name} to request \
          certificates from them too"
@@ -113,9 +114,9 @@ fn links(config: &ServerConfig) -> Option<String> {
 fn lists(config: &ServerConfig) -> Option<String> {
     let authorization = config.security.authorization.as_ref()?;
     if !authorization.enforce {
-        let said = "ACLs are not enforced, because authorization.enforce is false: denied operations are only \
+        let message = "ACLs are not enforced, because authorization.enforce is false: denied operations are only \
              logged";
-        return Some(said.to_owned());
+        return Some(message.to_owned());
     }
     authorization.rules.super_users.is_empty().then(|| {
         "there are no super users: only users with ALTER permission on the cluster can change ACLs; set \

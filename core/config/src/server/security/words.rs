@@ -47,11 +47,11 @@ pub(super) const VERSIONS: &Words<TlsVersion> =
 /// A message with the most similar keyword, or else with all valid ones.
 pub(super) fn meaning<T: Copy>(word: &str, words: &Words<T>) -> Result<T, String> {
     let names = || words.iter().map(|(name, _)| *name);
-    if let Some((_, meant)) = words.iter().find(|(name, _)| name.eq_ignore_ascii_case(word.trim())) {
-        return Ok(*meant);
+    if let Some((_, suggestion)) = words.iter().find(|(name, _)| name.eq_ignore_ascii_case(word.trim())) {
+        return Ok(*suggestion);
     }
     let hint = match nearest(word, names()) {
-        Some(meant) => format!("did you mean {meant}?"),
+        Some(suggestion) => format!("did you mean {suggestion}?"),
         None => format!("must be one of {}", names().collect::<Vec<_>>().join(", ")),
     };
     let word = if word.is_empty() { "''" } else { word };
@@ -76,14 +76,14 @@ impl Settings {
         words: &Words<T>,
     ) -> Result<Option<Vec<T>>, ServerConfigError> {
         let Some(text) = self.text(key) else { return Ok(None) };
-        let mut meant = Vec::new();
+        let mut suggestion = Vec::new();
         for word in split_list(text) {
             let one = meaning(word, words).map_err(|problem| self.wrong(key, &problem))?;
-            if !meant.contains(&one) {
-                meant.push(one);
+            if !suggestion.contains(&one) {
+                suggestion.push(one);
             }
         }
-        Ok(Some(meant))
+        Ok(Some(suggestion))
     }
 
     /// Parses a setting as a list of strings.

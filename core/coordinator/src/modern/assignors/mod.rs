@@ -67,8 +67,8 @@ impl Assignor {
             return sharing.given;
         }
         let mut readers = vec![Vec::new(); counts.len()];
-        for (place, member) in members.iter().enumerate() {
-            member.topics.iter().for_each(|topic| readers[*topic].push(place));
+        for (index, member) in members.iter().enumerate() {
+            member.topics.iter().for_each(|topic| readers[*topic].push(index));
         }
         let read = readers.into_iter().enumerate().filter(|(_, readers)| !readers.is_empty());
         match self {
@@ -93,8 +93,8 @@ impl Sharing<'_> {
     fn assign_ranges(&mut self, topic: usize, readers: &[usize]) {
         let count = self.counts[topic];
         let mut slots = (0..count).map(|number| (topic, number));
-        for (place, member) in readers.iter().enumerate() {
-            self.given[*member].extend(slots.by_ref().take(share(count, readers.len(), place)));
+        for (index, member) in readers.iter().enumerate() {
+            self.given[*member].extend(slots.by_ref().take(share(count, readers.len(), index)));
         }
     }
 
@@ -109,14 +109,14 @@ impl Sharing<'_> {
     fn spread(&mut self, topics: &[usize], readers: &[usize], is_shared: bool) {
         let total: usize = topics.iter().map(|topic| self.counts[*topic]).sum();
         let copies = if is_shared { readers.len().div_ceil(total.max(1)) } else { 1 };
-        let quota = |place| share(total * copies, readers.len(), place);
+        let quota = |index| share(total * copies, readers.len(), index);
         // The larger quotas go to the members that previously had the most partitions.
         let mut hands: Vec<(usize, Vec<Slot>)> =
             readers.iter().map(|one| (*one, self.had_of(*one, topics))).collect();
         hands.sort_by_key(|(_, had)| std::cmp::Reverse(had.len()));
-        for (place, (_, hand)) in hands.iter_mut().enumerate() {
+        for (index, (_, hand)) in hands.iter_mut().enumerate() {
             hand.retain(|(topic, number)| self.holders[*topic][*number] < copies);
-            hand.truncate(quota(place));
+            hand.truncate(quota(index));
             hand.iter().for_each(|(topic, number)| self.holders[*topic][*number] += 1);
         }
         let mut free = VecDeque::new();
@@ -124,8 +124,8 @@ impl Sharing<'_> {
             let all = topics.iter().flat_map(|topic| (0..self.counts[*topic]).map(|number| (*topic, number)));
             free.extend(all.filter(|(topic, number)| self.holders[*topic][*number] <= copy));
         }
-        for (place, (_, hand)) in hands.iter_mut().enumerate() {
-            while hand.len() < quota(place)
+        for (index, (_, hand)) in hands.iter_mut().enumerate() {
+            while hand.len() < quota(index)
                 && let Some(at) = free.iter().position(|slot| copies == 1 || !hand.contains(slot))
             {
                 hand.extend(free.remove(at));
@@ -207,8 +207,8 @@ fn level_topic(owners: &mut [Option<usize>], readers: &[usize], loads: &mut [usi
     moved
 }
 
-/// Returns the quota of the member at index `place`. If the partitions do not divide evenly, the first
+/// Returns the quota of the member at index `index`. If the partitions do not divide evenly, the first
 /// members get one more each.
-fn share(total: usize, member_count: usize, place: usize) -> usize {
-    total / member_count + usize::from(place < total % member_count)
+fn share(total: usize, member_count: usize, index: usize) -> usize {
+    total / member_count + usize::from(index < total % member_count)
 }

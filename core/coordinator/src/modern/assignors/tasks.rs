@@ -32,8 +32,8 @@ pub fn sticky(subtopologies: &[(usize, bool)], standby_count: usize, before: &[W
     let tasks: Vec<Slot> = all.collect();
     let holders = |role: fn(&Worker) -> &Vec<Slot>| {
         let mut holders: BTreeMap<Slot, Vec<usize>> = BTreeMap::new();
-        for (place, worker) in before.iter().enumerate() {
-            role(worker).iter().for_each(|task| holders.entry(*task).or_default().push(place));
+        for (index, worker) in before.iter().enumerate() {
+            role(worker).iter().for_each(|task| holders.entry(*task).or_default().push(index));
         }
         holders
     };
@@ -66,8 +66,8 @@ impl TaskAssignment {
         let count = before.iter().map(|one| one.process + 1).max().unwrap_or(0);
         let mut floor =
             Self { workers, processes: vec![Default::default(); count], by_load: BTreeSet::new() };
-        for (place, worker) in before.iter().enumerate() {
-            floor.processes[worker.process].0.insert((0, place));
+        for (index, worker) in before.iter().enumerate() {
+            floor.processes[worker.process].0.insert((0, index));
             floor.by_load.insert((0, 0, worker.process));
         }
         floor
@@ -85,9 +85,10 @@ impl TaskAssignment {
         tasks.sort_by_key(|(part, number)| (*number, *part));
         for holders in formers {
             tasks.retain(|task| {
-                let has_room = |one: &usize| self.load(*one) < share + larger_shares.min(1);
+                let has_capacity = |one: &usize| self.load(*one) < share + larger_shares.min(1);
                 let is_apart = |one: &usize| !self.processes[self.workers[*one].process].1.contains(task);
-                let fit = holders.get(task).into_iter().flatten().copied().filter(has_room).filter(is_apart);
+                let fit =
+                    holders.get(task).into_iter().flatten().copied().filter(has_capacity).filter(is_apart);
                 let Some(worker) = fit.min_by_key(|one| self.load(*one)) else { return true };
                 larger_shares -= usize::from(self.load(worker) == share);
                 self.give(worker, *task, role);

@@ -128,7 +128,7 @@ impl ModernGroup {
         for TopicPartitions { topic_id, topic_name: name, mut partitions } in value.ready {
             partitions.sort_unstable();
             let ready_count =
-                partitions.into_iter().zip(0..).take_while(|(number, place)| number == place).count();
+                partitions.into_iter().zip(0..).take_while(|(number, index)| number == index).count();
             self.shared.insert(topic_id, SharedTopic { name, ready_count, ..Default::default() });
         }
         for DeletingTopic { id, name } in value.going {

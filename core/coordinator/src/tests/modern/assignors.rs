@@ -39,7 +39,9 @@ fn range_orders_static_members_first_by_instance_id() {
     let mut bench = Bench::modern();
     for (member, instance) in [("a", None), ("b", Some("second")), ("c", Some("first"))] {
         let (instance_id, assignor) = (instance.map(Into::into), Some("range".into()));
-        bench.say(ConsumerHeartbeat { instance_id, assignor, ..beat(member, 0, &[]) }).unwrap();
+        bench
+            .send_and_check(ConsumerHeartbeat { instance_id, assignor, ..heartbeat(member, 0, &[]) })
+            .unwrap();
     }
     let members = bench.group().members;
     assert!(members.iter().map(|member| &member.target.topics[0].partitions).eq(&[[4, 5], [2, 3], [0, 1]]));

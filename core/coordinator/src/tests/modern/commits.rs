@@ -7,15 +7,15 @@ fn commit(bench: &mut Bench, version: i16, member: &str, epoch: i32, partition: 
         commit_body("g", 7).with_member_id(text(member)).with_generation_id_or_member_epoch(epoch);
     request.topics[0].topic_id = Uuid::from_u128(u128::from(version >= 10));
     request.topics[0].partitions[0].partition_index = partition;
-    commit_code(Some(bench.ask(version, RequestKind::OffsetCommit(request))))
+    commit_code(Some(bench.call(version, RequestKind::OffsetCommit(request))))
 }
 
 #[test]
 fn an_older_epoch_may_commit_partitions_held_since_that_epoch() {
     let mut bench = Bench::modern();
-    let (old, _) = bench.say(beat("a", 0, &[])).unwrap();
+    let (old, _) = bench.send_and_check(heartbeat("a", 0, &[])).unwrap();
     bench.set_topic("t", 1, 7);
-    let (new, _) = bench.say(beat("a", old, &ALL)).unwrap();
+    let (new, _) = bench.send_and_check(heartbeat("a", old, &ALL)).unwrap();
     bench.fail_over_rewritten();
     for (version, member, epoch, partition, code) in [
         (9, "a", old, 0, 0),
@@ -37,11 +37,11 @@ fn an_older_epoch_may_commit_partitions_held_since_that_epoch() {
             .with_group_id(GroupId(text("g")))
             .with_member_id(Some(text(member)))
             .with_member_epoch(epoch);
-        let answer =
-            bench.ask(9, RequestKind::OffsetFetch(OffsetFetchRequest::default().with_groups(vec![group])));
+        let response =
+            bench.call(9, RequestKind::OffsetFetch(OffsetFetchRequest::default().with_groups(vec![group])));
         assert!(
-            matches!(&answer, GroupResponse::OffsetFetch(told) if told.groups[0].error_code == code),
-            "{answer:?}"
+            matches!(&response, GroupResponse::OffsetFetch(assignment_of) if assignment_of.groups[0].error_code == code),
+            "{response:?}"
         );
     }
     bench.set_topic("t", 9, 7);
@@ -53,7 +53,7 @@ fn offsets_expire_once_nobody_reads_their_topic_and_the_group_with_them() {
     const DAY_MS: u64 = 86_400_000;
     let mut bench = Bench::modern();
     bench.configure(|settings| settings.limits[0].session_timeout_ms = 9 * DAY_MS);
-    let (epoch, _) = bench.say(beat("a", 0, &[])).unwrap();
+    let (epoch, _) = bench.send_and_check(heartbeat("a", 0, &[])).unwrap();
     assert_eq!(commit(&mut bench, 9, "a", epoch, 0), 0);
     bench.advance(8 * DAY_MS);
     assert_eq!(bench.fetched("g"), 7);

@@ -29,7 +29,7 @@ fn a_partition_moves_only_after_its_owner_revokes_it_across_failovers() {
         bench.fail_over_rewritten();
     }
     bench.assert_survives_corruption();
-    assert_eq!(bench.say(beat("c", -1, &[])), Ok((-1, Vec::new())));
+    assert_eq!(bench.send_and_check(heartbeat("c", -1, &[])), Ok((-1, Vec::new())));
     assert_eq!([bench.step("a", &[0, 1]), bench.step("b", &[3, 4])], [[0, 1, 2], [3, 4, 5]]);
     let written = bench.log.len();
     bench.step("a", &[0, 1, 2]);
@@ -52,29 +52,29 @@ fn created_expanded_and_recreated_topics_are_assigned() {
 #[test]
 fn only_the_current_epoch_the_previous_epoch_and_zero_are_accepted() {
     let mut bench = Bench::modern();
-    let (old, _) = bench.say(beat("a", 0, &[])).unwrap();
+    let (old, _) = bench.send_and_check(heartbeat("a", 0, &[])).unwrap();
     bench.step("b", &[]);
-    let lost = bench.say(beat("a", old, &[0, 1, 2]));
-    assert_eq!(bench.say(beat("a", old, &[0, 1, 2])), lost);
+    let lost = bench.send_and_check(heartbeat("a", old, &[0, 1, 2]));
+    assert_eq!(bench.send_and_check(heartbeat("a", old, &[0, 1, 2])), lost);
     for wrong in [
-        beat("a", old, &ALL),
-        ConsumerHeartbeat { owned: None, ..beat("a", old, &[]) },
-        beat("a", old + 2, &[]),
-        beat("a", old - 1, &[]),
+        heartbeat("a", old, &ALL),
+        ConsumerHeartbeat { owned: None, ..heartbeat("a", old, &[]) },
+        heartbeat("a", old + 2, &[]),
+        heartbeat("a", old - 1, &[]),
     ] {
-        assert_eq!(bench.say(wrong), Err(110));
+        assert_eq!(bench.send_and_check(wrong), Err(110));
     }
-    assert_eq!(bench.say(beat("a", 0, &[])), lost);
-    assert_eq!(bench.say(beat("nobody", old, &[])), Err(25));
+    assert_eq!(bench.send_and_check(heartbeat("a", 0, &[])), lost);
+    assert_eq!(bench.send_and_check(heartbeat("nobody", old, &[])), Err(25));
 }
 
 #[test]
 fn members_that_time_out_or_do_not_revoke_are_removed() {
     let mut bench = Bench::modern();
-    let (epoch, _) = bench.say(beat("a", 0, &[])).unwrap();
+    let (epoch, _) = bench.send_and_check(heartbeat("a", 0, &[])).unwrap();
     for _ in 0..4 {
         assert!(bench.step("b", &[]).is_empty());
-        bench.say(ConsumerHeartbeat { owned: None, ..beat("a", epoch, &[]) }).unwrap();
+        bench.send_and_check(ConsumerHeartbeat { owned: None, ..heartbeat("a", epoch, &[]) }).unwrap();
         bench.advance(5_001);
     }
     assert_eq!(bench.step("b", &[]), ALL);
@@ -89,16 +89,18 @@ fn members_that_time_out_or_do_not_revoke_are_removed() {
 #[test]
 fn a_static_member_rejoins_without_a_rebalance_and_duplicates_are_fenced() {
     let mut bench = Bench::modern();
-    let own =
-        |member, epoch| ConsumerHeartbeat { instance_id: Some("one".into()), ..beat(member, epoch, &[]) };
-    let (epoch, _) = bench.say(own("a", 0)).unwrap();
-    assert_eq!(bench.say(own("b", 0)), Err(111));
-    bench.say(own("a", -2)).unwrap();
+    let own = |member, epoch| ConsumerHeartbeat {
+        instance_id: Some("one".into()),
+        ..heartbeat(member, epoch, &[])
+    };
+    let (epoch, _) = bench.send_and_check(own("a", 0)).unwrap();
+    assert_eq!(bench.send_and_check(own("b", 0)), Err(111));
+    bench.send_and_check(own("a", -2)).unwrap();
     bench.fail_over_rewritten();
-    assert_eq!(bench.say(own("b", 0)), Ok((epoch, ALL.to_vec())));
-    assert_eq!(bench.say(own("a", epoch)), Err(82));
-    assert_eq!(left(Some(bench.ask(5, leave_request("g", &[("", Some("one"))])))).members[0].error_code, 0);
-    assert_eq!(bench.say(own("b", epoch)), Err(25));
+    assert_eq!(bench.send_and_check(own("b", 0)), Ok((epoch, ALL.to_vec())));
+    assert_eq!(bench.send_and_check(own("a", epoch)), Err(82));
+    assert_eq!(left(Some(bench.call(5, leave_request("g", &[("", Some("one"))])))).members[0].error_code, 0);
+    assert_eq!(bench.send_and_check(own("b", epoch)), Err(25));
 }
 
 #[test]
@@ -113,7 +115,7 @@ fn an_expression_matches_whole_names_that_its_member_may_see() {
     let by = |text: &str| ConsumerHeartbeat {
         topic_names: None,
         topic_regex: Some(text.into()),
-        ..beat("a", 0, &[])
+        ..heartbeat("a", 0, &[])
     };
     let mut bench = Bench::modern();
     bench.set_topic("topic-1", 3, 1);
@@ -127,12 +129,12 @@ fn an_expression_matches_whole_names_that_its_member_may_see() {
         ("(a{1000}){1000}", Err(128)),
         ("topic-.*", Ok(1)),
     ] {
-        assert_eq!(bench.say(by(text)).map(|(_, given)| given.len()), count, "{text}");
+        assert_eq!(bench.send_and_check(by(text)).map(|(_, given)| given.len()), count, "{text}");
     }
     bench.fail_over_rewritten();
     bench.set_topic("topic-2", 4, 2);
-    assert_eq!(bench.say(by("topic-.*")).unwrap().1, [0, 0, 1]);
-    bench.ask(
+    assert_eq!(bench.send_and_check(by("topic-.*")).unwrap().1, [0, 0, 1]);
+    bench.call(
         1,
         RequestKind::Modern(
             Arc::new(ModernRequest::ConsumerGroupHeartbeat(by("topic-.*"))),
@@ -144,23 +146,23 @@ fn an_expression_matches_whole_names_that_its_member_may_see() {
 
 #[test]
 fn an_invalid_heartbeat_writes_no_records() {
-    let (mut bench, good) = (Bench::modern(), || beat("a", 0, &[]));
+    let (mut bench, good) = (Bench::modern(), || heartbeat("a", 0, &[]));
     for (wrong, code) in [
-        (beat(" ", 0, &[]), 42),
-        (beat("a", 0, &[1]), 42),
-        (beat("a", -2, &[]), 42),
-        (beat("a", -3, &[]), 42),
-        (beat("a", 1, &[]), 69),
+        (heartbeat(" ", 0, &[]), 42),
+        (heartbeat("a", 0, &[1]), 42),
+        (heartbeat("a", -2, &[]), 42),
+        (heartbeat("a", -3, &[]), 42),
+        (heartbeat("a", 1, &[]), 69),
         (ConsumerHeartbeat { topic_names: None, ..good() }, 42),
         (ConsumerHeartbeat { topic_names: Some(vec!["t".repeat(30_000).into(); 40]), ..good() }, 42),
         (ConsumerHeartbeat { rebalance_timeout_ms: -1, ..good() }, 42),
         (ConsumerHeartbeat { assignor: Some("fair".into()), ..good() }, 112),
     ] {
-        assert_eq!((bench.say(wrong), bench.log.len()), (Err(code), 0));
+        assert_eq!((bench.send_and_check(wrong), bench.log.len()), (Err(code), 0));
     }
     bench.configure(|settings| settings.limits[0].members_max = 1);
     bench.step("b", &[]);
-    assert_eq!(bench.say(good()), Err(81));
+    assert_eq!(bench.send_and_check(good()), Err(81));
 }
 
 #[test]
@@ -169,7 +171,9 @@ fn the_assignor_is_chosen_by_majority() {
     for (member, named, chosen) in
         [("a", "range", "range"), ("b", "uniform", "uniform"), ("c", "range", "range")]
     {
-        bench.say(ConsumerHeartbeat { assignor: Some(named.into()), ..beat(member, 0, &[]) }).unwrap();
+        bench
+            .send_and_check(ConsumerHeartbeat { assignor: Some(named.into()), ..heartbeat(member, 0, &[]) })
+            .unwrap();
         assert_eq!(&*bench.group().assignor, chosen);
     }
 }
@@ -178,11 +182,12 @@ fn the_assignor_is_chosen_by_majority() {
 fn responses_wait_for_their_records_and_requests_can_be_retried() {
     for was_committed in [false, true] {
         let mut bench = Bench::modern();
-        let (epoch, _) = bench.say(beat("a", 0, &[])).unwrap();
+        let (epoch, _) = bench.send_and_check(heartbeat("a", 0, &[])).unwrap();
         bench.set_topic("t", 1, 7);
         bench.is_stalled = true;
-        let calls = [(); 2]
-            .map(|()| bench.send(1, kind(ModernRequest::ConsumerGroupHeartbeat(beat("a", epoch, &ALL)))));
+        let calls = [(); 2].map(|()| {
+            bench.send(1, kind(ModernRequest::ConsumerGroupHeartbeat(heartbeat("a", epoch, &ALL))))
+        });
         assert_eq!(
             (bench.replies.len(), bench.in_flight.len()),
             (0, 1),
@@ -191,15 +196,15 @@ fn responses_wait_for_their_records_and_requests_can_be_retried() {
         bench.log.extend(bench.in_flight[0].1.iter().filter(|_| was_committed).cloned());
         bench.fail_over();
         for call in calls {
-            let Some(GroupResponse::Modern(ModernResponse::ConsumerGroupHeartbeat(answer))) =
-                bench.answer(call)
+            let Some(GroupResponse::Modern(ModernResponse::ConsumerGroupHeartbeat(response))) =
+                bench.response_to(call)
             else {
                 panic!("no ConsumerGroupHeartbeat response")
             };
-            assert_eq!(told(answer), Err(16));
+            assert_eq!(assignment_of(response), Err(16));
         }
         bench.is_stalled = false;
-        assert_eq!(bench.say(beat("a", epoch, &ALL)), Ok((epoch + 1, (0..7).collect())));
+        assert_eq!(bench.send_and_check(heartbeat("a", epoch, &ALL)), Ok((epoch + 1, (0..7).collect())));
     }
 }
 
@@ -210,7 +215,7 @@ fn a_hundred_members_joining_together_need_two_target_assignments_and_three_hear
     let mut members = vec![(0, Vec::new()); 100];
     for _ in 0..3 {
         for (number, has) in members.iter_mut().enumerate() {
-            *has = bench.say(beat(&number.to_string(), has.0, &has.1)).unwrap();
+            *has = bench.send_and_check(heartbeat(&number.to_string(), has.0, &has.1)).unwrap();
         }
         bench.advance(1_000);
     }
@@ -218,7 +223,8 @@ fn a_hundred_members_joining_together_need_two_target_assignments_and_three_hear
     assert_eq!(bench.log.iter().filter(|record| record.key[..2] == [0, 6]).count(), 2);
     for interval_ms in [500, 5_000] {
         assert_eq!(
-            ask!(bench, ConsumerGroupHeartbeat, beat("0", members[0].0, &members[0].1)).heartbeat_interval_ms,
+            ask!(bench, ConsumerGroupHeartbeat, heartbeat("0", members[0].0, &members[0].1))
+                .heartbeat_interval_ms,
             interval_ms
         );
         bench.advance(10_000);
@@ -232,13 +238,17 @@ fn fast_path_heartbeats_give_the_same_responses_and_records_as_the_regular_path(
     use rand::{Rng, SeedableRng};
     let run = |seed, rebalance_timeout_ms| {
         let (mut bench, mut rng) = (Bench::modern(), rand::rngs::SmallRng::seed_from_u64(seed));
-        let (mut members, mut answers) = ([("a", 0, Vec::new()), ("b", 0, Vec::new())], Vec::new());
+        let (mut members, mut responses) = ([("a", 0, Vec::new()), ("b", 0, Vec::new())], Vec::new());
         for _ in 0..500 {
             bench.advance(rng.random_range(0..5_000));
             let (id, epoch, owned) = &mut members[rng.random_range(0..2)];
-            let mut said = match *epoch {
-                0 => beat(id, 0, &[]),
-                _ => ConsumerHeartbeat { rebalance_timeout_ms, topic_names: None, ..beat(id, *epoch, owned) },
+            let mut heartbeat = match *epoch {
+                0 => heartbeat(id, 0, &[]),
+                _ => ConsumerHeartbeat {
+                    rebalance_timeout_ms,
+                    topic_names: None,
+                    ..heartbeat(id, *epoch, owned)
+                },
             };
             match rng.random_range(0..120) {
                 0 => bench.set_topic("t", 1, rng.random_range(1..9)),
@@ -246,20 +256,20 @@ fn fast_path_heartbeats_give_the_same_responses_and_records_as_the_regular_path(
                     settings.limits[0].session_timeout_ms = rng.random_range(8_000..60_000)
                 }),
                 2 => bench.fail_over(),
-                3 => said.rack_id = Some(rng.random_range(0..2).to_string().into()),
-                4 => said.instance_id = Some("other".into()),
-                5 => said.member_epoch += rng.random_range(-1..2),
-                6 => said.member_epoch = -1,
+                3 => heartbeat.rack_id = Some(rng.random_range(0..2).to_string().into()),
+                4 => heartbeat.instance_id = Some("other".into()),
+                5 => heartbeat.member_epoch += rng.random_range(-1..2),
+                6 => heartbeat.member_epoch = -1,
                 _ => {}
             }
-            let answer = ask!(bench, ConsumerGroupHeartbeat, said);
-            *epoch = answer.member_epoch.max(0);
-            if answer.assignment.is_some() {
-                *owned = told(answer.clone()).unwrap().1;
+            let response = ask!(bench, ConsumerGroupHeartbeat, heartbeat);
+            *epoch = response.member_epoch.max(0);
+            if response.assignment.is_some() {
+                *owned = assignment_of(response.clone()).unwrap().1;
             }
-            answers.push(answer);
+            responses.push(response);
         }
-        (answers, bench.log.clone())
+        (responses, bench.log.clone())
     };
     for seed in 0..20 {
         assert!(run(seed, -1) == run(seed, 20_000), "seed {seed}");

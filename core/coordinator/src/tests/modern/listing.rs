@@ -6,8 +6,8 @@ use crate::tests::group_listing::{delete_codes, delete_request, described, liste
 const KINDS: [&str; 4] = ["classic", "consumer", "share", "streams"];
 
 /// Makes a member join or leave one group of each modern kind. Each group is named after its kind.
-fn beat_all(bench: &mut Bench, member: &str, member_epoch: i32) {
-    let consumer = ConsumerHeartbeat { group_id: "consumer".into(), ..beat(member, member_epoch, &[]) };
+fn heartbeat_all(bench: &mut Bench, member: &str, member_epoch: i32) {
+    let consumer = ConsumerHeartbeat { group_id: "consumer".into(), ..heartbeat(member, member_epoch, &[]) };
     let share = ShareHeartbeat {
         group_id: "share".into(),
         member_id: member.into(),
@@ -51,7 +51,7 @@ fn each_group_kind_is_listed_described_and_deleted() {
     let mut bench = Bench::modern();
     assert_eq!(states(&mut bench).map(|(code, _)| code), [69; 3]);
     let classic = bench.stable_group("classic", 1);
-    ["a", "b"].into_iter().for_each(|member| beat_all(&mut bench, member, 0));
+    ["a", "b"].into_iter().for_each(|member| heartbeat_all(&mut bench, member, 0));
     assert_eq!(states(&mut bench).map(|(_, state)| state), ["Reconciling", "Stable", "NotReady"]);
     assert_eq!(kinds(&mut bench, &[], &[]), KINDS);
     for kind in KINDS {
@@ -76,13 +76,13 @@ fn each_group_kind_is_listed_described_and_deleted() {
             .code,
         69
     );
-    assert_eq!(delete_codes(Some(bench.ask(2, delete_request(&KINDS)))), [68; 4]);
+    assert_eq!(delete_codes(Some(bench.call(2, delete_request(&KINDS)))), [68; 4]);
 
-    bench.ask(5, leave_request("classic", &[(&classic[0], None)]));
-    ["a", "b"].into_iter().for_each(|member| beat_all(&mut bench, member, -1));
+    bench.call(5, leave_request("classic", &[(&classic[0], None)]));
+    ["a", "b"].into_iter().for_each(|member| heartbeat_all(&mut bench, member, -1));
     bench.fail_over();
     assert_eq!(states(&mut bench), [(); 3].map(|()| (0, "Empty".to_owned())));
     assert_eq!(kinds(&mut bench, &["empty"], &[]), KINDS);
-    assert_eq!(delete_codes(Some(bench.ask(2, delete_request(&KINDS)))), [0; 4]);
+    assert_eq!(delete_codes(Some(bench.call(2, delete_request(&KINDS)))), [0; 4]);
     assert_eq!((kinds(&mut bench, &[], &[]).len(), bench.coordinator.live_records().count()), (0, 0));
 }

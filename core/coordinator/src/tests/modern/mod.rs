@@ -19,7 +19,7 @@ const ALL: [i32; 6] = [0, 1, 2, 3, 4, 5];
 /// Sends a request of this API and returns its response.
 macro_rules! ask {
     ($bench:expr, $api:ident, $request:expr) => {
-        match $bench.ask(1, kind(ModernRequest::$api($request))) {
+        match $bench.call(1, kind(ModernRequest::$api($request))) {
             GroupResponse::Modern(ModernResponse::$api(answer)) => answer,
             other => panic!("{other:?}"),
         }
@@ -36,7 +36,7 @@ fn about_g() -> DescribeGroups {
 }
 
 /// Returns a full heartbeat, with subscription, timeout and owned partitions.
-fn beat(member: &str, member_epoch: i32, owned: &[i32]) -> ConsumerHeartbeat {
+fn heartbeat(member: &str, member_epoch: i32, owned: &[i32]) -> ConsumerHeartbeat {
     let row = Partitions { of: Uuid::from_u128(1), partitions: owned.to_vec(), epochs: None };
     ConsumerHeartbeat {
         group_id: "g".into(),
@@ -50,13 +50,13 @@ fn beat(member: &str, member_epoch: i32, owned: &[i32]) -> ConsumerHeartbeat {
 }
 
 /// Returns the epoch and partitions in a response, or its error code.
-fn told(answer: GroupHeartbeatResponse) -> Result<(i32, Vec<i32>), i16> {
+fn assignment_of(response: GroupHeartbeatResponse) -> Result<(i32, Vec<i32>), i16> {
     let partitions =
-        answer.assignment.into_iter().flat_map(|given| given.topics).flat_map(|row| row.partitions);
-    if answer.fault.is_none() {
-        Ok((answer.member_epoch, partitions.collect()))
+        response.assignment.into_iter().flat_map(|given| given.topics).flat_map(|row| row.partitions);
+    if response.fault.is_none() {
+        Ok((response.member_epoch, partitions.collect()))
     } else {
-        Err(answer.fault.code)
+        Err(response.fault.code)
     }
 }
 
@@ -82,15 +82,15 @@ impl Bench {
         self.configure(|_| {});
     }
 
-    fn say(&mut self, beat: ConsumerHeartbeat) -> Result<(i32, Vec<i32>), i16> {
-        told(ask!(self, ConsumerGroupHeartbeat, beat))
+    fn send_and_check(&mut self, heartbeat: ConsumerHeartbeat) -> Result<(i32, Vec<i32>), i16> {
+        assignment_of(ask!(self, ConsumerGroupHeartbeat, heartbeat))
     }
 
     /// Sends a heartbeat that reports these owned partitions at the member's current epoch. A new member
     /// joins the group. Returns the assigned partitions.
     fn step(&mut self, member: &str, owned: &[i32]) -> Vec<i32> {
         let epoch = self.epoch_of(member);
-        self.say(beat(member, epoch, owned)).unwrap().1
+        self.send_and_check(heartbeat(member, epoch, owned)).unwrap().1
     }
 
     fn epoch_of(&mut self, member: &str) -> i32 {
@@ -118,11 +118,11 @@ impl Bench {
         let live: Vec<Record> = self.coordinator.live_records().collect();
         for record in &live {
             let whole = [&record.key[..], record.value.as_deref().unwrap()].concat();
-            for (place, byte) in (0..whole.len()).flat_map(|place| [0, 0x7f, 0xff].map(|byte| (place, byte)))
+            for (index, byte) in (0..whole.len()).flat_map(|index| [0, 0x7f, 0xff].map(|byte| (index, byte)))
             {
                 let (mut bytes, mut other) = (whole.clone(), coordinator(&self.config, 0));
                 other.set_topics(Arc::new(self.topics.clone()));
-                bytes[place] = byte;
+                bytes[index] = byte;
                 load(&mut other, &live);
                 let _ = other.load(None, &bytes[..record.key.len()], Some(&bytes[record.key.len()..]));
                 other.activate(0, EPOCH_MS);

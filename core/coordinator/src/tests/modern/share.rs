@@ -7,13 +7,13 @@ use crate::share::Operation;
 use crate::tests::group_listing::delete_request;
 
 fn join(bench: &mut Bench, member: &str) -> Result<Vec<i32>, i16> {
-    let beat = ShareHeartbeat {
+    let heartbeat = ShareHeartbeat {
         group_id: "g".into(),
         member_id: member.into(),
         topic_names: Some(vec!["t".into()]),
         ..Default::default()
     };
-    told(ask!(bench, ShareGroupHeartbeat, beat)).map(|(_, given)| given)
+    assignment_of(ask!(bench, ShareGroupHeartbeat, heartbeat)).map(|(_, given)| given)
 }
 
 /// Advances the clock briefly, and replies with `error` to every state change request that was sent to a
@@ -49,7 +49,10 @@ fn states_are_created_before_assignment_and_deleted_before_the_group() {
     assert_eq!(["a", "b", "c"].map(|member| join(&mut bench, member).unwrap().len()), [2, 1, 1]);
     bench.assert_survives_corruption();
     assert_eq!(
-        (bench.say(beat("a", 0, &[])), commit_code(Some(bench.ask(9, commit_request("g", 1))))),
+        (
+            bench.send_and_check(heartbeat("a", 0, &[])),
+            commit_code(Some(bench.call(9, commit_request("g", 1))))
+        ),
         (Err(69), 69)
     );
     assert_eq!(
@@ -64,9 +67,9 @@ fn states_are_created_before_assignment_and_deleted_before_the_group() {
 
     bench.advance(45_001);
     let call = bench.send(2, delete_request(&["g"]));
-    assert!(bench.answer(call).is_none());
+    assert!(bench.response_to(call).is_none());
     assert_eq!(serve(&mut bench, ErrorCode::None), [(Operation::Delete, 0, -1), (Operation::Delete, 1, -1)]);
-    assert!(bench.answer(call).is_some() && bench.coordinator.live_records().count() == 0);
+    assert!(bench.response_to(call).is_some() && bench.coordinator.live_records().count() == 0);
 }
 
 /// The regular path is forced by repeating the subscribed topics in each heartbeat. The response to such a
@@ -80,7 +83,7 @@ fn fast_path_heartbeats_give_the_same_partitions_and_records_as_the_regular_path
         for _ in 0..200 {
             bench.advance(rng.random_range(0..5_000));
             let (id, epoch, given) = &mut members[rng.random_range(0..2)];
-            let mut said = ShareHeartbeat {
+            let mut heartbeat = ShareHeartbeat {
                 group_id: "g".into(),
                 member_id: (*id).into(),
                 member_epoch: *epoch,
@@ -93,14 +96,14 @@ fn fast_path_heartbeats_give_the_same_partitions_and_records_as_the_regular_path
                     bench.set_topic("t", 1, partitions);
                 }
                 1 => bench.fail_over(),
-                2 => said.rack_id = Some(rng.random_range(0..2).to_string().into()),
-                3 => said.member_epoch = -1,
+                2 => heartbeat.rack_id = Some(rng.random_range(0..2).to_string().into()),
+                3 => heartbeat.member_epoch = -1,
                 4..30 => _ = serve(&mut bench, ErrorCode::None),
                 _ => {}
             }
-            let mut answer = ask!(bench, ShareGroupHeartbeat, said);
-            (*epoch, *given) = (answer.member_epoch.max(0), answer.assignment.take().or(given.take()));
-            known.push((answer, given.clone()));
+            let mut response = ask!(bench, ShareGroupHeartbeat, heartbeat);
+            (*epoch, *given) = (response.member_epoch.max(0), response.assignment.take().or(given.take()));
+            known.push((response, given.clone()));
         }
         (known, bench.log.clone())
     };

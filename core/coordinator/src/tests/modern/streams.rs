@@ -36,8 +36,8 @@ pub(super) fn joining(member: &str) -> StreamsHeartbeat {
     }
 }
 
-fn statuses(answer: &StreamsHeartbeatResponse) -> Vec<i8> {
-    answer.status.iter().flatten().map(|status| status.code).collect()
+fn statuses(response: &StreamsHeartbeatResponse) -> Vec<i8> {
+    response.status.iter().flatten().map(|status| status.code).collect()
 }
 
 fn tasks_of(list: &Option<TaskIds>) -> Vec<(Arc<str>, i32)> {
@@ -66,10 +66,10 @@ fn members_get_the_status_that_blocks_the_topology_across_failovers() {
     ];
     for ((name, count, status, missing), id) in steps.into_iter().zip(3..) {
         bench.set_topic(name, id, count);
-        let answer = ask!(bench, StreamsGroupHeartbeat, joining("a"));
-        assert_eq!(statuses(&answer), status, "{name}");
+        let response = ask!(bench, StreamsGroupHeartbeat, joining("a"));
+        assert_eq!(statuses(&response), status, "{name}");
         assert!(
-            answer
+            response
                 .missing_topics
                 .0
                 .iter()
@@ -79,7 +79,7 @@ fn members_get_the_status_that_blocks_the_topology_across_failovers() {
         bench.fail_over_rewritten();
         let group = ask!(bench, StreamsGroupDescribe, about_g()).groups.remove(0);
         assert_eq!(
-            (tasks_of(&answer.active).len(), &*group.state),
+            (tasks_of(&response.active).len(), &*group.state),
             if status.is_empty() { (12, "Stable") } else { (0, "NotReady") }
         );
         assert!(group.topology.is_some());
@@ -90,28 +90,36 @@ fn members_get_the_status_that_blocks_the_topology_across_failovers() {
 #[test]
 fn no_task_is_active_twice_nor_in_one_process_twice() {
     let (mut bench, ids) = (ready(), ["a1", "a2", "b1", "c1"]);
-    let mut beats = ids.map(joining);
+    let mut heartbeats = ids.map(joining);
     let mut endpoints = Vec::new();
     for (member_count, standby_count, copies) in [(2, 1, 0), (3, 1, 6), (4, 1, 6), (4, 2, 12), (4, 0, 0)] {
         bench.configure(|settings| settings.standby_count = standby_count);
-        for place in (0..member_count).cycle().take(20) {
-            let answer = ask!(bench, StreamsGroupHeartbeat, beats[place].clone());
-            let beat = &mut beats[place];
-            (beat.member_epoch, beat.topology, endpoints) =
-                (answer.member_epoch, None, answer.endpoints.unwrap());
-            (beat.active, beat.standby) =
-                (answer.active.or(beat.active.take()), answer.standby.or(beat.standby.take()));
-            let active: Vec<_> = beats.iter().flat_map(|beat| tasks_of(&beat.active)).collect();
-            let of_a: Vec<_> =
-                beats[..2].iter().flat_map(|beat| [&beat.active, &beat.standby]).flat_map(tasks_of).collect();
+        for index in (0..member_count).cycle().take(20) {
+            let response = ask!(bench, StreamsGroupHeartbeat, heartbeats[index].clone());
+            let heartbeat = &mut heartbeats[index];
+            (heartbeat.member_epoch, heartbeat.topology, endpoints) =
+                (response.member_epoch, None, response.endpoints.unwrap());
+            (heartbeat.active, heartbeat.standby) =
+                (response.active.or(heartbeat.active.take()), response.standby.or(heartbeat.standby.take()));
+            let active: Vec<_> =
+                heartbeats.iter().flat_map(|heartbeat| tasks_of(&heartbeat.active)).collect();
+            let of_a: Vec<_> = heartbeats[..2]
+                .iter()
+                .flat_map(|heartbeat| [&heartbeat.active, &heartbeat.standby])
+                .flat_map(tasks_of)
+                .collect();
             assert!(
                 [active, of_a]
                     .iter()
                     .all(|tasks| std::collections::BTreeSet::from_iter(tasks).len() == tasks.len())
             );
         }
-        assert!(beats[..member_count].iter().all(|beat| tasks_of(&beat.active).len() == 12 / member_count));
-        assert_eq!(beats.iter().flat_map(|beat| tasks_of(&beat.standby)).count(), copies);
+        assert!(
+            heartbeats[..member_count]
+                .iter()
+                .all(|heartbeat| tasks_of(&heartbeat.active).len() == 12 / member_count)
+        );
+        assert_eq!(heartbeats.iter().flat_map(|heartbeat| tasks_of(&heartbeat.standby)).count(), copies);
         assert_eq!(
             endpoints.len(),
             member_count - 1,
@@ -138,11 +146,11 @@ fn invalid_topologies_and_classic_members_are_rejected() {
     let mut bench = ready();
     let members = bench.stable_group("g", 1);
     assert_eq!(ask!(bench, StreamsGroupHeartbeat, joining("a")).fault.code, 69);
-    bench.ask(5, leave_request("g", &[(&members[0], None)]));
+    bench.call(5, leave_request("g", &[(&members[0], None)]));
     let mut with = |change: fn(&mut Vec<Subtopology>)| {
-        let mut beat = joining("a");
-        change(&mut beat.topology.as_mut().unwrap().subtopologies);
-        ask!(bench, StreamsGroupHeartbeat, beat).fault.code
+        let mut heartbeat = joining("a");
+        change(&mut heartbeat.topology.as_mut().unwrap().subtopologies);
+        ask!(bench, StreamsGroupHeartbeat, heartbeat).fault.code
     };
     assert_eq!(with(|parts| parts[1].changelogs[0].partitions = 3), 130);
     assert_eq!(with(|parts| parts[0].repartition_sinks.clear()), 130);
@@ -150,7 +158,7 @@ fn invalid_topologies_and_classic_members_are_rejected() {
     assert_eq!(with(|parts| parts[0].copartitions[0].sources.push(-1)), 130);
     assert_eq!(with(|parts| parts[0].id = "0".repeat(256).into()), 42);
     assert_eq!([with(|_| {}), with(|parts| parts.reverse()), with(|parts| parts.truncate(1))], [0, 0, 42]);
-    assert_eq!(joined(Some(bench.ask(9, join_request("g", "")))).error_code, 23);
+    assert_eq!(joined(Some(bench.call(9, join_request("g", "")))).error_code, 23);
 }
 
 #[test]

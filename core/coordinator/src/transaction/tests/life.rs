@@ -23,14 +23,14 @@ fn a_commit_decision_survives_a_failover() {
     let marker = chronik_wal_format::records::Marker { commits: true, coordinator_epoch: 7 };
     assert_eq!(markers, [(marker, 1), (marker, 1)], "both markers are resent with the new coordinator epoch");
     bench.advance(100);
-    let figures = |bench: &Bench| bench.coordinator.figures(bench.wall_ms());
+    let stats = |bench: &Bench| bench.coordinator.figures(bench.wall_ms());
     let open = TransactionStats { open: 1, oldest_ms: 100, ..TransactionStats::default() };
-    assert_eq!(figures(&bench), open);
+    assert_eq!(stats(&bench), open);
     bench.mark(ErrorCode::None);
     assert_eq!(bench.state(), State::CompleteCommit);
-    assert_eq!(figures(&bench), TransactionStats { committed: 1, ..TransactionStats::default() });
+    assert_eq!(stats(&bench), TransactionStats { committed: 1, ..TransactionStats::default() });
     bench.fail_over(8);
-    assert_eq!(figures(&bench), TransactionStats::default(), "loaded transactions are not counted again");
+    assert_eq!(stats(&bench), TransactionStats::default(), "loaded transactions are not counted again");
 }
 
 #[test]
@@ -104,9 +104,9 @@ fn adding_a_partition_waits_for_the_previous_transaction_to_complete() {
     let TransactionResponse::Producer(next) = bench.end(known, true, 2) else { panic!("no producer") };
     let add = TransactionOperation::Add { producer: next, partitions: vec![("t".into(), 2)], version: 2 };
     let call = bench.send(ID, add);
-    assert_eq!(bench.answer(call), None);
+    assert_eq!(bench.response_to(call), None);
     bench.mark(ErrorCode::None);
-    assert_eq!(bench.answer(call), Some(TransactionResponse::Added));
+    assert_eq!(bench.response_to(call), Some(TransactionResponse::Added));
     assert_eq!(bench.state(), State::Ongoing);
 }
 
@@ -117,15 +117,15 @@ fn a_transition_takes_effect_only_when_committed() {
     bench.holds = true;
     let end = |commits| TransactionOperation::End { producer: known, commits, version: 1, spare: None };
     let call = bench.send(ID, end(true));
-    assert_eq!((bench.answer(call), bench.orders.len()), (None, 0));
-    assert_eq!(bench.ask(end(false)), TransactionResponse::Refused(ErrorCode::ConcurrentTransactions));
-    bench.refuse(AppendError::NotEnoughReplicas);
-    let refused = TransactionResponse::Refused(ErrorCode::CoordinatorNotAvailable);
-    assert_eq!(bench.answer(call), Some(refused));
+    assert_eq!((bench.response_to(call), bench.orders.len()), (None, 0));
+    assert_eq!(bench.call(end(false)), TransactionResponse::Refused(ErrorCode::ConcurrentTransactions));
+    bench.reject(AppendError::NotEnoughReplicas);
+    let rejected = TransactionResponse::Refused(ErrorCode::CoordinatorNotAvailable);
+    assert_eq!(bench.response_to(call), Some(rejected));
     assert_eq!(bench.state(), State::Ongoing, "the previous state remains");
     let call = bench.send(ID, end(true));
     bench.commit();
-    assert!(matches!(bench.answer(call), Some(TransactionResponse::Producer(_))));
+    assert!(matches!(bench.response_to(call), Some(TransactionResponse::Producer(_))));
     assert_eq!(bench.orders.len(), 2);
 }
 
@@ -163,7 +163,7 @@ fn long_and_empty_ids_are_refused() {
     for id in [String::new(), "x".repeat(100 << 10)] {
         let init = TransactionOperation::Init { timeout_ms: TIMEOUT_MS, former: None, spare: Some(1) };
         let call = bench.send(&id, init);
-        assert_eq!(bench.answer(call), Some(TransactionResponse::Refused(ErrorCode::InvalidRequest)));
+        assert_eq!(bench.response_to(call), Some(TransactionResponse::Refused(ErrorCode::InvalidRequest)));
     }
     assert!(bench.log.is_empty());
 }

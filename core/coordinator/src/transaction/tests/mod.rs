@@ -26,7 +26,7 @@ pub(super) struct Bench {
     /// Whether appends are held, instead of being committed immediately.
     pub(super) holds: bool,
     held: Vec<(AppendToken, Vec<Record>)>,
-    answers: Vec<(CallId, TransactionResponse)>,
+    responses: Vec<(CallId, TransactionResponse)>,
     next_call: u64,
     pub(super) now_ms: u64,
 }
@@ -43,7 +43,7 @@ impl Bench {
             orders: Vec::new(),
             holds: false,
             held: Vec::new(),
-            answers: Vec::new(),
+            responses: Vec::new(),
             next_call: 0,
             now_ms: 0,
         };
@@ -76,7 +76,7 @@ impl Bench {
             }
             for action in actions {
                 match action {
-                    Action::Reply { call, response } => self.answers.push((call, response)),
+                    Action::Reply { call, response } => self.responses.push((call, response)),
                     Action::Share(message) => {
                         panic!("only group coordinators send share requests: {message:?}")
                     }
@@ -100,36 +100,36 @@ impl Bench {
     }
 
     /// Fails the held appends.
-    pub(super) fn refuse(&mut self, error: AppendError) {
+    pub(super) fn reject(&mut self, error: AppendError) {
         for (token, _) in std::mem::take(&mut self.held) {
             self.coordinator.appended(token, Err(error), self.now_ms, self.wall_ms());
         }
         self.act();
     }
 
-    pub(super) fn send(&mut self, id: &str, question: TransactionOperation) -> CallId {
+    pub(super) fn send(&mut self, id: &str, query: TransactionOperation) -> CallId {
         self.next_call += 1;
         let call = CallId(self.next_call);
-        let request = TransactionRequest { id: Name::from(id), question };
+        let request = TransactionRequest { id: Name::from(id), question: query };
         self.coordinator.handle(call, request, self.now_ms, self.wall_ms());
         self.act();
         call
     }
 
-    pub(super) fn answer(&mut self, call: CallId) -> Option<TransactionResponse> {
-        let place = self.answers.iter().position(|(answered, _)| *answered == call)?;
-        Some(self.answers.remove(place).1)
+    pub(super) fn response_to(&mut self, call: CallId) -> Option<TransactionResponse> {
+        let index = self.responses.iter().position(|(responded, _)| *responded == call)?;
+        Some(self.responses.remove(index).1)
     }
 
     /// Sends a request and returns its response. If the request is queued, advances the clock until it is
     /// rejected.
-    pub(super) fn ask(&mut self, question: TransactionOperation) -> TransactionResponse {
-        let call = self.send(ID, question);
-        if let Some(answer) = self.answer(call) {
-            return answer;
+    pub(super) fn call(&mut self, request: TransactionOperation) -> TransactionResponse {
+        let call = self.send(ID, request);
+        if let Some(response) = self.response_to(call) {
+            return response;
         }
         self.advance(1_000);
-        self.answer(call).expect("a queued request must get a response within one second")
+        self.response_to(call).expect("a queued request must get a response within one second")
     }
 
     pub(super) fn advance(&mut self, ms: u64) {
@@ -139,12 +139,12 @@ impl Bench {
     }
 
     pub(super) fn init(&mut self, former: Option<ProducerEpoch>) -> TransactionResponse {
-        self.ask(TransactionOperation::Init { timeout_ms: TIMEOUT_MS, former, spare: Some(SPARE) })
+        self.call(TransactionOperation::Init { timeout_ms: TIMEOUT_MS, former, spare: Some(SPARE) })
     }
 
     pub(super) fn begin(&mut self, producer: ProducerEpoch, version: i16) -> TransactionResponse {
         let partitions = vec![("t".into(), 0), ("t".into(), 1)];
-        self.ask(TransactionOperation::Add { producer, partitions, version })
+        self.call(TransactionOperation::Add { producer, partitions, version })
     }
 
     pub(super) fn end(
@@ -153,7 +153,7 @@ impl Bench {
         commits: bool,
         version: i16,
     ) -> TransactionResponse {
-        self.ask(TransactionOperation::End { producer, commits, version, spare: Some(SPARE + 1) })
+        self.call(TransactionOperation::End { producer, commits, version, spare: Some(SPARE + 1) })
     }
 
     /// Replies to every pending marker request.
@@ -165,7 +165,7 @@ impl Bench {
     }
 
     pub(super) fn state(&mut self) -> State {
-        match self.ask(TransactionOperation::Describe) {
+        match self.call(TransactionOperation::Describe) {
             TransactionResponse::Described(view) => view.state,
             other => panic!("{other:?}"),
         }

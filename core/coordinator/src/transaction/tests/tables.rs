@@ -28,7 +28,7 @@ enum Ended {
     Now(State),
     /// The transaction had already ended with this outcome.
     Again,
-    Refused(ErrorCode),
+    Rejected(ErrorCode),
 }
 
 fn end(bench: &mut Bench, producer: ProducerEpoch, commits: bool, version: i16) -> Ended {
@@ -36,7 +36,7 @@ fn end(bench: &mut Bench, producer: ProducerEpoch, commits: bool, version: i16) 
     match bench.end(producer, commits, version) {
         TransactionResponse::Producer(_) if bench.log.len() == before => Ended::Again,
         TransactionResponse::Producer(_) => Ended::Now(bench.state()),
-        TransactionResponse::Refused(error) => Ended::Refused(error),
+        TransactionResponse::Refused(error) => Ended::Rejected(error),
         other => panic!("{other:?}"),
     }
 }
@@ -53,21 +53,21 @@ const STATES: [State; 6] = [
 #[test]
 fn end_txn_without_epoch_bump() {
     use ErrorCode::{ConcurrentTransactions as Soon, InvalidTxnState as Invalid};
-    let refused = Ended::Refused;
+    let rejected = Ended::Rejected;
     let committed = [
-        refused(Invalid),
+        rejected(Invalid),
         Ended::Now(State::PrepareCommit),
-        refused(Soon),
-        refused(Invalid),
+        rejected(Soon),
+        rejected(Invalid),
         Ended::Again,
-        refused(Invalid),
+        rejected(Invalid),
     ];
     let aborted = [
-        refused(Invalid),
+        rejected(Invalid),
         Ended::Now(State::PrepareAbort),
-        refused(Invalid),
-        refused(Soon),
-        refused(Invalid),
+        rejected(Invalid),
+        rejected(Soon),
+        rejected(Invalid),
         Ended::Again,
     ];
     for (commits, row) in [(true, committed), (false, aborted)] {
@@ -79,8 +79,8 @@ fn end_txn_without_epoch_bump() {
                 (of(known.id + 1, known.epoch), ErrorCode::InvalidProducerIdMapping),
                 (of(known.id, known.epoch + 1), ErrorCode::ProducerFenced),
             ];
-            for (stranger, error) in strangers {
-                assert_eq!(end(&mut bench, stranger, commits, 1), refused(error), "{state:?}");
+            for (unauthenticated, error) in strangers {
+                assert_eq!(end(&mut bench, unauthenticated, commits, 1), rejected(error), "{state:?}");
             }
         }
     }
@@ -90,7 +90,7 @@ fn end_txn_without_epoch_bump() {
 #[test]
 fn end_txn_with_epoch_bump() {
     use ErrorCode::{ConcurrentTransactions as Soon, InvalidTxnState as Invalid, ProducerFenced as Fenced};
-    let refused = Ended::Refused;
+    let rejected = Ended::Rejected;
     // Without a partition there is no marker to wait for.
     let at_once = || Ended::Now(State::CompleteAbort);
     let rows = [
@@ -98,40 +98,47 @@ fn end_txn_with_epoch_bump() {
             "current",
             true,
             [
-                refused(Invalid),
+                rejected(Invalid),
                 Ended::Now(State::PrepareCommit),
-                refused(Soon),
-                refused(Soon),
-                refused(Invalid),
-                refused(Invalid),
+                rejected(Soon),
+                rejected(Soon),
+                rejected(Invalid),
+                rejected(Invalid),
             ],
         ),
         (
             "current",
             false,
-            [at_once(), Ended::Now(State::PrepareAbort), refused(Soon), refused(Soon), at_once(), at_once()],
+            [
+                at_once(),
+                Ended::Now(State::PrepareAbort),
+                rejected(Soon),
+                rejected(Soon),
+                at_once(),
+                at_once(),
+            ],
         ),
         (
             "repeated",
             true,
             [
-                refused(Fenced),
-                refused(Fenced),
-                refused(Soon),
-                refused(Invalid),
+                rejected(Fenced),
+                rejected(Fenced),
+                rejected(Soon),
+                rejected(Invalid),
                 Ended::Again,
-                refused(Invalid),
+                rejected(Invalid),
             ],
         ),
         (
             "repeated",
             false,
             [
-                refused(Fenced),
-                refused(Fenced),
-                refused(Invalid),
-                refused(Soon),
-                refused(Invalid),
+                rejected(Fenced),
+                rejected(Fenced),
+                rejected(Invalid),
+                rejected(Soon),
+                rejected(Invalid),
                 Ended::Again,
             ],
         ),
@@ -165,9 +172,9 @@ fn init_producer_id_in_each_state() {
                 );
                 let waits = TransactionOperation::Init { timeout_ms: TIMEOUT_MS, former: None, spare: None };
                 let call = bench.send(ID, waits);
-                assert_eq!(bench.answer(call), None);
+                assert_eq!(bench.response_to(call), None);
                 bench.mark(ErrorCode::None);
-                assert_eq!(bench.answer(call), Some(TransactionResponse::Producer(of(former.id, 2))));
+                assert_eq!(bench.response_to(call), Some(TransactionResponse::Producer(of(former.id, 2))));
             }
             _ => assert!(matches!(again, TransactionResponse::Producer(next) if next.epoch > former.epoch)),
         }
@@ -195,10 +202,10 @@ fn init_producer_id_with_the_previous_epoch() {
 fn init_without_a_spare_producer_id_must_be_repeated_with_one() {
     let mut bench = Bench::new();
     let init = |spare| TransactionOperation::Init { timeout_ms: TIMEOUT_MS, former: None, spare };
-    assert_eq!(bench.ask(init(None)), TransactionResponse::NeedsProducerId);
-    assert_eq!(bench.ask(init(Some(7))), TransactionResponse::Producer(of(7, 0)));
+    assert_eq!(bench.call(init(None)), TransactionResponse::NeedsProducerId);
+    assert_eq!(bench.call(init(Some(7))), TransactionResponse::Producer(of(7, 0)));
     let bad = TransactionOperation::Init { timeout_ms: 900_001, former: None, spare: None };
-    assert_eq!(bench.ask(bad), TransactionResponse::Refused(ErrorCode::InvalidTransactionTimeout));
+    assert_eq!(bench.call(bad), TransactionResponse::Refused(ErrorCode::InvalidTransactionTimeout));
 }
 
 /// The last epoch is reserved for fencing and is never given to a client.
@@ -215,9 +222,9 @@ fn epochs_run_out() {
             current = next;
         }
         assert_eq!(bench.begin(current, version), TransactionResponse::Added);
-        let answer = bench.end(current, true, version);
+        let response = bench.end(current, true, version);
         let next = if version == 2 { of(SPARE + 1, 0) } else { current };
-        assert_eq!(answer, TransactionResponse::Producer(next));
+        assert_eq!(response, TransactionResponse::Producer(next));
         let marker = &bench.orders[0];
         assert_eq!(marker.producer.id, SPARE, "the marker uses the old producer id, as the records do");
         assert_eq!(marker.producer.epoch, if version == 2 { i16::MAX } else { i16::MAX - 1 });
@@ -246,16 +253,16 @@ fn partitions_are_added_and_verified() {
     let written = bench.log.len();
     assert_eq!(bench.begin(known, 1), TransactionResponse::Added);
     assert_eq!(bench.log.len(), written, "the partitions are already in the transaction");
-    let ask = |partition| TransactionOperation::Verify {
+    let operation = |partition| TransactionOperation::Verify {
         producer: known,
         partitions: vec![("t".into(), 0), ("t".into(), partition)],
     };
-    assert_eq!(bench.ask(ask(1)), TransactionResponse::Verified(vec![true, true]));
-    assert_eq!(bench.ask(ask(2)), TransactionResponse::Verified(vec![true, false]));
+    assert_eq!(bench.call(operation(1)), TransactionResponse::Verified(vec![true, true]));
+    assert_eq!(bench.call(operation(2)), TransactionResponse::Verified(vec![true, false]));
     let unknown =
         TransactionOperation::Add { producer: known, partitions: vec![("nowhere".into(), 0)], version: 1 };
-    assert_eq!(bench.ask(unknown), TransactionResponse::Refused(ErrorCode::UnknownTopicOrPartition));
+    assert_eq!(bench.call(unknown), TransactionResponse::Refused(ErrorCode::UnknownTopicOrPartition));
     bench.end(known, true, 1);
     let soon = TransactionResponse::Refused(ErrorCode::ConcurrentTransactions);
-    assert_eq!((bench.begin(known, 1), bench.ask(ask(1))), (soon.clone(), soon));
+    assert_eq!((bench.begin(known, 1), bench.call(operation(1))), (soon.clone(), soon));
 }

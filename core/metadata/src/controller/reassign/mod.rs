@@ -38,10 +38,10 @@ impl Controller {
         let mut response = AlterPartitionReassignmentsResponse::default()
             .with_allow_replication_factor_change(request.allow_replication_factor_change)
             .with_error_message(None);
-        let asked: usize = request.topics.iter().map(|topic| topic.partitions.len()).sum();
-        if asked > REQUEST_PARTITIONS_MAX {
+        let requested: usize = request.topics.iter().map(|topic| topic.partitions.len()).sum();
+        if requested > REQUEST_PARTITIONS_MAX {
             let message = format!(
-                "The request has {asked} partitions; at most {REQUEST_PARTITIONS_MAX} can be reassigned per \
+                "The request has {requested} partitions; at most {REQUEST_PARTITIONS_MAX} can be reassigned per \
                  request."
             );
             response.error_code = ResponseError::InvalidRequest.code();
@@ -58,7 +58,8 @@ impl Controller {
                 let error = match planned {
                     Ok(command) => {
                         let is_called_off = partition.replicas.is_none();
-                        let marks = command.as_ref().map(|placed| marks_of(&state, placed, is_called_off));
+                        let marks =
+                            command.as_ref().map(|assigned| marks_of(&state, assigned, is_called_off));
                         for command in command.into_iter().chain(marks.into_iter().flatten()) {
                             let applied = state.apply(&command);
                             assert!(applied.is_ok(), "planned a conflicting replica assignment: {applied:?}");
@@ -269,8 +270,8 @@ pub fn replica_count(state: &MetadataState, node: NodeId) -> usize {
 fn requested_mark(request: &AlterPartitionReassignmentsRequest, state: &MetadataState) -> Option<Command> {
     let (node, draining) = tags::decode_drain_mark(request.unknown_tagged_fields.get(&tags::DRAINING)?)?;
     let node = NodeId(node);
-    let is_news = state.brokers().contains_key(&node) && state.draining().contains(&node) != draining;
-    is_news.then_some(Command::MarkDraining { node, draining })
+    let should_log = state.brokers().contains_key(&node) && state.draining().contains(&node) != draining;
+    should_log.then_some(Command::MarkDraining { node, draining })
 }
 
 /// Returns the commands that change drain marks because of a reassignment.
@@ -289,11 +290,11 @@ fn marks_of(state: &MetadataState, command: &Command, is_called_off: bool) -> Ve
     let taken = without(&before, replicas).into_iter().map(|node| (node, true));
     let is_internal = state.topic_by_id(id).is_some_and(|topic| topic.is_internal());
     let taken = taken.filter(|_| is_internal && replicas.len() < before.len() && !is_called_off);
-    let is_news = |(node, draining): &(NodeId, bool)| {
+    let should_log = |(node, draining): &(NodeId, bool)| {
         state.brokers().contains_key(node) && state.draining().contains(node) != *draining
     };
     let mark = |(node, draining)| Command::MarkDraining { node, draining };
-    given.chain(taken).filter(is_news).map(mark).collect()
+    given.chain(taken).filter(should_log).map(mark).collect()
 }
 
 /// Returns the command for one partition, or `None` if its target is already the requested one.
@@ -345,19 +346,19 @@ fn cancelled(partition: &Partition) -> Result<Vec<NodeId>, RowError> {
 }
 
 fn check_nodes(nodes: &[NodeId], state: &MetadataState) -> Result<(), RowError> {
-    let refuse = |message: String| Err(RowError::new(ResponseError::InvalidReplicaAssignment, message));
+    let reject = |message: String| Err(RowError::new(ResponseError::InvalidReplicaAssignment, message));
     if nodes.is_empty() {
-        return refuse("The manual partition assignment includes an empty replica list.".to_owned());
+        return reject("The manual partition assignment includes an empty replica list.".to_owned());
     }
     let mut seen = BTreeSet::new();
     for node in nodes {
         if !state.brokers().contains_key(node) {
-            return refuse(format!(
+            return reject(format!(
                 "The manual partition assignment includes broker {node}, but no such broker is registered."
             ));
         }
         if !seen.insert(node) {
-            return refuse(format!(
+            return reject(format!(
                 "The manual partition assignment includes the broker {node} more than once."
             ));
         }

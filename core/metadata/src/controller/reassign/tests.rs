@@ -29,15 +29,15 @@ fn nodes(replicas: &[Replica]) -> Vec<i32> {
 }
 
 /// Returns the replicas of `t-0`: all, adding, removing.
-fn placed(world: &World) -> (Vec<i32>, Vec<i32>, Vec<i32>) {
+fn replica_lists(world: &World) -> (Vec<i32>, Vec<i32>, Vec<i32>) {
     let partition = &world.state.topic("t").unwrap().partitions[0];
     (nodes(&partition.replicas), nodes(&partition.adding), nodes(&partition.removing))
 }
 
 fn world() -> World {
     let mut world = World::with(5, &[]);
-    let made = world.create(vec![assigned("t", &[(0, &[1, 2, 3])])]);
-    assert_eq!(made.topics[0].error_code, 0);
+    let created = world.create(vec![assigned("t", &[(0, &[1, 2, 3])])]);
+    assert_eq!(created.topics[0].error_code, 0);
     world
 }
 
@@ -61,12 +61,12 @@ fn a_reassignment_is_a_target_with_fresh_peer_ids_for_newcomers() {
     let before = world.state.topic("t").unwrap().partitions[0].replicas.clone();
     let next = world.state.next_ids().1;
     assert_eq!(alter(&mut world, &move_to("t", 0, Some(&[4, 2, 5]))), (0, None));
-    assert_eq!(placed(&world), (vec![4, 2, 5, 1, 3], vec![4, 5], vec![1, 3]));
+    assert_eq!(replica_lists(&world), (vec![4, 2, 5, 1, 3], vec![4, 5], vec![1, 3]));
     let partition = &world.state.topic("t").unwrap().partitions[0];
     assert_eq!(partition.replicas[1], before[1], "a replica that stays keeps its peer id");
     assert_eq!(partition.replicas[0].peer, next);
     complete(&mut world);
-    assert_eq!(placed(&world), (vec![4, 2, 5], vec![], vec![]));
+    assert_eq!(replica_lists(&world), (vec![4, 2, 5], vec![], vec![]));
 }
 
 #[test]
@@ -76,7 +76,7 @@ fn reordering_replicas_is_immediate_and_the_same_order_changes_nothing() {
     let plan = world.plan(|controller, context| controller.plan_reassignments(&request, context));
     assert_eq!(plan.commands, []);
     assert_eq!(alter(&mut world, &move_to("t", 0, Some(&[3, 1, 2]))), (0, None));
-    assert_eq!(placed(&world), (vec![3, 1, 2], vec![], vec![]));
+    assert_eq!(replica_lists(&world), (vec![3, 1, 2], vec![], vec![]));
 }
 
 #[test]
@@ -131,9 +131,9 @@ fn a_request_with_too_many_partitions_is_rejected_entirely() {
 }
 
 fn unregister(world: &mut World, node: i32, request: Option<RequestId>) -> (i16, String) {
-    let asked = UnregisterBrokerRequest::default().with_broker_id(BrokerId(node));
-    let plan =
-        world.with_context(request, |controller, context| controller.plan_unregistration(&asked, context));
+    let requested = UnregisterBrokerRequest::default().with_broker_id(BrokerId(node));
+    let plan = world
+        .with_context(request, |controller, context| controller.plan_unregistration(&requested, context));
     let response = world.commit(plan);
     (response.error_code, response.error_message.unwrap_or_default().to_string())
 }
@@ -187,15 +187,15 @@ fn remove_voter(world: &mut World, node: i32, directory: Uuid) -> (i16, String) 
 fn voters_are_added_and_removed() {
     let mut world = world();
     let directory = Uuid::nil();
-    let told = add_voter(&mut world, 4, directory, None);
-    assert_eq!(told.0, 126);
+    let reported = add_voter(&mut world, 4, directory, None);
+    assert_eq!(reported.0, 126);
     assert!(
-        told.1.starts_with(
+        reported.1.starts_with(
             "The voter id for ReplicaKey(id=4, directoryId=AAAAAAAAAAAAAAAAAAAAAA) is already part of the set of \
              voters [ReplicaKey(id=1, "
         ),
         "{}",
-        told.1
+        reported.1
     );
     let wrong = (104, "The given id \"nope\" doesn't match the cluster id \"\"".to_owned());
     assert_eq!(add_voter(&mut world, 7, directory, Some("nope")), wrong);

@@ -129,7 +129,7 @@ impl Controller {
         });
         match planned {
             Ok(commands) => self.finish(commands, Ok(()), Vec::new()),
-            Err(why) => self.finish(Vec::new(), Err(why), Vec::new()),
+            Err(reason) => self.finish(Vec::new(), Err(reason), Vec::new()),
         }
     }
 }
@@ -179,9 +179,8 @@ fn unchecked_commands(
                 (!changes.is_empty()).then(|| Command::ChangeConfigs { scope: scope.clone(), changes }),
             )
         }
-        RestoreItem::Topic(topic) => {
-            topic_commands(topic, draft, snapshot).map_err(|why| format!("topic {}: {why}", topic.name))?
-        }
+        RestoreItem::Topic(topic) => topic_commands(topic, draft, snapshot)
+            .map_err(|reason| format!("topic {}: {reason}", topic.name))?,
         RestoreItem::Acl(binding) if security.acls.contains(binding) => Vec::new(),
         RestoreItem::Acl(binding) => {
             vec![Command::ChangeAcls { removed: Vec::new(), added: vec![binding.clone()] }]
@@ -213,7 +212,7 @@ fn new_configs(
         ConfigScope::Group(id) => state.group_configs.get(id).map(|configs| &**configs),
         // The configs of a subscription belong together, so an existing one is not extended.
         ConfigScope::ClientMetrics(name) if !state.subscriptions.contains_key(name) => {
-            client_metrics::check_new(name, state.subscriptions.len()).map_err(|why| why.message)?;
+            client_metrics::check_new(name, state.subscriptions.len()).map_err(|reason| reason.message)?;
             None
         }
         ConfigScope::Broker(_) | ConfigScope::Topic(_) | ConfigScope::ClientMetrics(_) => {
@@ -222,9 +221,14 @@ fn new_configs(
     };
     let check = |(name, value): (&String, &String)| {
         let value = match scope {
-            ConfigScope::Group(_) => check_group_config(name, value, layers).map_err(|why| why.to_string()),
-            ConfigScope::ClientMetrics(_) => client_metrics::check(name, value).map_err(|why| why.message),
-            _ => check_dynamic(name, value, *scope == ConfigScope::Cluster).map_err(|why| why.to_string()),
+            ConfigScope::Group(_) => {
+                check_group_config(name, value, layers).map_err(|reason| reason.to_string())
+            }
+            ConfigScope::ClientMetrics(_) => {
+                client_metrics::check(name, value).map_err(|reason| reason.message)
+            }
+            _ => check_dynamic(name, value, *scope == ConfigScope::Cluster)
+                .map_err(|reason| reason.to_string()),
         };
         Ok((name.clone(), Some(value?)))
     };
@@ -266,16 +270,20 @@ fn topic_commands(
         return Err("its description is invalid".to_owned());
     }
     let check = |(name, value): (&String, &String)| Ok((name.clone(), check_topic_config(name, value)?));
-    let configs =
-        topic.configs.iter().map(check).collect::<Result<_, ConfigError>>().map_err(|why| why.to_string())?;
-    let placed = Placer::new(draft, snapshot, None).automatic(partitions.len(), topic.replicas);
+    let configs = topic
+        .configs
+        .iter()
+        .map(check)
+        .collect::<Result<_, ConfigError>>()
+        .map_err(|reason| reason.to_string())?;
+    let assigned = Placer::new(draft, snapshot, None).automatic(partitions.len(), topic.replicas);
     Ok(vec![
         Command::ChangeStore { change: StoreChange::Restored { id: *id, topic: topic.state.clone() } },
         Command::CreateTopic {
             id: *id,
             name: name.clone(),
             configs,
-            partitions: placed.map_err(|error| error.message)?,
+            partitions: assigned.map_err(|error| error.message)?,
         },
     ])
 }

@@ -149,10 +149,10 @@ impl SnapshotBuilder {
                 self.working.brokers = Arc::clone(state.brokers());
                 Arc::make_mut(&mut self.working.guests).remove(node);
             }
-            Change::BrokerReturned(node, placed) => {
+            Change::BrokerReturned(node, assigned) => {
                 self.working.brokers = Arc::clone(state.brokers());
                 Arc::make_mut(&mut self.working.guests).remove(node);
-                let topics: BTreeSet<Uuid> = placed.iter().map(|(topic, _)| topic.id).collect();
+                let topics: BTreeSet<Uuid> = assigned.iter().map(|(topic, _)| topic.id).collect();
                 for topic in topics.iter().filter_map(|id| state.topic_by_id(id)) {
                     self.refresh_topic(topic);
                 }

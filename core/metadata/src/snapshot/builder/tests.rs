@@ -163,7 +163,7 @@ fn publishing_after_every_topic_stays_cheap() {
     let run = |count: u64| {
         let mut world = World::new();
         // Measure this thread's CPU time, because the machine may be busy.
-        let begun_ns = thread_cpu_ns();
+        let started_ns = thread_cpu_ns();
         let mut published = None;
         for number in 1..=count {
             world.apply(&create(number, &format!("topic-{number}")));
@@ -172,7 +172,7 @@ fn publishing_after_every_topic_stays_cheap() {
             published = world.builder.publish().or(published);
         }
         assert_eq!(published.unwrap().topics.len() as u64, count);
-        thread_cpu_ns() - begun_ns
+        thread_cpu_ns() - started_ns
     };
     let elapsed_ns = run(6000);
     // The run takes 0.2 s in a debug build. If each of the 12,000 snapshots copied the whole map, that would

@@ -37,16 +37,16 @@ struct ReadAhead {
     group: RaftGroupId,
     from: KafkaOffset,
     segment: Option<u64>,
-    begun_ms: u64,
+    started_ms: u64,
     /// `None` while the read is running; `Some(None)` if it failed.
     outcome: Option<Option<ReadBatches>>,
     /// The fetch read that has claimed this read-ahead.
-    wanted_by: Option<FileRead>,
+    claimed_by: Option<FileRead>,
 }
 
 impl ReadAhead {
     fn is_due(&self) -> bool {
-        self.outcome.is_some() && self.wanted_by.is_some()
+        self.outcome.is_some() && self.claimed_by.is_some()
     }
 }
 
@@ -70,31 +70,31 @@ impl ReadsAhead {
         else {
             return;
         };
-        let (segment, number, begun_ms) =
+        let (segment, number, started_ms) =
             (partition.files.segment_id(from), context.number(), context.now.mono_ms);
-        self.0.push(ReadAhead { number, group, from, segment, begun_ms, outcome: None, wanted_by: None });
+        self.0.push(ReadAhead { number, group, from, segment, started_ms, outcome: None, claimed_by: None });
         context.start_job(JobOwner::ReadAhead(number), Job::File(job));
     }
 
     /// Claims a matching read-ahead for `read`. Returns whether there is one.
     pub(super) fn claim(&mut self, read: FileRead) -> bool {
         let is_it = |ahead: &&mut ReadAhead| {
-            (ahead.group, ahead.from) == (read.group, read.from) && ahead.wanted_by.is_none()
+            (ahead.group, ahead.from) == (read.group, read.from) && ahead.claimed_by.is_none()
         };
-        self.0.iter_mut().find(is_it).map(|ahead| ahead.wanted_by = Some(read)).is_some()
+        self.0.iter_mut().find(is_it).map(|ahead| ahead.claimed_by = Some(read)).is_some()
     }
 
     /// Drops the reads that have waited too long for a fetch.
     fn expire(&mut self, now_ms: u64) {
         self.0.retain(|ahead| {
-            ahead.outcome.is_none() || ahead.wanted_by.is_some() || now_ms < ahead.begun_ms + KEPT_MS
+            ahead.outcome.is_none() || ahead.claimed_by.is_some() || now_ms < ahead.started_ms + KEPT_MS
         });
     }
 
     /// Takes a read-ahead that has completed and is claimed.
     fn take_due(&mut self) -> Option<(FileRead, Option<u64>, Option<ReadBatches>)> {
         let at = self.0.iter().position(ReadAhead::is_due)?;
-        let ReadAhead { segment, outcome, wanted_by, .. } = self.0.remove(at);
+        let ReadAhead { segment, outcome, claimed_by: wanted_by, .. } = self.0.remove(at);
         Some((wanted_by?, segment, outcome?))
     }
 }

@@ -15,13 +15,13 @@ use crate::message::{FetchItem, FetchSlice, Isolation};
 
 /// The part of a segment file that follows the batches that were read.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Rest {
+pub(crate) struct FollowingRange {
     bytes: u64,
     /// The end offset of the file. Later records are in the tail.
     end: KafkaOffset,
 }
 
-impl Rest {
+impl FollowingRange {
     pub(crate) fn of(read: &ReadBatches) -> Self {
         Self { bytes: read.left_bytes, end: read.segment_end }
     }
@@ -36,7 +36,7 @@ impl ClientRequests {
         slice: &FetchSlice,
         item: &FetchItem,
         read_bytes: usize,
-        rest: Option<Rest>,
+        rest: Option<FollowingRange>,
     ) -> u64 {
         let (read_bytes, wanted) = (read_bytes as u64, u64::from(slice.min_bytes));
         // Fast path for most fetches: if any record satisfies the client, there is no need to inspect the

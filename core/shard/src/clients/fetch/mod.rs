@@ -24,7 +24,7 @@ use chronik_wal::partition::{FileDone, FilesError, ReadBatches};
 use chronik_wal::types::{KafkaOffset, NodeId, RaftGroupId};
 
 pub(super) use self::ahead::ReadsAhead;
-use self::found::Rest;
+use self::found::FollowingRange;
 use self::remote::read_remote;
 use self::skipping::{MARKER_BYTES, gap_batch, gets_marker, hide_empty, skip_to};
 pub use self::watch::FetchWatch;
@@ -65,7 +65,7 @@ pub struct PendingFetch {
     /// Bytes that count towards `min_bytes`, per item.
     found: Vec<u64>,
     /// The sum of `found` as last published to the other shards.
-    told: u64,
+    reported: u64,
     reads: usize,
     /// This fetch's contribution to the shard's `fetch_bytes`.
     held_bytes: u64,
@@ -83,10 +83,10 @@ pub struct PendingFetch {
 impl PendingFetch {
     /// Counts the bytes and offsets that the fetch returns.
     fn count_out(&self, context: &mut ShardContext) {
-        for (place, (item, outcome)) in self.slice.items.iter().zip(&self.outcomes).enumerate() {
+        for (index, (item, outcome)) in self.slice.items.iter().zip(&self.outcomes).enumerate() {
             let Some(last) = outcome.records.last() else { continue };
             // A file's batches are not walked here, because their pages may be mapped from the disk.
-            let next = match self.file_reads.get(&place) {
+            let next = match self.file_reads.get(&index) {
                 Some((bytes, next)) if *bytes == last.len() => *next,
                 _ => chronik_wal::batch::batches(last)
                     .flatten()
@@ -113,7 +113,7 @@ impl PendingFetch {
     /// Returns the bytes that this shard and the other shards have found for the request.
     fn found_bytes(&mut self) -> u64 {
         let found = self.found.iter().fold(0, |sum: u64, bytes| sum.saturating_add(*bytes));
-        let before = std::mem::replace(&mut self.told, found);
+        let before = std::mem::replace(&mut self.reported, found);
         self.slice.elsewhere.as_ref().map_or(found, |elsewhere| elsewhere.change(before, found))
     }
 
@@ -153,7 +153,7 @@ impl ClientRequests {
             return context.reply(call, Reply::Unavailable);
         }
         if !context.serves() {
-            return self.refuse_fetch(context, call, &slice);
+            return self.reject_fetch(context, call, &slice);
         }
         // A fetch may use half of the remaining fetch memory, so that some is always left for the next fetch.
         // The first batch is returned regardless of this limit.
@@ -168,22 +168,22 @@ impl ClientRequests {
         let mut reads = Vec::new();
         let mut outcomes = Vec::with_capacity(slice.items.len());
         let mut skipped = BTreeSet::new();
-        for (place, item) in slice.items.iter_mut().enumerate() {
-            let (asked, max_bytes) = (item.offset, budget.min(item.max_bytes as usize));
+        for (index, item) in slice.items.iter_mut().enumerate() {
+            let (requested, max_bytes) = (item.offset, budget.min(item.max_bytes as usize));
             let reading = Reading { isolation: slice.isolation, max_bytes, at_least_one: empty_so_far };
             let outcome = match self.read_visible(context, item, &reading, rack.as_deref()) {
                 Source::Done(outcome) | Source::Memory(outcome) | Source::Remote(outcome, _) => outcome,
                 Source::Files { outcome, from, below } => {
                     let max_bytes = max_bytes.min(FILE_READ_BYTES_MAX);
                     let (fetch, group, at_least_one) = (number, item.group, empty_so_far);
-                    reads.push(FileRead { fetch, item: place, group, from, below, max_bytes, at_least_one });
+                    reads.push(FileRead { fetch, item: index, group, from, below, max_bytes, at_least_one });
                     budget = budget.saturating_sub(max_bytes);
                     empty_so_far = false;
                     outcome
                 }
             };
-            if item.offset != asked {
-                skipped.insert(place);
+            if item.offset != requested {
+                skipped.insert(index);
             }
             budget = budget.saturating_sub(outcome.bytes());
             empty_so_far &= outcome.records.is_empty();
@@ -210,7 +210,7 @@ impl ClientRequests {
             rack,
             outcomes,
             found,
-            told: 0,
+            reported: 0,
             reads: 0,
             held_bytes: 0,
             deadline_ms,
@@ -235,9 +235,9 @@ impl ClientRequests {
         slice: &FetchSlice,
         outcomes: &[FetchOutcome],
     ) -> BTreeSet<RaftGroupId> {
-        let refused =
+        let rejected =
             slice.items.iter().zip(outcomes).filter(|(_, out)| out.error == ErrorCode::OffsetOutOfRange);
-        let beyond = refused.map(|(item, _)| item).filter(|item| {
+        let beyond = rejected.map(|(item, _)| item).filter(|item| {
             context.driver.log_end_offset(item.group).is_some_and(|end| item.offset > end)
                 && context.lacks_contact(item.group)
         });
@@ -245,7 +245,7 @@ impl ClientRequests {
     }
 
     /// Rejects a fetch because this node is shutting down, and reports the new leaders.
-    fn refuse_fetch(&mut self, context: &mut ShardContext, call: Call, slice: &FetchSlice) {
+    fn reject_fetch(&mut self, context: &mut ShardContext, call: Call, slice: &FetchSlice) {
         let outcomes: Vec<_> =
             slice.items.iter().map(|item| self.fetch_elsewhere(context, item.group)).collect();
         let is_any_led = outcomes.iter().any(|outcome| outcome.leader.is_some());
@@ -253,9 +253,9 @@ impl ClientRequests {
     }
 
     fn fetch_elsewhere(&self, context: &ShardContext, group: RaftGroupId) -> FetchOutcome {
-        let mut refused = FetchOutcome::refused(ErrorCode::NotLeaderOrFollower);
-        (refused.leader, refused.is_orphaned) = context.leader_elsewhere(group);
-        refused
+        let mut rejected = FetchOutcome::refused(ErrorCode::NotLeaderOrFollower);
+        (rejected.leader, rejected.is_orphaned) = context.leader_elsewhere(group);
+        rejected
     }
 
     /// Reads an item, advancing its offset as long as memory has only empty batches at that offset.
@@ -390,11 +390,11 @@ impl ClientRequests {
         &mut self,
         context: &mut ShardContext,
         fetch: u64,
-        place: usize,
+        index: usize,
         done: FileDone,
     ) {
         let FileDone::Read(result) = done else { return };
-        self.item_read(context, fetch, place, Some(result));
+        self.item_read(context, fetch, index, Some(result));
     }
 
     /// Applies the result of a read. If `result` is `None`, the item is read again.
@@ -402,7 +402,7 @@ impl ClientRequests {
         &mut self,
         context: &mut ShardContext,
         fetch: u64,
-        place: usize,
+        index: usize,
         result: Option<Result<ReadBatches, FilesError>>,
     ) {
         let Some(pending) = self.fetches.get_mut(&fetch) else { return };
@@ -411,26 +411,26 @@ impl ClientRequests {
         // of aborted transactions then does not match these batches.
         let is_remote =
             |item: &FetchItem| context.partitions.get(&item.group).is_some_and(|p| p.is_remote(item.offset));
-        let result = result.filter(|_| !pending.slice.items.get(place).is_some_and(is_remote));
+        let result = result.filter(|_| !pending.slice.items.get(index).is_some_and(is_remote));
         let mut rest = None;
-        if let Some(outcome) = pending.outcomes.get_mut(place) {
+        if let Some(outcome) = pending.outcomes.get_mut(index) {
             match result {
                 Some(Ok(read))
-                    if read.data.is_empty() && read.next_offset > pending.slice.items[place].offset =>
+                    if read.data.is_empty() && read.next_offset > pending.slice.items[index].offset =>
                 {
-                    skip_to(&mut pending.slice.items[place], read.next_offset);
-                    pending.skipped.insert(place);
-                    pending.gone.push(place);
+                    skip_to(&mut pending.slice.items[index], read.next_offset);
+                    pending.skipped.insert(index);
+                    pending.gone.push(index);
                 }
                 Some(Ok(read)) => {
-                    self.reads_ahead.follow(context, &pending.slice.items[place], &read);
-                    rest = Some(Rest::of(&read));
-                    pending.file_reads.insert(place, (read.data.len(), read.next_offset));
+                    self.reads_ahead.follow(context, &pending.slice.items[index], &read);
+                    rest = Some(FollowingRange::of(&read));
+                    pending.file_reads.insert(index, (read.data.len(), read.next_offset));
                     outcome.records = vec![read.data];
                 }
                 // The segment was deleted meanwhile. Read the item again; its offset is then below the log
                 // start.
-                Some(Err(FilesError::Gone { .. })) | None => pending.gone.push(place),
+                Some(Err(FilesError::Gone { .. })) | None => pending.gone.push(index),
                 Some(Err(error)) => {
                     // The disk layer logs a lack of file descriptors itself, and the repair logs corruption.
                     if !error.lacks_descriptor() && !error.is_corruption() {
@@ -440,26 +440,32 @@ impl ClientRequests {
                 }
             }
         }
-        self.count_found(context, fetch, place, rest);
+        self.count_found(context, fetch, index, rest);
         self.read_gone(context, fetch);
         self.decide_fetch(context, fetch);
     }
 
     /// Updates the bytes found for a fetch item after it was read again.
-    fn count_found(&mut self, context: &mut ShardContext, fetch: u64, place: usize, rest: Option<Rest>) {
+    fn count_found(
+        &mut self,
+        context: &mut ShardContext,
+        fetch: u64,
+        index: usize,
+        rest: Option<FollowingRange>,
+    ) {
         let Some(pending) = self.fetches.get(&fetch) else { return };
-        let (item, outcome) = (&pending.slice.items[place], &pending.outcomes[place]);
+        let (item, outcome) = (&pending.slice.items[index], &pending.outcomes[index]);
         let found = self.found_for(context, &pending.slice, item, outcome.bytes(), rest);
         if let Some(pending) = self.fetches.get_mut(&fetch) {
-            pending.found[place] = found;
+            pending.found[index] = found;
         }
     }
 
     fn read_gone(&mut self, context: &mut ShardContext, fetch: u64) {
         let Some(pending) = self.fetches.get_mut(&fetch) else { return };
-        for place in std::mem::take(&mut pending.gone) {
+        for index in std::mem::take(&mut pending.gone) {
             let group =
-                self.fetches.get(&fetch).and_then(|pending| pending.slice.items.get(place)).map(|i| i.group);
+                self.fetches.get(&fetch).and_then(|pending| pending.slice.items.get(index)).map(|i| i.group);
             if let Some(group) = group {
                 self.read_again(context, fetch, &[group]);
             }
@@ -531,7 +537,7 @@ impl ClientRequests {
     }
 
     /// Completes every fetch with the available data, because the node is shutting down.
-    pub(crate) fn answer_fetches(&mut self, context: &mut ShardContext) {
+    pub(crate) fn complete_fetches(&mut self, context: &mut ShardContext) {
         let fetches: Vec<u64> = self.fetches.keys().copied().collect();
         fetches.into_iter().for_each(|fetch| self.fetch_due(context, fetch));
     }
@@ -539,7 +545,7 @@ impl ClientRequests {
     pub(crate) fn fetch_now(&mut self, context: &mut ShardContext, call: Call) {
         match self.fetch_calls.get(&call) {
             Some(number) => self.fetch_due(context, *number),
-            None => self.commit_waits.hurry(call),
+            None => self.commit_waits.expedite(call),
         }
     }
 
@@ -547,11 +553,11 @@ impl ClientRequests {
     fn read_again(&mut self, context: &mut ShardContext, fetch: u64, groups: &[RaftGroupId]) {
         let Some(pending) = self.fetches.get(&fetch) else { return };
         let items = pending.slice.items.iter().enumerate();
-        let places = items.filter(|(_, item)| groups.binary_search(&item.group).is_ok());
-        let places: Vec<usize> = places.map(|(place, _)| place).collect();
+        let indexes = items.filter(|(_, item)| groups.binary_search(&item.group).is_ok());
+        let indexes: Vec<usize> = indexes.map(|(index, _)| index).collect();
         let mut bytes = pending.bytes();
-        for place in places {
-            bytes = self.read_item_again(context, fetch, place, bytes);
+        for index in indexes {
+            bytes = self.read_item_again(context, fetch, index, bytes);
         }
     }
 
@@ -561,39 +567,39 @@ impl ClientRequests {
         &mut self,
         context: &mut ShardContext,
         fetch: u64,
-        place: usize,
+        index: usize,
         bytes: usize,
     ) -> usize {
         let Some(pending) = self.fetches.get(&fetch) else { return bytes };
-        let others = bytes - pending.outcomes[place].bytes();
-        let mut item = pending.slice.items[place];
+        let others = bytes - pending.outcomes[index].bytes();
+        let mut item = pending.slice.items[index];
         let max_bytes =
             (pending.slice.max_bytes as usize).saturating_sub(others).min(item.max_bytes as usize);
         let reading = Reading { isolation: pending.slice.isolation, max_bytes, at_least_one: others == 0 };
         let source = self.read_visible(context, &mut item, &reading, pending.rack.as_deref());
         if let Some(pending) = self.fetches.get_mut(&fetch)
-            && std::mem::replace(&mut pending.slice.items[place], item).offset != item.offset
+            && std::mem::replace(&mut pending.slice.items[index], item).offset != item.offset
         {
-            pending.skipped.insert(place);
+            pending.skipped.insert(index);
         }
         match source {
             Source::Done(outcome) | Source::Memory(outcome) | Source::Remote(outcome, _) => {
                 let bytes = others + outcome.bytes();
                 if let Some(pending) = self.fetches.get_mut(&fetch) {
-                    pending.outcomes[place] = outcome;
+                    pending.outcomes[index] = outcome;
                 }
-                self.count_found(context, fetch, place, None);
+                self.count_found(context, fetch, index, None);
                 bytes
             }
             Source::Files { outcome, from, below } => {
                 if let Some(pending) = self.fetches.get_mut(&fetch) {
-                    pending.outcomes[place] = outcome;
+                    pending.outcomes[index] = outcome;
                 }
                 let max_bytes = max_bytes.min(FILE_READ_BYTES_MAX);
                 let (group, at_least_one) = (item.group, others == 0);
                 self.start_read(
                     context,
-                    FileRead { fetch, item: place, group, from, below, max_bytes, at_least_one },
+                    FileRead { fetch, item: index, group, from, below, max_bytes, at_least_one },
                 );
                 others + max_bytes
             }

@@ -16,19 +16,19 @@ use crate::remote::{RemoteBatches, Unavailable};
 /// Returns how long a fetch may wait. If it asks for any record at all and a partition is in the store, it
 /// waits for at least `remote.fetch.max.wait.ms`, so that a client with a short timeout does not spin.
 pub(super) fn wait_ms(context: &ShardContext, slice: &FetchSlice) -> u64 {
-    let (asked_ms, remote_ms) = (u64::from(slice.max_wait_ms), context.config.remote_fetch_max_wait_ms);
+    let (requested_ms, remote_ms) = (u64::from(slice.max_wait_ms), context.config.remote_fetch_max_wait_ms);
     let is_remote =
         |item: &FetchItem| context.partitions.get(&item.group).is_some_and(|p| p.is_remote(item.offset));
     match u64::try_from(remote_ms) {
         Ok(ms)
-            if ms > asked_ms
+            if ms > requested_ms
                 && slice.min_bytes <= 1
                 && context.limits.tiering.is_some()
                 && slice.items.iter().any(is_remote) =>
         {
             ms
         }
-        _ => asked_ms,
+        _ => requested_ms,
     }
 }
 

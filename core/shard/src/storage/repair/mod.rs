@@ -112,7 +112,7 @@ impl Repairs {
     }
 
     /// Returns the piece in flight, if this response is for it.
-    fn take_answered(&mut self, group: RaftGroupId, id: u64, node: NodeId) -> Option<Piece> {
+    fn take_for_response(&mut self, group: RaftGroupId, id: u64, node: NodeId) -> Option<Piece> {
         self.piece.take_if(|piece| {
             (piece.key.0, piece.id, piece.source) == (group, id, node) && piece.deadline_ms.is_some()
         })
@@ -211,7 +211,7 @@ impl Storage {
         }
         let is_only_replica = partition.is_some_and(|partition| partition.members.len() < 2);
         if segment.is_stuck() && fall_back_on_store(context, key.0, &bounds) {
-            self.write_behind.hurry(key.0);
+            self.write_behind.expedite(key.0);
         }
         if is_only_replica {
             return segment.postpone(now_ms);
@@ -245,7 +245,7 @@ impl Storage {
         if written.segment_base == base_offset {
             partition.files.close_segment();
             context.wal.take_ground(group);
-            self.write_behind.hurry(group);
+            self.write_behind.expedite(group);
         } else if partition.files.synced().segment_base <= base_offset {
             self.flush_soon(context, group, written.index);
         } else if !self.compactor.awaits_checkpoint() {
@@ -313,9 +313,9 @@ impl Storage {
                     context.driver.ask_quorum(group);
                 }
             }
-            Some(RepairMessage::Declined { id }) => _ = self.repairs.take_answered(group, id, node),
+            Some(RepairMessage::Declined { id }) => _ = self.repairs.take_for_response(group, id, node),
             Some(RepairMessage::Response { id, batches }) => {
-                let Some(piece) = self.repairs.take_answered(group, id, node) else { return };
+                let Some(piece) = self.repairs.take_for_response(group, id, node) else { return };
                 if let Some(rebuild) =
                     self.repairs.segments.get_mut(&piece.key).and_then(|segment| segment.rebuild.take())
                 {
@@ -434,5 +434,5 @@ fn fall_back_on_store(context: &mut ShardContext, group: RaftGroupId, bounds: &S
 }
 
 fn send(context: &mut ShardContext, node: NodeId, group: RaftGroupId, message: &RepairMessage) {
-    context.tell(node, PeerMessage::Repair { group, body: message.encode() });
+    context.send_to_node(node, PeerMessage::Repair { group, body: message.encode() });
 }

@@ -36,11 +36,11 @@ use crate::security::identity::Identity;
 type Right<'a> = (Operation, ResourceType, &'a str);
 
 /// Returns a client with exactly these permissions.
-fn client(rights: &[Right<'_>]) -> Access {
-    client_where(true, rights)
+fn client(permissions: &[Right<'_>]) -> Access {
+    client_where(true, permissions)
 }
 
-fn client_where(enforce: bool, rights: &[Right<'_>]) -> Access {
+fn client_where(enforce: bool, permissions: &[Right<'_>]) -> Access {
     let binding = |(operation, resource, name): &Right<'_>| Binding {
         resource: *resource,
         pattern: PatternType::Literal,
@@ -50,7 +50,8 @@ fn client_where(enforce: bool, rights: &[Right<'_>]) -> Access {
         operation: *operation,
         permission: Permission::Allow,
     };
-    let state = SecurityState { acls: rights.iter().map(binding).collect::<AclSet>(), ..Default::default() };
+    let state =
+        SecurityState { acls: permissions.iter().map(binding).collect::<AclSet>(), ..Default::default() };
     let authorization = AuthorizationConfig { rules: AuthorizerRules::default(), enforce };
     let security = NodeSecurity::new([].into(), Some(authorization), None);
     let alice = Identity::of_certificate(Principal::user("alice"), None);
@@ -59,11 +60,11 @@ fn client_where(enforce: bool, rights: &[Right<'_>]) -> Access {
 
 /// Returns a client with the permissions in `needs`, for a request that names `parts`.
 fn client_with(needs: &[Need], parts: &[&'static str]) -> Access {
-    let rights = needs.iter().flat_map(|(operation, resource, name, _)| {
+    let permissions = needs.iter().flat_map(|(operation, resource, name, _)| {
         let names = if *name == PARTS { parts.to_vec() } else { vec![*name] };
         names.into_iter().map(|name| (*operation, *resource, name))
     });
-    client(&rights.collect::<Vec<_>>())
+    client(&permissions.collect::<Vec<_>>())
 }
 
 fn world() -> World {
@@ -74,17 +75,17 @@ fn world() -> World {
 }
 
 /// Returns the error codes in a response.
-fn errors(answer: &Response) -> BTreeSet<i16> {
+fn errors(response: &Response) -> BTreeSet<i16> {
     let code = Regex::new(r"error_code: (-?\d+)").unwrap();
-    let shown = format!("{answer:?}");
+    let shown = format!("{response:?}");
     let codes = code.captures_iter(&shown).map(|found| found[1].parse().unwrap());
     codes.filter(|code| *code != 0).collect()
 }
 
-fn encoded(rule: &Rule, version: i16, answer: Response) -> Vec<u8> {
+fn encoded(rule: &Rule, version: i16, response: Response) -> Vec<u8> {
     let header = RequestHeader { api: rule.api, api_version: version, correlation_id: 1, client_id: None };
     let frame =
-        encode_response(&header, answer).unwrap_or_else(|error| panic!("{}: {error}", rule.api.name()));
+        encode_response(&header, response).unwrap_or_else(|error| panic!("{}: {error}", rule.api.name()));
     frame.into_slices().concat()
 }
 
@@ -112,8 +113,8 @@ fn required_permissions_are_sufficient() {
     let world = world();
     for_each_rule(|rule, version| {
         let access = client_with(rule.needs, &["mine"]);
-        let request = (rule.ask)(version, &["mine"]);
-        match judge(&access, world.builder.current(), version, request.clone()) {
+        let request = (rule.build)(version, &["mine"]);
+        match authorize_request(&access, world.builder.current(), version, request.clone()) {
             AuthorizationResult::Allowed(allowed) => assert_eq!(allowed, request),
             other => panic!("{} {version}: {other:?}", rule.api.name()),
         }
@@ -136,26 +137,26 @@ fn each_missing_permission_gives_its_error() {
             }
             for access in [lacks, client_with(&elsewhere, &["mine"])] {
                 let at = format!("{} {version} without {operation} on {resource}", rule.api.name());
-                let refusal = |world: &World| {
-                    let request = (rule.ask)(version, &["mine"]);
-                    match judge(&access, world.builder.current(), version, request) {
-                        AuthorizationResult::Refused(Some(answer)) => answer,
-                        AuthorizationResult::Partly(left, answer) => {
+                let rejection = |world: &World| {
+                    let request = (rule.build)(version, &["mine"]);
+                    match authorize_request(&access, world.builder.current(), version, request) {
+                        AuthorizationResult::Denied(Some(response)) => response,
+                        AuthorizationResult::Partly(left, response) => {
                             assert!(!format!("{left:?}").contains("mine"), "{at}: {left:?}");
-                            answer
+                            response
                         }
                         other => panic!("{at}: {other:?}"),
                     }
                 };
-                let answer = refusal(&world);
-                assert_eq!(errors(&answer), BTreeSet::from([*code]), "{at}: {answer:?}");
-                let bytes = encoded(rule, version, answer);
+                let response = rejection(&world);
+                assert_eq!(errors(&response), BTreeSet::from([*code]), "{at}: {response:?}");
+                let bytes = encoded(rule, version, response);
                 let is_by_id =
-                    version >= 10 || format!("{:?}", (rule.ask)(version, &["mine"])).contains("000007");
+                    version >= 10 || format!("{:?}", (rule.build)(version, &["mine"])).contains("000007");
                 if !is_by_id {
                     assert_eq!(
                         bytes,
-                        encoded(rule, version, refusal(&empty)),
+                        encoded(rule, version, rejection(&empty)),
                         "{at}: the response reveals what exists"
                     );
                 }
@@ -170,14 +171,14 @@ fn each_missing_permission_gives_its_error() {
 fn partly_authorized_request_continues_with_its_allowed_part() {
     let world = world();
     for_each_rule(|rule, version| {
-        let ask = |access: &Access, parts: &[&str]| {
-            judge(access, world.builder.current(), version, (rule.ask)(version, parts))
+        let send = |access: &Access, parts: &[&str]| {
+            authorize_request(access, world.builder.current(), version, (rule.build)(version, parts))
         };
         if !rule.needs.iter().any(|(_, _, name, _)| *name == PARTS) {
             return;
         }
         let access = client_with(rule.needs, &["mine"]);
-        let AuthorizationResult::Partly(request, refused) = ask(&access, &["mine", "theirs"]) else {
+        let AuthorizationResult::Partly(request, rejected) = send(&access, &["mine", "theirs"]) else {
             // These requests have a single key, or are atomic.
             assert!(
                 matches!(rule.api.name(), "FindCoordinator" | "AddPartitionsToTxn"),
@@ -186,17 +187,17 @@ fn partly_authorized_request_continues_with_its_allowed_part() {
             );
             return;
         };
-        assert_eq!(request, (rule.ask)(version, &["mine"]), "{}", rule.api.name());
+        assert_eq!(request, (rule.build)(version, &["mine"]), "{}", rule.api.name());
         // Use the response for a client without permissions in place of the handler's response.
         let nobody = client_with(&rule.needs[..rule.needs.len() - 1], &[]);
-        let (AuthorizationResult::Refused(Some(answer)) | AuthorizationResult::Partly(_, answer)) =
-            ask(&nobody, &["mine"])
+        let (AuthorizationResult::Denied(Some(response)) | AuthorizationResult::Partly(_, response)) =
+            send(&nobody, &["mine"])
         else {
             panic!("{}", rule.api.name());
         };
-        let both = finish(&Access::to_everything(), answer, Some(refused));
-        let (AuthorizationResult::Refused(Some(expected)) | AuthorizationResult::Partly(_, expected)) =
-            ask(&nobody, &["mine", "theirs"])
+        let both = finish(&Access::to_everything(), response, Some(rejected));
+        let (AuthorizationResult::Denied(Some(expected)) | AuthorizationResult::Partly(_, expected)) =
+            send(&nobody, &["mine", "theirs"])
         else {
             panic!("{}", rule.api.name());
         };
@@ -210,10 +211,10 @@ fn everything_is_allowed_unless_acls_are_enforced() {
     let world = world();
     for access in [Access::to_everything(), client_where(false, &[])] {
         for_each_rule(|rule, version| {
-            let request = (rule.ask)(version, &["mine", "theirs"]);
-            let judged = judge(&access, world.builder.current(), version, request.clone());
+            let request = (rule.build)(version, &["mine", "theirs"]);
+            let validated = authorize_request(&access, world.builder.current(), version, request.clone());
             assert!(
-                matches!(judged, AuthorizationResult::Allowed(allowed) if allowed == request),
+                matches!(validated, AuthorizationResult::Allowed(allowed) if allowed == request),
                 "{}",
                 rule.api.name()
             );
@@ -224,31 +225,31 @@ fn everything_is_allowed_unless_acls_are_enforced() {
 /// Java producers are idempotent by default.
 #[test]
 fn a_producer_that_may_write_to_one_topic_gets_its_id() {
-    let ask = |rights: &[Right<'_>]| {
+    let send = |permissions: &[Right<'_>]| {
         let request = Request::InitProducerId(InitProducerIdRequest::default().with_transactional_id(None));
-        judge(&client(rights), World::new().builder.current(), 5, request)
+        authorize_request(&client(permissions), World::new().builder.current(), 5, request)
     };
     assert!(matches!(
-        ask(&[(Operation::Write, ResourceType::Topic, "mine")]),
+        send(&[(Operation::Write, ResourceType::Topic, "mine")]),
         AuthorizationResult::Allowed(_)
     ));
     assert!(matches!(
-        ask(&[(Operation::Read, ResourceType::Topic, "mine")]),
-        AuthorizationResult::Refused(_)
+        send(&[(Operation::Read, ResourceType::Topic, "mine")]),
+        AuthorizationResult::Denied(_)
     ));
 }
 
 #[test]
 fn delete_topics_errors_reveal_only_what_the_client_may_describe() {
     let world = world();
-    let rows = |rights: &[Right<'_>], request: Request| match judge(
-        &client(rights),
+    let rows = |permissions: &[Right<'_>], request: Request| match authorize_request(
+        &client(permissions),
         world.builder.current(),
         6,
         request,
     ) {
-        AuthorizationResult::Refused(Some(Response::DeleteTopics(answer))) => {
-            let row = answer.responses.into_iter().next().unwrap();
+        AuthorizationResult::Denied(Some(Response::DeleteTopics(response))) => {
+            let row = response.responses.into_iter().next().unwrap();
             (row.error_code, row.name.map(|name| name.to_string()))
         }
         other => panic!("{other:?}"),
@@ -271,8 +272,8 @@ fn delete_topics_errors_reveal_only_what_the_client_may_describe() {
 
 #[test]
 fn listings_omit_what_the_client_may_not_describe() {
-    let shown = |rights: &[Right<'_>], answer: Response| {
-        let shown = format!("{:?}", finish(&client(rights), answer, None));
+    let shown = |permissions: &[Right<'_>], response: Response| {
+        let shown = format!("{:?}", finish(&client(permissions), response, None));
         ["mine", "theirs"].map(|name| shown.contains(name))
     };
     let group = |name| ListedGroup::default().with_group_id(GroupId(text(name)));
@@ -304,16 +305,16 @@ fn listings_omit_what_the_client_may_not_describe() {
 
 #[test]
 fn configs_of_a_new_topic_need_describe_configs() {
-    let made = |right| {
+    let created = |right| {
         let row = CreatableTopicResult::default().with_name(TopicName(text("mine"))).with_num_partitions(4);
-        let answer = Response::CreateTopics(CreateTopicsResponse::default().with_topics(vec![row]));
-        match finish(&client(&[(right, ResourceType::Topic, "mine")]), answer, None) {
-            Response::CreateTopics(answer) => {
-                (answer.topics[0].topic_config_error_code, answer.topics[0].num_partitions)
+        let response = Response::CreateTopics(CreateTopicsResponse::default().with_topics(vec![row]));
+        match finish(&client(&[(right, ResourceType::Topic, "mine")]), response, None) {
+            Response::CreateTopics(response) => {
+                (response.topics[0].topic_config_error_code, response.topics[0].num_partitions)
             }
             other => panic!("{other:?}"),
         }
     };
-    assert_eq!(made(Operation::DescribeConfigs), (0, 4));
-    assert_eq!(made(Operation::Create), (29, -1));
+    assert_eq!(created(Operation::DescribeConfigs), (0, 4));
+    assert_eq!(created(Operation::Create), (29, -1));
 }

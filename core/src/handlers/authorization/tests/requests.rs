@@ -39,8 +39,8 @@ fn transaction(name: &str) -> TransactionalId {
     TransactionalId(text(name))
 }
 
-fn each<T>(parts: Parts<'_>, make: impl Fn(&str) -> T) -> Vec<T> {
-    parts.iter().map(|name| make(name)).collect()
+fn each<T>(parts: Parts<'_>, create: impl Fn(&str) -> T) -> Vec<T> {
+    parts.iter().map(|name| create(name)).collect()
 }
 
 /// Returns the name and id fields that identify a topic: the name before version 10, and the id from version

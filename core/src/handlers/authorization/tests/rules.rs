@@ -5,7 +5,7 @@ use chronik_security::acl::CLUSTER_NAME as IT;
 use chronik_security::acl::Operation::{self, *};
 use chronik_security::acl::ResourceType::{self, Cluster, Group, Topic, TransactionalId as Transaction};
 
-use super::requests::{self as ask, OWNER};
+use super::requests::{self, OWNER};
 
 /// Placeholder for each resource name in a request's `parts`.
 pub(super) const PARTS: &str = "";
@@ -20,11 +20,11 @@ pub(super) struct Rule {
     pub(super) versions: (i16, i16),
     pub(super) needs: &'static [Need],
     /// Builds a request for a version and resource names.
-    pub(super) ask: fn(i16, &[&str]) -> Request,
+    pub(super) build: fn(i16, &[&str]) -> Request,
 }
 
-fn rule(api: Api, needs: &'static [Need], ask: fn(i16, &[&str]) -> Request) -> Rule {
-    Rule { api, versions: (0, i16::MAX), needs, ask }
+fn rule(api: Api, needs: &'static [Need], send: fn(i16, &[&str]) -> Request) -> Rule {
+    Rule { api, versions: (0, i16::MAX), needs, build: send }
 }
 
 impl Rule {
@@ -51,84 +51,105 @@ pub(super) fn rules() -> Vec<Rule> {
 
 fn about_topics() -> Vec<Rule> {
     vec![
-        rule(Api::ListOffsets, &[(Describe, Topic, PARTS, 29)], ask::list_offsets),
-        rule(Api::OffsetForLeaderEpoch, &[(Describe, Topic, PARTS, 29)], ask::epoch_ends),
-        rule(Api::OffsetForLeaderEpoch, &[(ClusterAction, Cluster, IT, 29)], ask::epoch_ends),
-        rule(Api::DeleteRecords, &[(Delete, Topic, PARTS, 29)], ask::delete_records),
-        rule(Api::DescribeProducers, &[(Read, Topic, PARTS, 29)], ask::describe_producers),
-        rule(Api::CreateTopics, &[(Create, Topic, PARTS, 29)], ask::create_topics),
-        rule(Api::CreateTopics, &[(Create, Cluster, IT, 29)], ask::create_topics),
-        rule(Api::CreatePartitions, &[(Alter, Topic, PARTS, 29)], ask::create_partitions),
-        rule(Api::DeleteTopics, &[(Delete, Topic, PARTS, 29)], ask::delete_topics),
-        rule(Api::DeleteTopics, &[(Delete, Cluster, IT, 29)], ask::delete_topics),
-        rule(Api::DeleteTopics, &[(Delete, Topic, PARTS, 29)], ask::delete_topics_by_id).in_versions(6, 6),
-        rule(Api::DescribeConfigs, &[(DescribeConfigs, Topic, PARTS, 29)], ask::describe_configs::<2>),
-        rule(Api::DescribeConfigs, &[(DescribeConfigs, Group, PARTS, 30)], ask::describe_configs::<32>),
-        rule(Api::DescribeConfigs, SEES_CONFIGS, ask::describe_configs::<4>),
-        rule(Api::DescribeConfigs, SEES_CONFIGS, ask::describe_configs::<8>),
-        rule(Api::DescribeConfigs, SEES_CONFIGS, ask::describe_configs::<16>),
-        rule(Api::AlterConfigs, &[(AlterConfigs, Topic, PARTS, 29)], ask::replace_configs::<2>),
-        rule(Api::AlterConfigs, &[(AlterConfigs, Group, PARTS, 30)], ask::replace_configs::<32>),
-        rule(Api::AlterConfigs, CHANGES_CONFIGS, ask::replace_configs::<4>),
-        rule(Api::IncrementalAlterConfigs, &[(AlterConfigs, Topic, PARTS, 29)], ask::change_configs::<2>),
-        rule(Api::IncrementalAlterConfigs, &[(AlterConfigs, Group, PARTS, 30)], ask::change_configs::<32>),
-        rule(Api::IncrementalAlterConfigs, CHANGES_CONFIGS, ask::change_configs::<16>),
+        rule(Api::ListOffsets, &[(Describe, Topic, PARTS, 29)], requests::list_offsets),
+        rule(Api::OffsetForLeaderEpoch, &[(Describe, Topic, PARTS, 29)], requests::epoch_ends),
+        rule(Api::OffsetForLeaderEpoch, &[(ClusterAction, Cluster, IT, 29)], requests::epoch_ends),
+        rule(Api::DeleteRecords, &[(Delete, Topic, PARTS, 29)], requests::delete_records),
+        rule(Api::DescribeProducers, &[(Read, Topic, PARTS, 29)], requests::describe_producers),
+        rule(Api::CreateTopics, &[(Create, Topic, PARTS, 29)], requests::create_topics),
+        rule(Api::CreateTopics, &[(Create, Cluster, IT, 29)], requests::create_topics),
+        rule(Api::CreatePartitions, &[(Alter, Topic, PARTS, 29)], requests::create_partitions),
+        rule(Api::DeleteTopics, &[(Delete, Topic, PARTS, 29)], requests::delete_topics),
+        rule(Api::DeleteTopics, &[(Delete, Cluster, IT, 29)], requests::delete_topics),
+        rule(Api::DeleteTopics, &[(Delete, Topic, PARTS, 29)], requests::delete_topics_by_id)
+            .in_versions(6, 6),
+        rule(Api::DescribeConfigs, &[(DescribeConfigs, Topic, PARTS, 29)], requests::describe_configs::<2>),
+        rule(Api::DescribeConfigs, &[(DescribeConfigs, Group, PARTS, 30)], requests::describe_configs::<32>),
+        rule(Api::DescribeConfigs, SEES_CONFIGS, requests::describe_configs::<4>),
+        rule(Api::DescribeConfigs, SEES_CONFIGS, requests::describe_configs::<8>),
+        rule(Api::DescribeConfigs, SEES_CONFIGS, requests::describe_configs::<16>),
+        rule(Api::AlterConfigs, &[(AlterConfigs, Topic, PARTS, 29)], requests::replace_configs::<2>),
+        rule(Api::AlterConfigs, &[(AlterConfigs, Group, PARTS, 30)], requests::replace_configs::<32>),
+        rule(Api::AlterConfigs, CHANGES_CONFIGS, requests::replace_configs::<4>),
+        rule(
+            Api::IncrementalAlterConfigs,
+            &[(AlterConfigs, Topic, PARTS, 29)],
+            requests::change_configs::<2>,
+        ),
+        rule(
+            Api::IncrementalAlterConfigs,
+            &[(AlterConfigs, Group, PARTS, 30)],
+            requests::change_configs::<32>,
+        ),
+        rule(Api::IncrementalAlterConfigs, CHANGES_CONFIGS, requests::change_configs::<16>),
     ]
 }
 
 fn about_groups() -> Vec<Rule> {
     vec![
-        rule(Api::FindCoordinator, &[(Describe, Group, PARTS, 30)], ask::find_coordinator::<0>),
+        rule(Api::FindCoordinator, &[(Describe, Group, PARTS, 30)], requests::find_coordinator::<0>),
         // Version 0 has no key type, so every key is a group id.
-        rule(Api::FindCoordinator, &[(Describe, Transaction, PARTS, 53)], ask::find_coordinator::<1>)
+        rule(Api::FindCoordinator, &[(Describe, Transaction, PARTS, 53)], requests::find_coordinator::<1>)
             .in_versions(1, 6),
-        rule(Api::FindCoordinator, IS_BROKER, ask::find_coordinator::<2>).in_versions(1, 6),
-        rule(Api::JoinGroup, &[READS_GROUP], ask::join),
-        rule(Api::SyncGroup, &[READS_GROUP], ask::sync),
-        rule(Api::Heartbeat, &[READS_GROUP], ask::heartbeat),
-        rule(Api::LeaveGroup, &[READS_GROUP], ask::leave),
-        rule(Api::DescribeGroups, &[(Describe, Group, PARTS, 30)], ask::describe_groups),
-        rule(Api::DeleteGroups, &[(Delete, Group, PARTS, 30)], ask::delete_groups),
-        rule(Api::OffsetCommit, &[READS_GROUP, (Read, Topic, PARTS, 29)], ask::commit_offsets),
+        rule(Api::FindCoordinator, IS_BROKER, requests::find_coordinator::<2>).in_versions(1, 6),
+        rule(Api::JoinGroup, &[READS_GROUP], requests::join),
+        rule(Api::SyncGroup, &[READS_GROUP], requests::sync),
+        rule(Api::Heartbeat, &[READS_GROUP], requests::heartbeat),
+        rule(Api::LeaveGroup, &[READS_GROUP], requests::leave),
+        rule(Api::DescribeGroups, &[(Describe, Group, PARTS, 30)], requests::describe_groups),
+        rule(Api::DeleteGroups, &[(Delete, Group, PARTS, 30)], requests::delete_groups),
+        rule(Api::OffsetCommit, &[READS_GROUP, (Read, Topic, PARTS, 29)], requests::commit_offsets),
         rule(
             Api::OffsetFetch,
             &[(Describe, Group, OWNER, 30), (Describe, Topic, PARTS, 29)],
-            ask::fetch_offsets,
+            requests::fetch_offsets,
         ),
-        rule(Api::OffsetDelete, &[(Delete, Group, OWNER, 30), (Read, Topic, PARTS, 29)], ask::delete_offsets),
+        rule(
+            Api::OffsetDelete,
+            &[(Delete, Group, OWNER, 30), (Read, Topic, PARTS, 29)],
+            requests::delete_offsets,
+        ),
     ]
 }
 
 fn about_transactions() -> Vec<Rule> {
     const PREPARES: Need = (TwoPhaseCommit, Transaction, OWNER, 53);
     vec![
-        rule(Api::InitProducerId, &[(IdempotentWrite, Cluster, IT, 31)], ask::init_producer),
-        rule(Api::InitProducerId, &[WRITES_TRANSACTION], ask::init_transactions::<false>),
-        rule(Api::InitProducerId, &[WRITES_TRANSACTION, PREPARES], ask::init_transactions::<true>),
-        rule(Api::AddPartitionsToTxn, &[WRITES_TRANSACTION, (Write, Topic, PARTS, 29)], ask::add_partitions)
-            .in_versions(0, 3),
-        rule(Api::AddPartitionsToTxn, IS_BROKER, ask::add_partitions).in_versions(4, 5),
-        rule(Api::AddOffsetsToTxn, &[WRITES_TRANSACTION, READS_GROUP], ask::add_offsets),
-        rule(Api::EndTxn, &[WRITES_TRANSACTION], ask::end_transaction),
+        rule(Api::InitProducerId, &[(IdempotentWrite, Cluster, IT, 31)], requests::init_producer),
+        rule(Api::InitProducerId, &[WRITES_TRANSACTION], requests::init_transactions::<false>),
+        rule(Api::InitProducerId, &[WRITES_TRANSACTION, PREPARES], requests::init_transactions::<true>),
+        rule(
+            Api::AddPartitionsToTxn,
+            &[WRITES_TRANSACTION, (Write, Topic, PARTS, 29)],
+            requests::add_partitions,
+        )
+        .in_versions(0, 3),
+        rule(Api::AddPartitionsToTxn, IS_BROKER, requests::add_partitions).in_versions(4, 5),
+        rule(Api::AddOffsetsToTxn, &[WRITES_TRANSACTION, READS_GROUP], requests::add_offsets),
+        rule(Api::EndTxn, &[WRITES_TRANSACTION], requests::end_transaction),
         rule(
             Api::TxnOffsetCommit,
             &[WRITES_TRANSACTION, READS_GROUP, (Read, Topic, PARTS, 29)],
-            ask::commit_in_transaction,
+            requests::commit_in_transaction,
         ),
-        rule(Api::WriteTxnMarkers, CHANGES_ALL, ask::write_markers),
-        rule(Api::WriteTxnMarkers, IS_BROKER, ask::write_markers),
-        rule(Api::DescribeTransactions, &[(Describe, Transaction, PARTS, 53)], ask::describe_transactions),
+        rule(Api::WriteTxnMarkers, CHANGES_ALL, requests::write_markers),
+        rule(Api::WriteTxnMarkers, IS_BROKER, requests::write_markers),
+        rule(
+            Api::DescribeTransactions,
+            &[(Describe, Transaction, PARTS, 53)],
+            requests::describe_transactions,
+        ),
     ]
 }
 
 fn about_the_cluster() -> Vec<Rule> {
     vec![
         rule(Api::DescribeAcls, SEES_ALL, |_, _| Request::DescribeAcls(Default::default())),
-        rule(Api::CreateAcls, CHANGES_ALL, ask::create_acls),
-        rule(Api::DeleteAcls, CHANGES_ALL, ask::delete_acls),
-        rule(Api::AlterReplicaLogDirs, CHANGES_ALL, ask::move_logs),
+        rule(Api::CreateAcls, CHANGES_ALL, requests::create_acls),
+        rule(Api::DeleteAcls, CHANGES_ALL, requests::delete_acls),
+        rule(Api::AlterReplicaLogDirs, CHANGES_ALL, requests::move_logs),
         rule(Api::DescribeLogDirs, SEES_ALL, |_, _| Request::DescribeLogDirs(Default::default())),
-        rule(Api::ElectLeaders, CHANGES_ALL, ask::elect_leaders),
+        rule(Api::ElectLeaders, CHANGES_ALL, requests::elect_leaders),
         rule(Api::AlterPartitionReassignments, CHANGES_ALL, |_, _| {
             Request::AlterPartitionReassignments(Default::default())
         }),
@@ -138,11 +159,11 @@ fn about_the_cluster() -> Vec<Rule> {
         rule(Api::DescribeClientQuotas, SEES_CONFIGS, |_, _| {
             Request::DescribeClientQuotas(Default::default())
         }),
-        rule(Api::AlterClientQuotas, CHANGES_CONFIGS, ask::alter_quotas),
+        rule(Api::AlterClientQuotas, CHANGES_CONFIGS, requests::alter_quotas),
         rule(Api::DescribeUserScramCredentials, SEES_ALL, |_, _| {
             Request::DescribeUserScramCredentials(Default::default())
         }),
-        rule(Api::AlterUserScramCredentials, CHANGES_ALL, ask::alter_users),
+        rule(Api::AlterUserScramCredentials, CHANGES_ALL, requests::alter_users),
         rule(Api::DescribeQuorum, SEES_ALL, |_, _| Request::DescribeQuorum(Default::default())),
         rule(Api::UpdateFeatures, CHANGES_ALL, |_, _| Request::UpdateFeatures(Default::default())),
         rule(Api::UnregisterBroker, CHANGES_ALL, |_, _| Request::UnregisterBroker(Default::default())),

@@ -48,16 +48,16 @@ pub async fn elect(context: &Rc<HandlerContext>, request: ElectLeadersRequest) -
     if !triage.elections.is_empty() {
         let elections = triage.elections.iter().map(|(_, election)| *election).collect();
         let timeout_ms = u32::try_from(request.timeout_ms).unwrap_or(0).min(WAIT_MS_MAX);
-        let question = Question::Elect { elections, timeout_ms };
-        let left = match context.router.ask(ShardId(0), question).1.await {
+        let query = Question::Elect { elections, timeout_ms };
+        let left = match context.router.request(ShardId(0), query).1.await {
             Some(Reply::Elected(left)) => Some(left),
             _ => None,
         };
         triage.note(left.as_deref());
     }
     // As in Kafka, the response to a request for all partitions lists only those that needed an election.
-    let tells_all = request.topic_partitions.is_some();
-    Response::ElectLeaders(response(triage.rows, tells_all))
+    let lists_all = request.topic_partitions.is_some();
+    Response::ElectLeaders(response(triage.rows, lists_all))
 }
 
 impl Triage {
@@ -129,14 +129,14 @@ fn check(
     partition: &PartitionView,
     kind: i8,
 ) -> Result<chronik_wal::types::NodeId, (ResponseError, String)> {
-    let refuse = |code: ResponseError, message: &str| Err((code, message.to_owned()));
+    let reject = |code: ResponseError, message: &str| Err((code, message.to_owned()));
     let is_up = |node| snapshot.brokers.contains_key(&node) && !snapshot.fenced.contains(&node);
     let leader = partition.leader.filter(|leader| is_up(leader.node));
     let not_needed = "Leader election not needed for topic partition.";
     if kind == UNCLEAN {
         return match leader {
-            Some(_) => refuse(ResponseError::ElectionNotNeeded, not_needed),
-            None => refuse(
+            Some(_) => reject(ResponseError::ElectionNotNeeded, not_needed),
+            None => reject(
                 ResponseError::EligibleLeadersNotAvailable,
                 "Unclean leader election is not supported because it would lose acknowledged records. \
                  Restart a majority of the replicas; if their disks are lost, stop a node and run \
@@ -146,24 +146,24 @@ fn check(
     }
     let preferred = partition.target().first().map(|replica| replica.node);
     let Some(preferred) = preferred.filter(|node| is_up(*node)) else {
-        return refuse(ResponseError::PreferredLeaderNotAvailable, "The preferred leader cannot be reached.");
+        return reject(ResponseError::PreferredLeaderNotAvailable, "The preferred leader cannot be reached.");
     };
     match leader {
-        Some(leader) if leader.node == preferred => refuse(ResponseError::ElectionNotNeeded, not_needed),
+        Some(leader) if leader.node == preferred => reject(ResponseError::ElectionNotNeeded, not_needed),
         Some(_) if partition.in_sync.contains(&preferred) => Ok(preferred),
-        Some(_) => refuse(ResponseError::PreferredLeaderNotAvailable, "The preferred leader is not in sync."),
-        None => refuse(
+        Some(_) => reject(ResponseError::PreferredLeaderNotAvailable, "The preferred leader is not in sync."),
+        None => reject(
             ResponseError::PreferredLeaderNotAvailable,
             "The partition has no known leader that could transfer leadership to the preferred replica.",
         ),
     }
 }
 
-fn response(rows: Vec<Row>, tells_all: bool) -> ElectLeadersResponse {
+fn response(rows: Vec<Row>, lists_all: bool) -> ElectLeadersResponse {
     let mut topics: Vec<ReplicaElectionResult> = Vec::new();
     for row in rows {
         let (code, message) = match row.error {
-            Some((ResponseError::ElectionNotNeeded, _)) if !tells_all => continue,
+            Some((ResponseError::ElectionNotNeeded, _)) if !lists_all => continue,
             Some((code, message)) => (code.code(), Some(StrBytes::from_string(message))),
             None => (0, None),
         };

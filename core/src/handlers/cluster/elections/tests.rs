@@ -27,7 +27,7 @@ fn preferred(world: &World, index: i32) -> NodeId {
     world.builder.current().topic("t").unwrap().partition(index).unwrap().replicas[0].node
 }
 
-fn ask(kind: i8, named: Option<&[(&str, i32)]>) -> ElectLeadersRequest {
+fn send(kind: i8, named: Option<&[(&str, i32)]>) -> ElectLeadersRequest {
     let topics = named.map(|named| {
         let one = |(topic, index): &(&str, i32)| {
             TopicPartitions::default()
@@ -49,7 +49,7 @@ fn rows(response: &ElectLeadersResponse) -> Vec<(String, i32, i16, String)> {
     rows.collect()
 }
 
-fn told(world: &World, request: &ElectLeadersRequest) -> Vec<(String, i32, i16, String)> {
+fn reported(world: &World, request: &ElectLeadersRequest) -> Vec<(String, i32, i16, String)> {
     let triage = triage(world.builder.current(), request);
     rows(&response(triage.rows, request.topic_partitions.is_some()))
 }
@@ -70,12 +70,12 @@ fn reports_why_no_election_is_held() {
         row("nope", 0, 3, "No such topic as nope"),
         row("t", 9, 3, "No such partition as t-9"),
     ];
-    assert_eq!(told(&world, &ask(PREFERRED, Some(&named))), expected);
-    assert_eq!(told(&world, &ask(UNCLEAN, Some(&named))), expected);
-    let all = told(&world, &ask(PREFERRED, None));
+    assert_eq!(reported(&world, &send(PREFERRED, Some(&named))), expected);
+    assert_eq!(reported(&world, &send(UNCLEAN, Some(&named))), expected);
+    let all = reported(&world, &send(PREFERRED, None));
     assert!(all.iter().all(|row| row.1 != index && row.2 == 0), "{all:?}");
     assert_eq!(
-        told(&world, &ask(UNCLEAN, None)),
+        reported(&world, &send(UNCLEAN, None)),
         [],
         "a request for all partitions omits those that need no election"
     );
@@ -86,38 +86,38 @@ fn a_preferred_leader_is_elected_if_it_can_take_over() {
     let mut world = world();
     let index = 1;
     let to = preferred(&world, index);
-    let request = ask(PREFERRED, Some(&[("t", index)]));
-    let mut asked = triage(world.builder.current(), &request);
+    let request = send(PREFERRED, Some(&[("t", index)]));
+    let mut requested = triage(world.builder.current(), &request);
     let view = world.builder.current().topic("t").unwrap().partition(index).unwrap();
     let election = Election { topic_id: Uuid::from_u128(7), partition: index, group: view.group, to };
-    assert_eq!(asked.elections, [(0, election)]);
-    asked.note(Some(&[]));
-    assert_eq!(rows(&response(asked.rows.clone(), true)), [row("t", index, 0, "")]);
-    asked.note(Some(&[election]));
+    assert_eq!(requested.elections, [(0, election)]);
+    requested.note(Some(&[]));
+    assert_eq!(rows(&response(requested.rows.clone(), true)), [row("t", index, 0, "")]);
+    requested.note(Some(&[election]));
     let late = format!("Broker {to} did not become the leader in time.");
-    assert_eq!(rows(&response(asked.rows, true)), [row("t", index, 80, &late)]);
+    assert_eq!(rows(&response(requested.rows, true)), [row("t", index, 80, &late)]);
 
     world.builder.in_sync_changed(&Uuid::from_u128(7), index, Term(1), &[NodeId(2)]);
-    assert_eq!(told(&world, &request), [row("t", index, 80, "The preferred leader is not in sync.")]);
+    assert_eq!(reported(&world, &request), [row("t", index, 80, "The preferred leader is not in sync.")]);
     world.builder.broker_reachable(to, false);
-    assert_eq!(told(&world, &request), [row("t", index, 80, "The preferred leader cannot be reached.")]);
+    assert_eq!(reported(&world, &request), [row("t", index, 80, "The preferred leader cannot be reached.")]);
 }
 
 #[test]
 fn an_unclean_leader_is_never_elected() {
     let mut world = world();
     world.builder.broker_reachable(NodeId(1), false);
-    let told = told(&world, &ask(UNCLEAN, Some(&[("t", 0)])));
-    assert_eq!(told[0].2, 83);
-    assert!(told[0].3.contains("recover --unsafe"), "{}", told[0].3);
-    assert!(triage(world.builder.current(), &ask(UNCLEAN, None)).elections.is_empty());
+    let reported = reported(&world, &send(UNCLEAN, Some(&[("t", 0)])));
+    assert_eq!(reported[0].2, 83);
+    assert!(reported[0].3.contains("recover --unsafe"), "{}", reported[0].3);
+    assert!(triage(world.builder.current(), &send(UNCLEAN, None)).elections.is_empty());
 }
 
 #[test]
 fn elections_fail_when_shard_0_does_not_reply() {
     let world = world();
-    let mut asked = triage(world.builder.current(), &ask(PREFERRED, None));
-    assert!(!asked.elections.is_empty());
-    asked.note(None);
-    assert!(rows(&response(asked.rows, false)).iter().all(|row| row.2 == 80));
+    let mut requested = triage(world.builder.current(), &send(PREFERRED, None));
+    assert!(!requested.elections.is_empty());
+    requested.note(None);
+    assert!(rows(&response(requested.rows, false)).iter().all(|row| row.2 == 80));
 }

@@ -31,7 +31,7 @@ use super::fetch_session::{PartitionKey, Plan, SessionRequest, TopicKey, Wanted,
 use crate::handlers::authorization::topic_rights::{Subject, TopicAuthorizer, Waiting};
 use crate::handlers::context::{Connection, HandlerContext, group_of, resolve_topic};
 use crate::handlers::dispatch::{Later, Outcome, frame, frame_or_close};
-use crate::handlers::meter::Meter;
+use crate::handlers::meter::QuotaMeter;
 use crate::handlers::users::login::STALE_ACLS_REASON;
 use crate::metadata::snapshot::Snapshot;
 use crate::security::access::Access;
@@ -59,7 +59,7 @@ pub fn start(
     connection: &mut Connection,
     header: RequestHeader,
     request: FetchRequest,
-    meter: Meter,
+    meter: QuotaMeter,
 ) -> Later {
     let snapshot = context.router.snapshot();
     let who = connection.client.identity().map(|identity| &identity.principal);
@@ -114,7 +114,7 @@ pub fn start(
             true => responder.respond(&mut reading, &snapshot, &listener),
             false => responder.throttle(&mut reading),
         };
-        if !reading.is_refused {
+        if !reading.is_rejected {
             reading.watch.expected = is_incremental.then_some(next);
             context.watches.borrow_mut().put(connection_id, reading.watch);
         }
@@ -153,7 +153,7 @@ fn session_request<'a>(
         let key = topic_key(&topic.topic);
         for partition in &topic.partitions {
             let key = PartitionKey { topic: key.clone(), partition: partition.partition };
-            partitions.push((key, wanted(partition)));
+            partitions.push((key, fetch_params(partition)));
         }
     }
     let mut forgotten = Vec::new();
@@ -173,7 +173,7 @@ fn topic_key(topic: &TopicRef) -> TopicKey {
     }
 }
 
-fn wanted(partition: &FetchPartition) -> Wanted {
+fn fetch_params(partition: &FetchPartition) -> Wanted {
     Wanted {
         offset: KafkaOffset(partition.fetch_offset),
         max_bytes: u32::try_from(partition.partition_max_bytes).unwrap_or(0),
@@ -228,14 +228,14 @@ fn prepare(
     let in_session =
         slots.into_iter().filter_map(|slot| Some((slot, sessions.partition(plan.session_id, slot)?)));
     let mut last_topic = None;
-    for (slot, (key, wanted)) in (0..).zip(plan.partitions).chain(in_session) {
+    for (slot, (key, params)) in (0..).zip(plan.partitions).chain(in_session) {
         last_topic.take_if(|(last, _)| *last != key.topic);
-        let (_, topic) = last_topic.get_or_insert_with(|| match authorizer.may(&key.topic) {
+        let (_, topic) = last_topic.get_or_insert_with(|| match authorizer.is_allowed(&key.topic) {
             true => (key.topic.clone(), resolve_topic(snapshot, &key.topic)),
             false => (key.topic.clone(), Err(ErrorCode::TopicAuthorizationFailed)),
         });
         let group = topic.and_then(|topic| group_of(topic, key.partition));
-        reading.add(&context.router, slot, (key, wanted), group);
+        reading.add(&context.router, slot, (key, params), group);
     }
     reading
 }

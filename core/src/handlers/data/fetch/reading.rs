@@ -60,7 +60,7 @@ pub(super) struct Reading {
     /// In the order of `entries`.
     pub(super) outcomes: Vec<FetchOutcome>,
     /// Whether the shard has refused to wait for marks, because it is overloaded or stopping.
-    pub(super) is_refused: bool,
+    pub(super) is_rejected: bool,
     /// The limits of each part, without items.
     limits: FetchSlice,
     deadline_ms: u64,
@@ -87,7 +87,7 @@ impl Reading {
             watch,
             entries: Vec::with_capacity(entry_count),
             outcomes: Vec::with_capacity(entry_count),
-            is_refused: false,
+            is_rejected: false,
             deadline_ms: clock::monotonic_ms() + u64::from(wait_ms),
             idle_count: partition_count,
             late_slots: BTreeSet::new(),
@@ -102,10 +102,10 @@ impl Reading {
         &mut self,
         router: &Router,
         slot: u64,
-        (key, wanted): (PartitionKey, Wanted),
+        (key, params): (PartitionKey, Wanted),
         group: Result<RaftGroupId, ErrorCode>,
     ) {
-        let Wanted { offset, max_bytes, current_epoch, last_fetched_epoch } = wanted;
+        let Wanted { offset, max_bytes, current_epoch, last_fetched_epoch } = params;
         let item =
             group.map(|group| FetchItem { group, offset, max_bytes, current_epoch, last_fetched_epoch });
         self.entries.push(Entry { slot, key, item: item.ok(), is_idle: item.is_ok() });
@@ -123,7 +123,7 @@ impl Reading {
         match self.watch.partitions.idle(&item, self.limits.isolation, slot) {
             Some(outcome) => self.outcomes.push(outcome),
             None => {
-                self.outcomes.push(unanswered());
+                self.outcomes.push(unavailable());
                 self.read(router, self.entries.len() - 1);
             }
         }
@@ -134,7 +134,7 @@ impl Reading {
         let entry = &mut self.entries[index];
         let Some(item) = entry.item.filter(|_| entry.is_idle) else { return };
         entry.is_idle = false;
-        self.outcomes[index] = unanswered();
+        self.outcomes[index] = unavailable();
         self.idle_count = self.idle_count.saturating_sub(1);
         self.watch.partitions.begin_read(item.group);
         slice_for(&mut self.unsent, router.owner(item.group), Vec::new).push(index);
@@ -143,22 +143,22 @@ impl Reading {
     /// Sends the queued entries to their shards. Unless `is_last`, also waits for the other partitions' marks.
     pub(super) fn send(&mut self, router: &Router, is_last: bool) {
         for (shard, entries) in std::mem::take(&mut self.unsent) {
-            self.parts.push(self.ask(router, shard, entries, self.limits.max_wait_ms));
+            self.parts.push(self.send_slice(router, shard, entries, self.limits.max_wait_ms));
         }
         let wait_ms = if self.parts.is_empty() { self.limits.max_wait_ms } else { OPEN_ENDED_WAIT_MS };
         if !is_last && self.idle_count > 0 && wait_ms > 0 {
-            self.marks_wait = Some(self.ask(router, router.shard(), Vec::new(), wait_ms));
+            self.marks_wait = Some(self.send_slice(router, router.shard(), Vec::new(), wait_ms));
         }
     }
 
-    fn ask(&self, router: &Router, shard: ShardId, entries: Vec<usize>, max_wait_ms: u32) -> Part {
+    fn send_slice(&self, router: &Router, shard: ShardId, entries: Vec<usize>, max_wait_ms: u32) -> Part {
         let items = entries.iter().filter_map(|index| self.entries[*index].item).collect();
         let slice = FetchSlice { items, max_wait_ms, ..self.limits.clone() };
         let request = match self.watch.rack.clone() {
             Some(rack) => Request::FetchFrom { slice, rack },
             None => Request::Fetch(slice),
         };
-        let (call, reply) = router.ask(shard, request);
+        let (call, reply) = router.request(shard, request);
         Part { shard, call, entries, reply }
     }
 
@@ -175,7 +175,7 @@ impl Reading {
             if is_due {
                 continue;
             }
-            is_due = replies.has_outcomes || self.is_refused || self.limits.has_enough();
+            is_due = replies.has_outcomes || self.is_rejected || self.limits.has_enough();
             if replies.has_marks {
                 let left_ms = self.deadline_ms.saturating_sub(clock::monotonic_ms());
                 self.limits.max_wait_ms = u32::try_from(left_ms).unwrap_or(u32::MAX);
@@ -184,7 +184,7 @@ impl Reading {
             }
             if is_due {
                 for part in self.parts.iter().chain(&self.marks_wait.take()) {
-                    context.router.tell(part.shard, Request::FetchNow { fetch: part.call });
+                    context.router.notify(part.shard, Request::FetchNow { fetch: part.call });
                 }
             }
         }
@@ -207,7 +207,7 @@ impl Reading {
         if let Some(Poll::Ready(reply)) =
             self.marks_wait.as_mut().map(|part| Pin::new(&mut part.reply).poll(waker))
         {
-            self.is_refused = !matches!(reply, Some(Reply::Fetch(_)));
+            self.is_rejected = !matches!(reply, Some(Reply::Fetch(_)));
             (self.marks_wait, replies.has_marks) = (None, true);
         }
         if replies.has_outcomes || replies.has_marks { Poll::Ready(replies) } else { Poll::Pending }
@@ -243,6 +243,6 @@ impl Reading {
 }
 
 /// Returns the outcome of a partition whose shard cannot serve the request.
-fn unanswered() -> FetchOutcome {
+fn unavailable() -> FetchOutcome {
     FetchOutcome::refused(ErrorCode::NotLeaderOrFollower)
 }

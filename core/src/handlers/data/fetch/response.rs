@@ -39,18 +39,18 @@ impl Responder<'_> {
         let is_current = sessions.expects(id, epoch);
         let (mut leaders, mut failed, mut last_topic) = (Vec::new(), 0, None);
         for (Entry { key, item, .. }, outcome) in reading.entries.drain(..).zip(reading.outcomes.drain(..)) {
-            let told = Told {
+            let state = Told {
                 high_watermark: outcome.high_watermark,
                 log_start_offset: outcome.log_start_offset,
                 error: outcome.error != ErrorCode::None,
             };
-            failed += u64::from(told.error);
-            let reported = is_current.then(|| sessions.report(id, &key, told, !outcome.records.is_empty()));
-            if let Some((slot, is_news)) = reported.flatten().filter(|_| self.is_incremental) {
+            failed += u64::from(state.error);
+            let reported = is_current.then(|| sessions.report(id, &key, state, !outcome.records.is_empty()));
+            if let Some((slot, should_log)) = reported.flatten().filter(|_| self.is_incremental) {
                 if item.and_then(|item| reading.watch.partitions.idle(&item, isolation, slot)).is_none() {
                     reading.watch.active.push(slot);
                 }
-                if !is_news && outcome.diverging.is_none() && outcome.preferred.is_none() {
+                if !should_log && outcome.diverging.is_none() && outcome.preferred.is_none() {
                     continue;
                 }
             }

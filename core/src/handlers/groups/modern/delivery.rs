@@ -36,16 +36,16 @@ use crate::handlers::authorization::topic_rights::Waiting;
 use crate::handlers::context::{Connection, HandlerContext, resolve};
 use crate::handlers::dispatch::{Later, Outcome, frame};
 use crate::handlers::gather::{First, first, slice_for};
-use crate::handlers::meter::Meter;
+use crate::handlers::meter::QuotaMeter;
 use crate::handlers::users::login::STALE_ACLS_REASON;
 use crate::metadata::snapshot::Snapshot;
 use crate::security::access::Access;
 use crate::shard::message::{Reply, Request};
 use crate::shard::shares::{Budget, ShareItem, ShareRequest, ShareSlice, Wish};
 
-type Place = (Uuid, i32);
+type PartitionKey = (Uuid, i32);
 /// The items for each shard, each with the response row that receives its result.
-type Slices = Vec<(ShardId, Vec<(Place, ShareItem)>)>;
+type Slices = Vec<(ShardId, Vec<(PartitionKey, ShareItem)>)>;
 
 /// A request in progress.
 struct Plan {
@@ -53,7 +53,7 @@ struct Plan {
     slices: Slices,
     /// The response rows: the partitions in the request, and other session partitions that have something to
     /// report.
-    rows: BTreeMap<Place, Delivery>,
+    rows: BTreeMap<PartitionKey, Delivery>,
 }
 
 /// Starts a ShareFetch or ShareAcknowledge request.
@@ -62,16 +62,17 @@ pub(crate) fn start(
     connection: &mut Connection,
     header: RequestHeader,
     request: ModernRequest,
-    meter: Meter,
+    meter: QuotaMeter,
 ) -> Later {
     let (snapshot, api) = (context.router.snapshot(), header.api);
-    let (refusal, request) = (request.refused(ErrorCode::None), as_fetch(request));
+    let (rejection, request) = (request.rejected(ErrorCode::None), as_fetch(request));
     let bytes_max = meter.fetch_bytes_max().min(context.response_allowance().max(1));
-    let (wish, closes) = (wish(&request, &snapshot, bytes_max), request.session_epoch == CLOSES);
+    let (fetch_params, closes) =
+        (fetch_params(&request, &snapshot, bytes_max), request.session_epoch == CLOSES);
     let pause = Duration::from_millis(u64::try_from(request.max_wait_ms).unwrap_or(0));
     let access = connection.access(context, api.name());
     let planned = enter(context, connection, &access, api, &request)
-        .map(|session| Plan::new(session, &snapshot, &access, api, request, wish.is_some()));
+        .map(|session| Plan::new(session, &snapshot, &access, api, request, fetch_params.is_some()));
     connection
         .note_owners(&context.router, planned.iter().flat_map(|plan| &plan.slices).map(|(shard, _)| *shard));
     let (context, listener, client) =
@@ -79,7 +80,7 @@ pub(crate) fn start(
     Box::pin(async move {
         let mut response = Response::Modern(match planned {
             Ok(mut plan) => {
-                plan.run(&context, wish).await;
+                plan.run(&context, fetch_params).await;
                 if closes {
                     release(&context, &plan.session);
                 }
@@ -96,17 +97,17 @@ pub(crate) fn start(
                 meter.delivered(
                     plan.rows.values().flat_map(|row| &row.records.0).map(bytes::Bytes::len).sum(),
                 );
-                plan.answer(api, &snapshot, &listener)
+                plan.into_response(api, &snapshot, &listener)
             }
             Err(fault) => {
                 if fault.code == ErrorCode::ShareSessionLimitReached.code() {
                     // Delay the response, because clients retry immediately.
                     sleep(pause).await;
                 }
-                refusal.failed(fault)
+                rejection.failed(fault)
             }
         });
-        meter.tell(&mut response);
+        meter.set_throttle(&mut response);
         frame(encode_response(&header, response))
     })
 }
@@ -115,7 +116,7 @@ pub(crate) fn start(
 pub(crate) fn release(context: &HandlerContext, session: &Session) {
     for shard in context.router.shards() {
         let (group, holder) = session.holder();
-        context.router.tell(shard, Request::Share(Box::new(ShareRequest::Release(group, holder))));
+        context.router.notify(shard, Request::Share(Box::new(ShareRequest::Release(group, holder))));
     }
 }
 
@@ -123,19 +124,19 @@ pub(crate) fn release(context: &HandlerContext, session: &Session) {
 fn as_fetch(request: ModernRequest) -> ShareFetch {
     match request {
         ModernRequest::ShareFetch(request) => request,
-        ModernRequest::ShareAcknowledge(asked) => ShareFetch {
-            group_id: asked.group_id,
-            member_id: asked.member_id,
-            session_epoch: asked.session_epoch,
-            is_renewal: asked.is_renewal,
-            topics: asked.topics,
+        ModernRequest::ShareAcknowledge(requested) => ShareFetch {
+            group_id: requested.group_id,
+            member_id: requested.member_id,
+            session_epoch: requested.session_epoch,
+            is_renewal: requested.is_renewal,
+            topics: requested.topics,
             ..ShareFetch::default()
         },
         other => unreachable!("{} must be sent to a group coordinator", other.api().name()),
     }
 }
 
-fn wish(request: &ShareFetch, snapshot: &Snapshot, bytes_max: u32) -> Option<Wish> {
+fn fetch_params(request: &ShareFetch, snapshot: &Snapshot, bytes_max: u32) -> Option<Wish> {
     let positive = |number: i32| u32::try_from(number).unwrap_or(0);
     let bytes = positive(request.max_bytes.min(snapshot.config.fetch_max_bytes)).min(bytes_max);
     (request.max_records > 0 && request.session_epoch != CLOSES).then(|| Wish {
@@ -155,7 +156,8 @@ fn enter(
     api: ApiKey,
     request: &ShareFetch,
 ) -> Result<Arc<Session>, Fault> {
-    let (snapshot, invalid) = (context.router.snapshot(), |why| Fault::new(ErrorCode::InvalidRequest, why));
+    let (snapshot, invalid) =
+        (context.router.snapshot(), |reason| Fault::new(ErrorCode::InvalidRequest, reason));
     check_enabled(&snapshot, Kind::Share)?;
     let group = request.group_id.clone().ok_or_else(|| invalid("The request has no group id."))?;
     authorization::check_group(access, Operation::Read, &group)?;
@@ -201,18 +203,18 @@ impl Plan {
         let mut plan = Self { session: session.clone(), slices: Vec::new(), rows: BTreeMap::new() };
         let mut state = session.state();
         // For each partition: its acknowledgements, and whether it is new to the session.
-        let mut asked: BTreeMap<Place, (Vec<Acknowledgement>, bool)> = BTreeMap::new();
+        let mut requested: BTreeMap<PartitionKey, (Vec<Acknowledgement>, bool)> = BTreeMap::new();
         for topic in request.topics {
             for row in topic.partitions {
-                let place = (topic.topic_id, row.partition);
-                asked
-                    .entry(place)
+                let key = (topic.topic_id, row.partition);
+                requested
+                    .entry(key)
                     .or_insert_with(|| {
-                        (Vec::new(), api == ApiKey::ShareFetch && state.partitions.insert(place))
+                        (Vec::new(), api == ApiKey::ShareFetch && state.partitions.insert(key))
                     })
                     .0
                     .extend(row.batches);
-                plan.rows.insert(place, Delivery::empty());
+                plan.rows.insert(key, Delivery::empty());
             }
         }
         for topic in request.forgotten {
@@ -220,115 +222,122 @@ impl Plan {
                 state.partitions.remove(&(topic.of, number));
             }
         }
-        for place in state.partitions.iter().filter(|_| fetches) {
-            asked.entry(*place).or_default();
+        for key in state.partitions.iter().filter(|_| fetches) {
+            requested.entry(*key).or_default();
         }
-        let mut asked: Vec<_> = asked.into_iter().collect();
-        let first = state.turn % asked.len().max(1);
-        asked.rotate_left(first);
-        state.turn += usize::from(fetches);
-        for (place, (mut acknowledged, is_new)) in asked {
+        let mut requested: Vec<_> = requested.into_iter().collect();
+        let first = state.fetch_count % requested.len().max(1);
+        requested.rotate_left(first);
+        state.fetch_count += usize::from(fetches);
+        for (key, (mut acknowledged, is_new)) in requested {
             if !is_well_formed(&acknowledged, request.is_renewal) {
                 acknowledged.clear();
-                plan.row(place).acknowledge_fault = Fault::new(
+                plan.row(key).acknowledge_fault = Fault::new(
                     ErrorCode::InvalidRequest,
                     "The acknowledgements are out of order or have an unknown type.",
                 );
             }
-            let is_fetched = fetches && state.partitions.contains(&place);
-            let found = match may_read(access, snapshot, &place.0) {
-                true => resolve(snapshot, &TopicRef::Id(place.0), place.1, true),
+            let is_fetched = fetches && state.partitions.contains(&key);
+            let found = match may_read(access, snapshot, &key.0) {
+                true => resolve(snapshot, &TopicRef::Id(key.0), key.1, true),
                 false => Err(ErrorCode::TopicAuthorizationFailed),
             };
             match found {
                 Ok(partition) => slice_for(&mut plan.slices, snapshot.shard_of(partition), Vec::new)
-                    .push((place, ShareItem { partition, acknowledged, is_fetched, is_new })),
+                    .push((key, ShareItem { partition, acknowledged, is_fetched, is_new })),
                 Err(error) => {
-                    plan.take_in(place, Delivery::refused(error, is_fetched, !acknowledged.is_empty()));
-                    state.forget_if_crowded(&place);
+                    plan.take_in(key, Delivery::refused(error, is_fetched, !acknowledged.is_empty()));
+                    state.forget_if_crowded(&key);
                 }
             }
         }
         plan
     }
 
-    async fn run(&mut self, context: &HandlerContext, wish: Option<Wish>) {
+    async fn run(&mut self, context: &HandlerContext, fetch_params: Option<Wish>) {
         let mut slices = std::mem::take(&mut self.slices);
-        let at_once = wish.clone().map(|wish| Wish { max_wait_ms: 0, ..wish });
-        if self.has_news() {
-            return self.ask(context, slices, |_| at_once.clone()).await;
+        let at_once = fetch_params.clone().map(|fetch_params| Wish { max_wait_ms: 0, ..fetch_params });
+        if self.has_changes() {
+            return self.run_round(context, slices, |_| at_once.clone()).await;
         }
-        let Some(mut wish) = wish.clone().filter(|_| slices.len() > 1) else {
-            return self.ask(context, slices, |_| wish.clone()).await;
+        let Some(mut fetch_params) = fetch_params.clone().filter(|_| slices.len() > 1) else {
+            return self.run_round(context, slices, |_| fetch_params.clone()).await;
         };
-        if wish.min_bytes > 1 {
-            self.ask(context, round(&mut slices), |_| Some(Wish { only_waits: true, ..wish.clone() })).await;
-            wish.max_wait_ms = 0;
+        if fetch_params.min_bytes > 1 {
+            self.run_round(context, round(&mut slices), |_| {
+                Some(Wish { only_waits: true, ..fetch_params.clone() })
+            })
+            .await;
+            fetch_params.max_wait_ms = 0;
         }
-        let turn = slices[0].0;
-        if wish.min_bytes <= 1 || !self.session.has_ended() {
-            self.ask(context, round(&mut slices), |shard| at_once.clone().filter(|_| shard == turn)).await;
+        let fetch_count = slices[0].0;
+        if fetch_params.min_bytes <= 1 || !self.session.has_ended() {
+            self.run_round(context, round(&mut slices), |shard| {
+                at_once.clone().filter(|_| shard == fetch_count)
+            })
+            .await;
         }
-        if !self.has_news() && !self.session.has_ended() {
-            self.ask(context, slices, |_| Some(wish.clone())).await;
+        if !self.has_changes() && !self.session.has_ended() {
+            self.run_round(context, slices, |_| Some(fetch_params.clone())).await;
         }
     }
 
     /// Runs one round. As soon as one shard has something to report, the others stop waiting for records.
-    async fn ask(
+    async fn run_round(
         &mut self,
         context: &HandlerContext,
         slices: Slices,
-        wish: impl Fn(ShardId) -> Option<Wish>,
+        fetch_params: impl Fn(ShardId) -> Option<Wish>,
     ) {
         let mut waiting = Vec::with_capacity(slices.len());
         for (shard, items) in slices {
-            let places: Vec<_> = items
+            let keys: Vec<_> = items
                 .iter()
-                .map(|(place, item)| (*place, item.is_fetched, !item.acknowledged.is_empty()))
+                .map(|(key, item)| (*key, item.is_fetched, !item.acknowledged.is_empty()))
                 .collect();
             let ((group, holder), items) =
                 (self.session.holder(), items.into_iter().map(|(_, item)| item).collect());
-            let request = ShareRequest::Serve(ShareSlice { group, holder, items, wish: wish(shard) });
-            waiting.push((shard, places, context.router.ask(shard, Request::Share(Box::new(request)))));
+            let request = ShareRequest::Serve(ShareSlice { group, holder, items, wish: fetch_params(shard) });
+            waiting.push((shard, keys, context.router.request(shard, Request::Share(Box::new(request)))));
         }
         // If there is already something to report, no shard was asked to wait.
-        let mut has_told = self.has_news();
+        let mut has_reported = self.has_changes();
         while !waiting.is_empty() {
-            let First { place, value } = first(waiting.iter_mut().map(|(_, _, (_, answer))| answer)).await;
+            let First { index: key, value } =
+                first(waiting.iter_mut().map(|(_, _, (_, response))| response)).await;
             let mut outcomes =
                 if let Some(Reply::Share(outcomes)) = value { outcomes } else { Vec::new() }.into_iter();
-            let is_ready = wish(waiting[place].0).is_some_and(|wish| wish.only_waits);
-            for (place, is_fetched, acknowledges) in waiting.swap_remove(place).1 {
+            let is_ready = fetch_params(waiting[key].0).is_some_and(|fetch_params| fetch_params.only_waits);
+            for (key, is_fetched, acknowledges) in waiting.swap_remove(key).1 {
                 self.take_in(
-                    place,
+                    key,
                     outcomes.next().unwrap_or_else(|| {
                         Delivery::refused(ErrorCode::NotLeaderOrFollower, is_fetched, acknowledges)
                     }),
                 );
             }
-            if (is_ready || self.has_news()) && !std::mem::replace(&mut has_told, true) {
+            if (is_ready || self.has_changes()) && !std::mem::replace(&mut has_reported, true) {
                 for (shard, _, (call, _)) in &waiting {
-                    context.router.tell(*shard, Request::Share(Box::new(ShareRequest::Now(*call))));
+                    context.router.notify(*shard, Request::Share(Box::new(ShareRequest::Now(*call))));
                 }
             }
         }
     }
 
-    fn row(&mut self, place: Place) -> &mut Delivery {
-        self.rows.entry(place).or_insert_with(Delivery::empty)
+    fn row(&mut self, key: PartitionKey) -> &mut Delivery {
+        self.rows.entry(key).or_insert_with(Delivery::empty)
     }
 
-    fn take_in(&mut self, place: Place, outcome: Delivery) {
+    fn take_in(&mut self, key: PartitionKey, outcome: Delivery) {
         if outcome.has_news() {
-            let before = std::mem::replace(self.row(place), outcome).acknowledge_fault;
+            let before = std::mem::replace(self.row(key), outcome).acknowledge_fault;
             if !before.is_none() {
-                self.row(place).acknowledge_fault = before;
+                self.row(key).acknowledge_fault = before;
             }
         }
     }
 
-    fn has_news(&self) -> bool {
+    fn has_changes(&self) -> bool {
         self.rows.values().any(Delivery::has_news)
     }
 
@@ -339,7 +348,7 @@ impl Plan {
         with_records.all(|((topic_id, _), _)| may_read(access, snapshot, topic_id))
     }
 
-    fn answer(self, api: ApiKey, snapshot: &Snapshot, listener: &str) -> ModernResponse {
+    fn into_response(self, api: ApiKey, snapshot: &Snapshot, listener: &str) -> ModernResponse {
         let lock_timeout_ms = snapshot.groups.settings(&self.session.holder().0).share.lock_ms as i32;
         let leaders = snapshot
             .reachable(listener)
@@ -384,12 +393,12 @@ fn round(slices: &mut Slices) -> Slices {
     whole
 }
 
-fn by_topic<P>(rows: BTreeMap<Place, Delivery>, make: fn(i32, Delivery) -> P) -> Vec<ShareTopic<P>> {
+fn by_topic<P>(rows: BTreeMap<PartitionKey, Delivery>, create: fn(i32, Delivery) -> P) -> Vec<ShareTopic<P>> {
     let mut topics: Vec<ShareTopic<P>> = Vec::new();
     for ((topic_id, number), row) in rows {
         match topics.last_mut().filter(|last| last.topic_id == topic_id) {
-            Some(last) => last.partitions.push(make(number, row)),
-            None => topics.push(ShareTopic { topic_id, partitions: vec![make(number, row)] }),
+            Some(last) => last.partitions.push(create(number, row)),
+            None => topics.push(ShareTopic { topic_id, partitions: vec![create(number, row)] }),
         }
     }
     topics

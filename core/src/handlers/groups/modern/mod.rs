@@ -30,11 +30,11 @@ use chronik_wal::types::RaftGroupId;
 use crate::coordinator::modern::{Kind, Renewal, TopicVisibility};
 use crate::coordinator::{GroupResponse, RequestKind};
 use crate::handlers::authorization::modern as authorization;
-use crate::handlers::cluster::metadata_changes::ask;
+use crate::handlers::cluster::metadata_changes::send;
 use crate::handlers::context::{Connection, HandlerContext};
 use crate::handlers::dispatch::{Later, Outcome, frame};
 use crate::handlers::groups::{self, Caller};
-use crate::handlers::meter::Meter;
+use crate::handlers::meter::QuotaMeter;
 use crate::metadata::command::KAFKA_4_4_USED;
 use crate::metadata::names::{CONSUMER_OFFSETS, SHARE_STATE};
 use crate::metadata::snapshot::Snapshot;
@@ -50,27 +50,27 @@ pub(crate) fn start(
     connection: &mut Connection,
     header: RequestHeader,
     request: Box<ModernRequest>,
-    meter: &Meter,
+    meter: &QuotaMeter,
 ) -> ControlFlow<Outcome, Later> {
     let (access, snapshot) = (connection.access(context, header.api.name()), context.router.snapshot());
     let renewal = Renewal::of(&request, header.client_id.as_deref().unwrap_or_default(), &connection.host);
     let Some(renewal) = renewal.filter(|_| check_enabled(&snapshot, kind_of(&request)).is_ok()) else {
         let (context, caller, meter) = (context.clone(), Caller::new(&header, connection), meter.clone());
         return Continue(Box::pin(async move {
-            encode(&header, &meter, answer(&context, &caller, &access, &meter, *request).await)
+            encode(&header, &meter, handle(&context, &caller, &access, &meter, *request).await)
         }));
     };
     let group = renewal.group_id;
     if let Err(fault) = authorization::check_group(&access, Operation::Read, group) {
-        return Break(encode(&header, meter, request.refused(fault)));
+        return Break(encode(&header, meter, request.rejected(fault)));
     }
     let partition = snapshot.coordinator_partition(CONSUMER_OFFSETS, group).map(|(_, view)| view.group);
     let started = match partition.and_then(|partition| renew_here(context, partition, &renewal)) {
         Some(response) => Break(encode(&header, meter, response)),
         None => {
             let (caller, group, meter) = (Caller::new(&header, connection), group.clone(), meter.clone());
-            let answer = ask_coordinator(context, &caller, &access, &group, *request);
-            Continue(Box::pin(async move { encode(&header, &meter, answer.await) }) as Later)
+            let reply = send_to_coordinator(context, &caller, &access, &group, *request);
+            Continue(Box::pin(async move { encode(&header, &meter, reply.await) }) as Later)
         }
     };
     connection.note_owners(&context.router, partition.into_iter().map(|group| context.router.owner(group)));
@@ -89,34 +89,34 @@ fn renew_here(
     shard.borrow_mut().renew(partition, renewal, clock::boottime_ms())
 }
 
-fn encode(header: &RequestHeader, meter: &Meter, response: ModernResponse) -> Outcome {
+fn encode(header: &RequestHeader, meter: &QuotaMeter, response: ModernResponse) -> Outcome {
     let mut response = Response::Modern(response);
-    meter.tell(&mut response);
+    meter.set_throttle(&mut response);
     frame(encode_response(header, response))
 }
 
-async fn answer(
+async fn handle(
     context: &Rc<HandlerContext>,
     caller: &Caller,
     access: &Access,
-    meter: &Meter,
+    meter: &QuotaMeter,
     request: ModernRequest,
 ) -> ModernResponse {
     if let Err(fault) = check_enabled(&context.router.snapshot(), kind_of(&request)) {
-        return request.refused(fault);
+        return request.rejected(fault);
     }
     if is_static(&request) && context.router.snapshot().kafka_4_4_level == 0 {
-        let why = "A streams group can have static members once every node of the cluster has been upgraded and is up.";
-        return request.refused(Fault::new(ErrorCode::InvalidRequest, why));
+        let reason = "A streams group can have static members once every node of the cluster has been upgraded and is up.";
+        return request.rejected(Fault::new(ErrorCode::InvalidRequest, reason));
     }
     let Some((none, each)) = split(&request) else {
         let mut response = one(context, caller, access, request).await;
-        if let ModernResponse::StreamsGroupHeartbeat(answer) = &mut response {
-            create_internal_topics(context, access, meter, answer).await;
+        if let ModernResponse::StreamsGroupHeartbeat(reply) = &mut response {
+            create_internal_topics(context, access, meter, reply).await;
         }
         return response;
     };
-    let mut response = none.refused(ErrorCode::None);
+    let mut response = none.rejected(ErrorCode::None);
     for request in each {
         response.extend(one(context, caller, access, request).await);
     }
@@ -132,15 +132,15 @@ fn is_static(request: &ModernRequest) -> bool {
 /// the response is started, and one request per distinct group. Returns `None` for APIs that take a single
 /// group.
 fn split(request: &ModernRequest) -> Option<(ModernRequest, Vec<ModernRequest>)> {
-    let (asked, wrap): (_, fn(DescribeGroups) -> ModernRequest) = match request {
-        ModernRequest::ConsumerGroupDescribe(asked) => (asked, ModernRequest::ConsumerGroupDescribe),
-        ModernRequest::ShareGroupDescribe(asked) => (asked, ModernRequest::ShareGroupDescribe),
-        ModernRequest::StreamsGroupDescribe(asked) => (asked, ModernRequest::StreamsGroupDescribe),
-        ModernRequest::DescribeShareGroupOffsets(asked) => {
+    let (requested, wrap): (_, fn(DescribeGroups) -> ModernRequest) = match request {
+        ModernRequest::ConsumerGroupDescribe(requested) => (requested, ModernRequest::ConsumerGroupDescribe),
+        ModernRequest::ShareGroupDescribe(requested) => (requested, ModernRequest::ShareGroupDescribe),
+        ModernRequest::StreamsGroupDescribe(requested) => (requested, ModernRequest::StreamsGroupDescribe),
+        ModernRequest::DescribeShareGroupOffsets(requested) => {
             let about = |groups| ModernRequest::DescribeShareGroupOffsets(DescribeShareOffsets { groups });
             return Some((
                 about(Vec::new()),
-                BTreeSet::from_iter(&asked.groups)
+                BTreeSet::from_iter(&requested.groups)
                     .into_iter()
                     .map(|group| about(vec![group.clone()]))
                     .collect(),
@@ -148,10 +148,10 @@ fn split(request: &ModernRequest) -> Option<(ModernRequest, Vec<ModernRequest>)>
         }
         _ => return None,
     };
-    let (about, mut seen) = (|group_ids| wrap(DescribeGroups { group_ids, ..*asked }), BTreeSet::new());
+    let (about, mut seen) = (|group_ids| wrap(DescribeGroups { group_ids, ..*requested }), BTreeSet::new());
     Some((
         about(Vec::new()),
-        asked.group_ids.iter().filter(|id| seen.insert(*id)).map(|id| about(vec![id.clone()])).collect(),
+        requested.group_ids.iter().filter(|id| seen.insert(*id)).map(|id| about(vec![id.clone()])).collect(),
     ))
 }
 
@@ -162,17 +162,17 @@ async fn one(
     mut request: ModernRequest,
 ) -> ModernResponse {
     let group = request.groups().pop().unwrap_or_default();
-    let rest = match authorization::judge(access, &group, &mut request) {
+    let rest = match authorization::authorize_request(access, &group, &mut request) {
         Ok(rest) => rest,
-        Err(fault) => return request.refused(fault),
+        Err(fault) => return request.rejected(fault),
     };
     if !is_ready_for(context, &request).await {
-        return request.refused(ErrorCode::CoordinatorNotAvailable);
+        return request.rejected(ErrorCode::CoordinatorNotAvailable);
     }
-    rest.finish(access, ask_coordinator(context, caller, access, &group, request).await)
+    rest.finish(access, send_to_coordinator(context, caller, access, &group, request).await)
 }
 
-fn ask_coordinator(
+fn send_to_coordinator(
     context: &HandlerContext,
     caller: &Caller,
     access: &Access,
@@ -183,11 +183,11 @@ fn ask_coordinator(
         Arc::new(request),
         access.is_limited().then(|| Arc::new(access.clone()) as Arc<dyn TopicVisibility>),
     );
-    let answer = groups::send(context, group, caller.request(RequestKind::Modern(request.clone(), sight)));
+    let reply = groups::send(context, group, caller.request(RequestKind::Modern(request.clone(), sight)));
     async move {
-        match answer.await {
+        match reply.await {
             Some(GroupResponse::Modern(response)) => response,
-            _ => request.refused(ErrorCode::NotCoordinator),
+            _ => request.rejected(ErrorCode::NotCoordinator),
         }
     }
 }
@@ -203,7 +203,7 @@ fn kind_of(request: &ModernRequest) -> Kind {
 }
 
 fn check_enabled(snapshot: &Snapshot, kind: Kind) -> Result<(), Fault> {
-    let why = if snapshot.features.group_versions[kind as usize] == 0 {
+    let reason = if snapshot.features.group_versions[kind as usize] == 0 {
         format!(
             "{} is 0: it was turned off, or not every node of the cluster has been upgraded and is up.",
             kind.feature()
@@ -213,16 +213,16 @@ fn check_enabled(snapshot: &Snapshot, kind: Kind) -> Result<(), Fault> {
     } else {
         return Ok(());
     };
-    Err(Fault::new(ErrorCode::UnsupportedVersion, why))
+    Err(Fault::new(ErrorCode::UnsupportedVersion, reason))
 }
 
 /// Asks the active controller for the metadata changes that must precede the first group of a type. Returns
 /// whether the request can proceed.
 async fn is_ready_for(context: &Rc<HandlerContext>, request: &ModernRequest) -> bool {
     let makes_group = match request {
-        ModernRequest::ConsumerGroupHeartbeat(beat) => beat.member_epoch == 0,
-        ModernRequest::ShareGroupHeartbeat(beat) => beat.member_epoch == 0,
-        ModernRequest::StreamsGroupHeartbeat(beat) => beat.member_epoch == 0,
+        ModernRequest::ConsumerGroupHeartbeat(heartbeat) => heartbeat.member_epoch == 0,
+        ModernRequest::ShareGroupHeartbeat(heartbeat) => heartbeat.member_epoch == 0,
+        ModernRequest::StreamsGroupHeartbeat(heartbeat) => heartbeat.member_epoch == 0,
         other => matches!(other, ModernRequest::AlterShareGroupOffsets(_)),
     };
     if !makes_group {
@@ -231,17 +231,17 @@ async fn is_ready_for(context: &Rc<HandlerContext>, request: &ModernRequest) -> 
     // ORDER: record the use of these group types before creating the share state topic. An active controller
     // of an older version would create that topic as an ordinary topic.
     if !context.router.snapshot().has_groups {
-        ask(context, ControllerRequest::UseGroups, CHANGE_MS).await;
+        send(context, ControllerRequest::UseGroups, CHANGE_MS).await;
     }
     let lacks_mark = || is_static(request) && context.router.snapshot().kafka_4_4_level < KAFKA_4_4_USED;
     if lacks_mark() {
-        ask(context, ControllerRequest::UseKafka44, CHANGE_MS).await;
+        send(context, ControllerRequest::UseKafka44, CHANGE_MS).await;
     }
     let lacks_topic =
         || kind_of(request) == Kind::Share && context.router.snapshot().topic(SHARE_STATE).is_none();
     let has_groups = context.router.snapshot().has_groups;
     if has_groups && lacks_topic() {
-        ask(context, ControllerRequest::AutoCreate(vec![SHARE_STATE.to_owned()]), CHANGE_MS).await;
+        send(context, ControllerRequest::AutoCreate(vec![SHARE_STATE.to_owned()]), CHANGE_MS).await;
     }
     has_groups && !lacks_topic() && !lacks_mark()
 }
@@ -251,12 +251,12 @@ async fn is_ready_for(context: &Rc<HandlerContext>, request: &ModernRequest) -> 
 async fn create_internal_topics(
     context: &Rc<HandlerContext>,
     access: &Access,
-    meter: &Meter,
-    answer: &mut StreamsHeartbeatResponse,
+    meter: &QuotaMeter,
+    response: &mut StreamsHeartbeatResponse,
 ) {
-    let topics = std::mem::take(&mut answer.missing_topics.0);
+    let topics = std::mem::take(&mut response.missing_topics.0);
     let Some(status) =
-        answer.status.iter_mut().flatten().find(|status| status.code == Status::MISSING_INTERNAL_TOPICS)
+        response.status.iter_mut().flatten().find(|status| status.code == Status::MISSING_INTERNAL_TOPICS)
     else {
         return;
     };
@@ -271,14 +271,14 @@ async fn create_internal_topics(
     }
     let request = CreateTopicsRequest::default().with_topics(topics.iter().map(creatable).collect());
     let request = meter.limited(ControllerRequest::CreateTopics(request), true);
-    let ControllerReply::CreateTopics(made) = ask(context, request, CHANGE_MS).await else { return };
+    let ControllerReply::CreateTopics(created) = send(context, request, CHANGE_MS).await else { return };
     // Another member may have created the topic first.
     if let Some(row) =
-        made.topics.iter().find(|row| ![0, ErrorCode::TopicAlreadyExists.code()].contains(&row.error_code))
+        created.topics.iter().find(|row| ![0, ErrorCode::TopicAlreadyExists.code()].contains(&row.error_code))
     {
-        let why = row.error_message.as_deref().unwrap_or(ErrorCode::from_wire(row.error_code).name());
+        let reason = row.error_message.as_deref().unwrap_or(ErrorCode::from_wire(row.error_code).name());
         status.detail =
-            sentence(&format!("Creation of {} failed: {why} {}", row.name.as_str(), status.detail));
+            sentence(&format!("Creation of {} failed: {reason} {}", row.name.as_str(), status.detail));
     }
 }
 

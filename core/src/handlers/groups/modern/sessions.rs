@@ -44,7 +44,7 @@ pub struct State {
     /// The partitions that the session fetches.
     pub partitions: BTreeSet<(Uuid, i32)>,
     /// Number of fetches so far.
-    pub turn: usize,
+    pub fetch_count: usize,
 }
 
 /// The sessions that one connection has used.
@@ -55,10 +55,10 @@ impl State {
     /// Handles a partition that cannot be served. The partition normally stays in the session, because this
     /// node may not know about the partition yet. If the session is very large, the partition is removed, so
     /// that a client cannot fill memory with such partitions.
-    pub fn forget_if_crowded(&mut self, place: &(Uuid, i32)) {
+    pub fn forget_if_crowded(&mut self, key: &(Uuid, i32)) {
         const CROWDED: usize = 10_000;
         if self.partitions.len() > CROWDED {
-            self.partitions.remove(place);
+            self.partitions.remove(key);
         }
     }
 }
@@ -133,7 +133,7 @@ impl ShareSessions {
             return Err(ErrorCode::ShareSessionLimitReached);
         }
         *opened += 1;
-        let state = Mutex::new(State { epoch: Some(OPENS), partitions: BTreeSet::new(), turn: 0 });
+        let state = Mutex::new(State { epoch: Some(OPENS), partitions: BTreeSet::new(), fetch_count: 0 });
         let holder = Holder { member: format!("{:?} of {}", key.1, key.2).into(), session: *opened };
         let session = Arc::new(Session { key: key.clone(), holder, connection, state });
         sessions.insert(key, session.clone());

@@ -41,7 +41,7 @@ pub struct Recovery<'a> {
     data_dir: &'a Path,
     identity: Identity,
     template: WalConfig,
-    survey: Survey,
+    summary: Survey,
 }
 
 /// A summary of what the recovery keeps and what it abandons.
@@ -68,11 +68,11 @@ pub struct Survey {
 pub fn survey<'a>(disk: &'a dyn Disk, data_dir: &'a Path) -> Result<Recovery<'a>, RepairError> {
     let identity = load_identity(disk, data_dir, None)?;
     let template = WalConfig::new(identity.wal_root(data_dir), identity.wal(ShardId(0)));
-    survey_with(disk, data_dir, identity, template)
+    plan_with(disk, data_dir, identity, template)
 }
 
-/// Like [`survey`], with the WAL sizes from `template`.
-pub(crate) fn survey_with<'a>(
+/// Like [`summary`], with the WAL sizes from `template`.
+pub(crate) fn plan_with<'a>(
     disk: &'a dyn Disk,
     data_dir: &'a Path,
     identity: Identity,
@@ -90,7 +90,7 @@ pub(crate) fn survey_with<'a>(
         others: state.brokers().keys().copied().filter(|node| *node != identity.node).collect(),
         ..Survey::default()
     };
-    let mut recovery = Recovery { repair, data_dir, identity, template, survey };
+    let mut recovery = Recovery { repair, data_dir, identity, template, summary: survey };
     let state = recovery.partitions(state)?;
     recovery.metadata(prefix, state);
     Ok(recovery)
@@ -100,7 +100,7 @@ impl Recovery<'_> {
     /// Returns what the recovery keeps and abandons.
     #[must_use]
     pub fn survey(&self) -> &Survey {
-        &self.survey
+        &self.summary
     }
 
     /// Returns whether the node has an object store, which it may only read after the recovery.
@@ -113,7 +113,7 @@ impl Recovery<'_> {
     /// # Errors
     /// See [`RepairError`]; nothing has been changed then.
     pub fn carry_out(self) -> Result<Survey, RepairError> {
-        let Self { repair, data_dir, identity, template, survey } = self;
+        let Self { repair, data_dir, identity, template, summary: survey } = self;
         // ORDER: the files must be durable up to the checkpoint that the new WALs will record.
         for (name, salvaged) in &repair.files {
             PartitionLog::sync_salvaged(repair.disk, &repair.store, name, salvaged)?;
@@ -134,7 +134,7 @@ impl Recovery<'_> {
                 let group = partition.group;
                 let name = partition_identity(topic, index, group);
                 let Some(own) = partition.replica_on(node) else {
-                    self.survey.elsewhere.push(name.directory_name());
+                    self.summary.elsewhere.push(name.directory_name());
                     continue;
                 };
                 for files in set_aside.iter().filter(|files| files.group == group) {
@@ -142,7 +142,7 @@ impl Recovery<'_> {
                         "it was being rebuilt; its earlier files stay in {}, where `log dump --records` reads them",
                         files.path.display()
                     );
-                    self.survey.damaged.push((name.directory_name(), reason));
+                    self.summary.damaged.push((name.directory_name(), reason));
                 }
                 let fresh = Replica { node, peer: state.next_ids().1 };
                 let prefix = self.repair.partition_prefix(
@@ -153,7 +153,7 @@ impl Recovery<'_> {
                 )?;
                 let last = prefix.as_ref().map_or(RaftIndex(0), |prefix| prefix.last);
                 assign_sole_replica(&mut state, topic.id, index, (fresh, last));
-                self.survey.kept += 1;
+                self.summary.kept += 1;
                 if let Some(prefix) = prefix {
                     self.go_on(name, prefix, fresh.peer);
                 }
@@ -163,8 +163,8 @@ impl Recovery<'_> {
     }
 
     fn go_on(&mut self, name: PartitionIdentity, mut prefix: Prefix, peer: PeerId) {
-        if let Some(reason) = &prefix.damage {
-            self.survey.damaged.push((name.directory_name(), reason.clone()));
+        if let Some(reason) = &prefix.corruption {
+            self.summary.damaged.push((name.directory_name(), reason.clone()));
         }
         prefix.become_sole_voter(peer);
         let flushed = prefix.files.as_ref().and_then(|files| files.end);
@@ -176,8 +176,8 @@ impl Recovery<'_> {
     /// Restarts the metadata Raft group at the end of its log, from a metadata image that contains only this
     /// node.
     fn metadata(&mut self, mut prefix: Prefix, mut state: MetadataState) {
-        if let Some(reason) = &prefix.damage {
-            self.survey.damaged.push((metadata_identity().directory_name(), reason.clone()));
+        if let Some(reason) = &prefix.corruption {
+            self.summary.damaged.push((metadata_identity().directory_name(), reason.clone()));
         }
         let peer = remove_other_nodes(&mut state, &self.identity);
         if self.uses_store() {

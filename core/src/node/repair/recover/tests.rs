@@ -49,7 +49,7 @@ fn node_of_three() -> SimDisk {
     commands.iter().for_each(|command| apply(&mut planned, command));
     let mut peer = planned.next_ids().1.0;
     let mut own = Vec::new();
-    let mut placed = |group: RaftGroupId, nodes: &[i32]| {
+    let mut assigned = |group: RaftGroupId, nodes: &[i32]| {
         let mut replica = |node: &i32| {
             peer += 1;
             Replica { node: NodeId(*node), peer: PeerId(peer - 1) }
@@ -59,7 +59,7 @@ fn node_of_three() -> SimDisk {
         PartitionAssignment { group, replicas, first_leader: None }
     };
     let partitions =
-        vec![placed(GROUPS[0], &[1, 2, 3]), placed(GROUPS[1], &[1, 3]), placed(GROUPS[2], &[2, 3])];
+        vec![assigned(GROUPS[0], &[1, 2, 3]), assigned(GROUPS[1], &[1, 3]), assigned(GROUPS[2], &[2, 3])];
     let (name, configs) = ("orders".to_owned(), BTreeMap::new());
     commands.push(Command::CreateTopic { id: Uuid::from_u128(5), name, configs, partitions });
     wal.put_state(RaftGroupId::METADATA, &voters(&[1, 2, 3]));
@@ -88,7 +88,7 @@ fn configuration_entry(index: u64) -> LogEntry {
 fn run(disk: &SimDisk) -> Result<Survey, RepairError> {
     let data = Path::new(DATA);
     let identity = load_identity(disk, data, None)?;
-    survey_with(disk, data, identity, wal_config())?.carry_out()
+    plan_with(disk, data, identity, wal_config())?.carry_out()
 }
 
 fn metadata_of(disk: &SimDisk) -> (GroupState, MetadataState) {
@@ -105,7 +105,7 @@ fn survey_reports_and_changes_nothing() {
     let before = recovered(&disk);
     let data = Path::new(DATA);
     let identity = load_identity(&disk, data, None).unwrap();
-    let recovery = survey_with(&disk, data, identity, wal_config()).unwrap();
+    let recovery = plan_with(&disk, data, identity, wal_config()).unwrap();
     let expected = Survey {
         node: NODE,
         cluster_id: CLUSTER.to_owned(),
@@ -175,8 +175,8 @@ fn recovery_is_atomic_under_a_crash_at_any_write() {
         let disk = before.crash(Survival::All);
         disk.crash_after(step);
         let done = run(&disk).is_ok();
-        let survival = [Survival::SyncedOnly, Survival::Random, Survival::All][(step % 3) as usize];
-        let disk = disk.crash(survival);
+        let crash_policy = [Survival::SyncedOnly, Survival::Random, Survival::All][(step % 3) as usize];
+        let disk = disk.crash(crash_policy);
         let survey = run(&disk).unwrap();
         assert!(survey.others.len() == 2 || survey.others.is_empty(), "step {step}: {survey:?}");
         let after = recovered(&disk);

@@ -12,7 +12,7 @@ use crate::metadata::snapshot::Snapshot;
 
 /// Maximum number of unknown nodes that this node connects back to after they have connected to it. This is
 /// more than the number of nodes that ever join at once.
-const HEARD_MAX: usize = 64;
+const ADVERTISED_MAX: usize = 64;
 
 /// The addresses of the other nodes.
 #[derive(Debug, Default)]
@@ -22,32 +22,32 @@ pub(crate) struct Addresses {
     /// Addresses that nodes advertised when they connected to this node. They are needed for nodes that have
     /// not registered yet or have changed address. An advertised address is used until a connection to it
     /// fails.
-    heard: BTreeMap<NodeId, Arc<str>>,
+    advertised: BTreeMap<NodeId, Arc<str>>,
 }
 
 impl Addresses {
     /// Applies the addresses from the metadata. An address that changed in the metadata replaces the one
     /// advertised earlier.
     pub(crate) fn learn(&mut self, known: BTreeMap<NodeId, Arc<str>>) {
-        self.heard.retain(|node, _| known.get(node) == self.known.get(node));
+        self.advertised.retain(|node, _| known.get(node) == self.known.get(node));
         self.known = known;
     }
 
     /// Records the address that a node advertises. Ignored when there are too many unknown nodes.
-    pub(crate) fn hear(&mut self, node: NodeId, address: Arc<str>) {
-        if self.heard.len() < HEARD_MAX || self.known.contains_key(&node) {
-            self.heard.insert(node, address);
+    pub(crate) fn record_advertised(&mut self, node: NodeId, address: Arc<str>) {
+        if self.advertised.len() < ADVERTISED_MAX || self.known.contains_key(&node) {
+            self.advertised.insert(node, address);
         }
     }
 
     /// Forgets the address that a node advertised, and returns whether there was one.
     pub(crate) fn forget_address(&mut self, node: NodeId) -> bool {
-        self.heard.remove(&node).is_some()
+        self.advertised.remove(&node).is_some()
     }
 
     /// Returns the nodes to connect to, with their addresses.
     pub(crate) fn all(&self) -> BTreeMap<NodeId, Arc<str>> {
-        self.known.iter().chain(&self.heard).map(|(node, address)| (*node, address.clone())).collect()
+        self.known.iter().chain(&self.advertised).map(|(node, address)| (*node, address.clone())).collect()
     }
 }
 

@@ -85,8 +85,8 @@ fn advertised_address_is_used_until_it_fails_or_the_metadata_changes() {
     let known = |of_two: &str| BTreeMap::from([(NodeId(2), address(of_two)), (NodeId(3), address("three"))]);
     let mut addresses = Addresses::default();
     addresses.learn(known("two"));
-    addresses.hear(NodeId(2), address("moved"));
-    addresses.hear(NodeId(9), address("new"));
+    addresses.record_advertised(NodeId(2), address("moved"));
+    addresses.record_advertised(NodeId(9), address("new"));
     assert_eq!(text(&addresses.all()), [(2, "moved"), (3, "three"), (9, "new")]);
     addresses.learn(known("two"));
     assert_eq!(
@@ -103,10 +103,10 @@ fn advertised_address_is_used_until_it_fails_or_the_metadata_changes() {
     );
     assert_eq!(text(&addresses.all()), [(2, "registered"), (3, "three")]);
     for node in 100..1_000 {
-        addresses.hear(NodeId(node), address("many"));
+        addresses.record_advertised(NodeId(node), address("many"));
     }
-    addresses.hear(NodeId(3), address("moved"));
-    assert_eq!(addresses.all().len(), 2 + HEARD_MAX);
+    addresses.record_advertised(NodeId(3), address("moved"));
+    assert_eq!(addresses.all().len(), 2 + ADVERTISED_MAX);
     assert_eq!(
         addresses.all()[&NodeId(3)],
         address("moved"),

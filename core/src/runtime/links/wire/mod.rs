@@ -39,8 +39,8 @@ mod transactions;
 const KIND_RAFT: u8 = 1;
 const KIND_HEARTBEATS: u8 = 2;
 const KIND_LEADERS: u8 = 3;
-const KIND_ASK: u8 = 4;
-const KIND_ANSWER: u8 = 5;
+const KIND_REQUEST: u8 = 4;
+const KIND_RESPONSE: u8 = 5;
 const KIND_COMPACTED: u8 = 6;
 const KIND_TRANSACTION: u8 = 7;
 const KIND_SHARE: u8 = 8;
@@ -140,9 +140,9 @@ pub(crate) fn encode(message: PeerMessage, shard_count: u16, mut take: impl FnMu
                 ..Frame::new(KIND_REPAIR, shard_of(group, shard_count).0, group.0)
             });
         }
-        PeerMessage::Ask { id, body } => take(Frame { parts: vec![body], ..Frame::new(KIND_ASK, 0, id) }),
+        PeerMessage::Ask { id, body } => take(Frame { parts: vec![body], ..Frame::new(KIND_REQUEST, 0, id) }),
         PeerMessage::Answer { id, body } => {
-            take(Frame { parts: vec![body], ..Frame::new(KIND_ANSWER, 0, id) });
+            take(Frame { parts: vec![body], ..Frame::new(KIND_RESPONSE, 0, id) });
         }
     }
 }
@@ -163,8 +163,8 @@ pub(crate) fn decode(frame: Frame) -> Result<PeerMessage, Malformed> {
         KIND_LEADERS => Ok(PeerMessage::Leaders(decode_leaders(frame)?)),
         KIND_STATUS => Ok(PeerMessage::Status(sole_part(frame)?)),
         KIND_REPAIR => Ok(PeerMessage::Repair { group: RaftGroupId(frame.group), body: sole_part(frame)? }),
-        KIND_ASK => Ok(PeerMessage::Ask { id: frame.group, body: sole_part(frame)? }),
-        KIND_ANSWER => Ok(PeerMessage::Answer { id: frame.group, body: sole_part(frame)? }),
+        KIND_REQUEST => Ok(PeerMessage::Ask { id: frame.group, body: sole_part(frame)? }),
+        KIND_RESPONSE => Ok(PeerMessage::Answer { id: frame.group, body: sole_part(frame)? }),
         KIND_COMPACTED => {
             let group = RaftGroupId(frame.group);
             let mut body = sole_part(frame)?;

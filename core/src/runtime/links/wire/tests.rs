@@ -69,12 +69,12 @@ fn requests_and_responses_keep_id_and_body() {
         PeerMessage::Ask { id: u64::MAX, body: body.clone() },
         PeerMessage::Answer { id: 3, body: body.clone() },
     ] {
-        let said = format!("{message:?}");
+        let output = format!("{message:?}");
         let [frame] = <[Frame; 1]>::try_from(frames(message, 8)).unwrap();
         assert_eq!(frame.target_shard, 0);
         let two = Frame { parts: vec![body.clone(), body.clone()], ..frame.clone() };
         assert!(decode(two).is_err());
-        assert_eq!(format!("{:?}", decode(frame).unwrap()), said);
+        assert_eq!(format!("{:?}", decode(frame).unwrap()), output);
     }
 }
 
@@ -134,8 +134,8 @@ fn append_reuses_the_checksums_of_its_large_batches() {
     };
     let append = PeerMessage::Raft { group: RaftGroupId(1), message: message(MessageType::MsgAppend) };
     let [frame] = <[Frame; 1]>::try_from(frames(append, 1)).unwrap();
-    let told: Vec<usize> = frame.sums.iter().map(|sum| sum.part).collect();
-    assert_eq!(told, [1, 4], "the small batch and the non-batch payload have no checksum");
+    let reported: Vec<usize> = frame.sums.iter().map(|sum| sum.part).collect();
+    assert_eq!(reported, [1, 4], "the small batch and the non-batch payload have no checksum");
     for sum in &frame.sums {
         let part = &frame.parts[sum.part];
         batch::check_crc(part).unwrap();

@@ -256,27 +256,29 @@ fn exchange_accepts_a_valid_token_and_rejects_an_invalid_one_in_two_steps() {
     let step = |server: &mut Exchange, token: &[u8]| server.step(token, &node, NOW_S * 1000);
 
     let mut client = ClientExchange::bearer(&provider.sign(&claims()));
-    let Step::Done { answer, login } = step(&mut Exchange::new(client.mechanism()), &client.first()) else {
+    let Step::Done { answer: response, login } =
+        step(&mut Exchange::new(client.mechanism()), &client.first())
+    else {
         panic!("refused")
     };
-    assert_eq!((answer.len(), login.user.as_str()), (0, "alice"));
-    assert_eq!(client.step(&answer), Ok(None));
+    assert_eq!((response.len(), login.user.as_str()), (0, "alice"));
+    assert_eq!(client.step(&response), Ok(None));
 
     let expired = provider.sign(&claims_with("exp", json!(NOW_S - 60)));
     for reply in [&b"\x01"[..], b"", b"n,,"] {
         let mut server = Exchange::new(Mechanism::OauthBearer);
         let mut client = ClientExchange::bearer(&expired);
-        let Step::Continue(answer) = step(&mut server, &client.first()) else { panic!("no answer") };
-        assert_eq!(answer, br#"{"status":"invalid_token"}"#);
-        assert_eq!(client.step(&answer), Ok(Some(vec![1])));
-        let Step::Refused(refusal) = step(&mut server, reply) else { panic!("not refused") };
-        assert_eq!(refusal == Refusal::Token(TokenError::Expired), reply == [1]);
+        let Step::Continue(response) = step(&mut server, &client.first()) else { panic!("no answer") };
+        assert_eq!(response, br#"{"status":"invalid_token"}"#);
+        assert_eq!(client.step(&response), Ok(Some(vec![1])));
+        let Step::Refused(rejection) = step(&mut server, reply) else { panic!("not refused") };
+        assert_eq!(rejection == Refusal::Token(TokenError::Expired), reply == [1]);
         assert!(matches!(step(&mut server, &client.first()), Step::Refused(Refusal::Over)));
     }
 
     let as_other = format!("n,a=admin,\u{1}auth=Bearer {}\u{1}\u{1}", provider.sign(&claims()));
-    let refused = step(&mut Exchange::new(Mechanism::OauthBearer), as_other.as_bytes());
-    assert!(matches!(refused, Step::Refused(Refusal::ActAsOther(_))));
+    let rejected = step(&mut Exchange::new(Mechanism::OauthBearer), as_other.as_bytes());
+    assert!(matches!(rejected, Step::Refused(Refusal::ActAsOther(_))));
     let elsewhere = Exchange::new(Mechanism::OauthBearer).step(&client.first(), &Node(None), NOW_S * 1000);
     assert!(matches!(elsewhere, Step::Refused(Refusal::NoTokens)));
 }

@@ -12,7 +12,7 @@ use tempfile::NamedTempFile;
 use super::*;
 
 /// Starts a provider that sends these responses, one per connection, and reports the requested paths.
-fn provider(answers: Vec<String>) -> (Source, Receiver<String>, NamedTempFile) {
+fn provider(responses: Vec<String>) -> (Source, Receiver<String>, NamedTempFile) {
     let identity = rcgen::generate_simple_self_signed(vec!["127.0.0.1".into()]).unwrap();
     let mut trusted = NamedTempFile::new().unwrap();
     trusted.write_all(identity.cert.pem().as_bytes()).unwrap();
@@ -29,9 +29,9 @@ fn provider(answers: Vec<String>) -> (Source, Receiver<String>, NamedTempFile) {
 
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("https://{}/keys", listener.local_addr().unwrap()).parse().unwrap();
-    let (asked, paths) = mpsc::channel();
+    let (requested, paths) = mpsc::channel();
     thread::spawn(move || {
-        for answer in answers {
+        for response in responses {
             let (socket, _) = listener.accept().unwrap();
             let tls = ServerConnection::new(Arc::clone(&config)).unwrap();
             let mut stream = BufReader::new(StreamOwned::new(tls, socket));
@@ -41,8 +41,8 @@ fn provider(answers: Vec<String>) -> (Source, Receiver<String>, NamedTempFile) {
                 && stream.read_until(b'\n', &mut head).is_ok_and(|bytes| bytes > 0)
             {}
             let head = String::from_utf8(head).unwrap();
-            let _ = asked.send(head.split(' ').nth(1).unwrap_or_default().to_owned());
-            let _ = stream.get_mut().write_all(answer.as_bytes());
+            let _ = requested.send(head.split(' ').nth(1).unwrap_or_default().to_owned());
+            let _ = stream.get_mut().write_all(response.as_bytes());
             let _ = stream.get_mut().flush();
             stream.get_mut().conn.send_close_notify();
             let _ = stream.get_mut().flush();
@@ -76,9 +76,9 @@ fn a_provider_that_fails_is_an_error() {
     let long = ok(&"x".repeat(SET_BYTES_MAX as usize + 1));
     let unavailable = "HTTP/1.1 503 No\r\nConnection: close\r\nContent-Length: 0\r\n\r\n".to_owned();
     let elsewhere = redirect("https://127.0.0.2/keys");
-    let mut answers = vec![long, unavailable, elsewhere];
-    answers.extend(std::iter::repeat_n(redirect("/keys"), REDIRECTS_MAX + 1));
-    let (source, _paths, _trusted) = provider(answers);
+    let mut responses = vec![long, unavailable, elsewhere];
+    responses.extend(std::iter::repeat_n(redirect("/keys"), REDIRECTS_MAX + 1));
+    let (source, _paths, _trusted) = provider(responses);
     assert!(matches!(source.read(), Err(ReadError::TooLong)));
     assert!(matches!(source.read(), Err(ReadError::Http(ureq::Error::StatusCode(503)))));
     assert!(matches!(source.read(), Err(ReadError::Redirect)), "elsewhere");

@@ -68,9 +68,9 @@ fn every_key_store_and_encrypted_key_serves_a_listener_and_a_client() {
         let security = ClientSecurity::from_properties(&text).unwrap();
         client_of(&security).unwrap();
         assert!(!format!("{security:?} {passwords:?}").contains("secret"));
-        let mut keeper =
+        let mut reloader =
             Keeper::with_passwords(TlsSettings { files, ..TlsSettings::default() }, &passwords).unwrap();
-        assert!(keeper.look().is_none() && keeper.reload().is_ok(), "{key}");
+        assert!(reloader.look().is_none() && reloader.reload().is_ok(), "{key}");
     }
 }
 
@@ -99,7 +99,7 @@ fn an_encrypted_key_may_share_its_file_with_the_certificates() {
 #[test]
 fn a_mistake_is_named_without_the_password() {
     let wrong = Some("wrong-secret");
-    for (name, usage, store, key, said) in [
+    for (name, usage, store, key, output) in [
         (
             "keytool.jks",
             Usage::Identity,
@@ -130,7 +130,7 @@ fn a_mistake_is_named_without_the_password() {
     ] {
         let error = convert(&read(name), usage, store, key).unwrap_err();
         assert!(
-            error.starts_with("FILE: ") && error.contains(said) && !error.contains("secret"),
+            error.starts_with("FILE: ") && error.contains(output) && !error.contains("secret"),
             "{name}: {error}"
         );
     }

@@ -262,8 +262,8 @@ fn check(info: &BatchInfo, batch: &[u8]) -> Result<(), MirrorError> {
     check_crc(batch).map_err(invalid)?;
     info.compression().map_err(invalid)?;
     if i64::from(info.record_count) > i64::from(info.last_offset_delta) + 1 {
-        let why = "it may not exceed the number of offsets";
-        return Err(invalid(BatchError::field("record count", info.record_count.into(), why)));
+        let reason = "it may not exceed the number of offsets";
+        return Err(invalid(BatchError::field("record count", info.record_count.into(), reason)));
     }
     Ok(())
 }

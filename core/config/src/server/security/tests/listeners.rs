@@ -45,7 +45,7 @@ fn the_address_in_the_list_of_peers_is_that_of_a_listener() {
     let listener =
         |name: &str, more: &str| format!("[listeners.{name}]\n{more}\nsecurity_protocol = \"SSL\"\n");
     let node = |listeners: &[String]| format!("{raft}{TLS}{}{PEERS}", listeners.concat());
-    for (listeners, told) in [
+    for (listeners, expected) in [
         // The listener has no advertised address, so it takes the one from the peer list, even with a
         // different port.
         (vec![listener("X", "bind = \"0.0.0.0:9093\"")], vec!["X host1:9093"]),
@@ -80,7 +80,7 @@ fn the_address_in_the_list_of_peers_is_that_of_a_listener() {
         let text =
             node(&listeners).replace(raft, "").replace("[bind]\n", "[bind]\nraft = \"127.0.0.1:5001\"\n");
         let text = if text.contains("raft = \"127.0.0.1:5001\"") { text } else { format!("{raft}{text}") };
-        assert_eq!(advertised(&text), told, "{text}");
+        assert_eq!(advertised(&text), expected, "{text}");
     }
     let wrong = node(&[listener("X", "bind = \"0.0.0.0:9094\"\nadvertise = \"host1:9094\"")]);
     let error = from_file(&wrong).unwrap_err().to_string();

@@ -6,7 +6,7 @@ use super::*;
 const TLS: &str = "[tls]\ncertificate = \"c.pem\"\nkey = \"c.key\"\n[listeners.X]\nbind = \"127.0.0.1:1\"\n";
 const PLAIN: &str = "[listeners.X]\nbind = \"127.0.0.1:1\"\n";
 
-fn refused(text: &str) -> String {
+fn rejected(text: &str) -> String {
     match from_file(text) {
         Ok(_) => panic!("unexpectedly accepted:\n{text}"),
         Err(error) => error.to_string().replace("/etc/chronik/", ""),
@@ -111,7 +111,7 @@ fn inconsistent_settings_are_rejected() {
             "node.toml:1: bind.kafka is empty and there is no other listener: specify an address",
         ),
     ] {
-        assert_eq!(refused(&format!("{head}{more}")), line);
+        assert_eq!(rejected(&format!("{head}{more}")), line);
     }
     let allowed =
         "security_protocol = \"SASL_PLAINTEXT\"\nsasl_mechanisms = \"PLAIN\"\nallow_plain_without_tls = true";
@@ -148,7 +148,7 @@ fn misspelled_keys_and_values_get_a_suggestion() {
              certificate subjects contain commas",
         ),
     ] {
-        assert_eq!(refused(text), line);
+        assert_eq!(rejected(text), line);
     }
     for (more, line) in [
         (
@@ -176,13 +176,13 @@ fn misspelled_keys_and_values_get_a_suggestion() {
             "node.toml:7: listeners.X.ssl_principal_mapping_rules: RULE:a/b lacks a '/': write RULE:pattern/replacement/",
         ),
     ] {
-        assert_eq!(refused(&format!("{TLS}{more}")), line);
+        assert_eq!(rejected(&format!("{TLS}{more}")), line);
     }
 }
 
 #[test]
 fn unsupported_kafka_configs_are_rejected_with_an_alternative() {
-    for (name, value, said) in [
+    for (name, value, expected) in [
         ("ssl.keystore.key", "hunter2", "write the key to a file and set [tls] key to its path"),
         ("sasl.jaas.config", "hunter2", "users are stored in the cluster; create them with kafka-configs.sh"),
         ("listener.name.x.plain.sasl.jaas.config", "hunter2", "users are stored in the cluster"),
@@ -235,8 +235,8 @@ fn unsupported_kafka_configs_are_rejected_with_an_alternative() {
             "the listener of [bind] kafka is always plaintext",
         ),
     ] {
-        let error = refused(&format!("{PLAIN}[kafka]\n\"{name}\" = \"{value}\""));
-        assert!(error.starts_with("node.toml:4: ") && error.contains(said), "{error}");
+        let error = rejected(&format!("{PLAIN}[kafka]\n\"{name}\" = \"{value}\""));
+        assert!(error.starts_with("node.toml:4: ") && error.contains(expected), "{error}");
         assert!(!error.contains("hunter2") && !error.contains('\n'), "{error}");
         let flags = StartArgs { kafka_config: vec![format!("{name}={value}")], ..StartArgs::default() };
         let error = resolve(Some(("node.toml", PLAIN)), &BTreeMap::new(), &flags).unwrap_err().to_string();
@@ -262,7 +262,7 @@ fn two_names_for_one_thing_must_agree() {
         let config = from_file(&with(same)).unwrap_or_else(|error| panic!("{error}"));
         assert_eq!(config.security.listeners["X"].tls.as_ref().unwrap().client_auth, ClientAuth::Required);
     }
-    for (other, said) in [
+    for (other, expected) in [
         ("\"ssl.keystore.location\" = \"d.pem\"", "ssl.keystore.location contradicts tls.certificate"),
         ("\"ssl.truststore.location\" = \"d.pem\"", "ssl.truststore.location contradicts tls.trusted"),
         (
@@ -278,7 +278,7 @@ fn two_names_for_one_thing_must_agree() {
             "authorizer.class.name is empty, which contradicts [authorization]",
         ),
     ] {
-        let error = refused(&with(other));
-        assert!(error.starts_with("node.toml:11: ") && error.contains(said), "{error}");
+        let error = rejected(&with(other));
+        assert!(error.starts_with("node.toml:11: ") && error.contains(expected), "{error}");
     }
 }
