@@ -12,10 +12,10 @@
 //! core/shard/src/partition/append.rs    validates; writes sequence, offset and epoch into the batch
 //! raft/src/driver/propose.rs            proposes an entry to the partition's Raft group
 //! core/shard/src/clients/acks.rs        the request waits for the durability that `acks` requires
-//! core/shard/src/turn.rs                adds the entry to the next WAL write
+//! core/shard/src/step.rs                adds the entry to the next WAL write
 //! core/src/runtime/wal_task.rs          one write and one fdatasync for the whole WAL write
 //! core/src/runtime/pump.rs              a later loop iteration, once the write is durable
-//! core/shard/src/turn.rs                commits the entry
+//! core/shard/src/step.rs                commits the entry
 //! core/shard/src/partition/apply.rs     advances the high watermark
 //! core/shard/src/clients/acks.rs        completes the request that waited for exactly this (index, term)
 //! core/shard/src/clients/produce.rs     replies once all batches of the slice are complete
@@ -28,7 +28,7 @@
 //! core/src/handlers/data/fetch/mod.rs   splits the fetch session's partitions by owning shard; routed as above
 //! core/shard/src/clients/fetch/mod.rs   reads each partition; replies when there is enough data
 //! core/shard/src/partition/read.rs      returns the batches in memory, or their position in a segment file
-//! core/shard/src/turn.rs                with too little data, reads again when a high watermark advances
+//! core/shard/src/step.rs                with too little data, reads again when a high watermark advances
 //! ```
 //! A helper thread reads data that is only in a file ([`shard::Job`]).
 //!

@@ -118,7 +118,7 @@ fn only_a_few_files_delete_data() {
     let allowed = [
         // The functions that take a reason, and the disks below them.
         "wal/src/disk/",
-        "src/node/sparing_disk.rs",
+        "src/node/disk.rs",
         "src/runtime/io_scheduler/disk.rs",
         "shard/src/remote/deletions.rs",
         // `store check --delete-orphans`.

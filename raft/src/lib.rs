@@ -15,9 +15,9 @@
 //! Reading order:
 //! 1. [`leadership`]: the type that describes which replica leads.
 //! 2. [`driver`]: the API that a shard calls in each shard step. `driver/ready.rs` is the core, and
-//!    `driver/durable.rs` continues its work when a WAL write is durable. `driver/rest.rs` covers quiescence
+//!    `driver/durable.rs` continues its work when a WAL write is durable. `driver/quiescence.rs` covers quiescence
 //!    and why it cannot stall a group. `driver/elections.rs` covers elections after a peer connection fails.
-//!    `driver/memory.rs` covers followers that lack the memory for their leader's entries. `driver/pace.rs`
+//!    `driver/memory.rs` covers followers that lack the memory for their leader's entries. `driver/throttle.rs`
 //!    covers throttled replication.
 //! 3. `group/`: the state of one group. `storage/`: the storage interface that raft-rs reads. `term_runs.rs`:
 //!    the Raft term of every entry in the log.

@@ -52,7 +52,6 @@ mod group_listing;
 mod join;
 mod member;
 mod offsets;
-mod open_offsets;
 mod rebalance;
 mod service;
 mod session;
@@ -60,6 +59,7 @@ mod store;
 mod timers;
 mod topics;
 pub mod transaction;
+mod txn_offsets;
 mod wire;
 
 #[cfg(test)]

@@ -10,9 +10,9 @@ use smallvec::SmallVec;
 
 use super::Name;
 use super::api::AppendToken;
-use super::open_offsets::{Numbered, OpenOffsets};
 use super::records::{GroupValue, OffsetAndMetadata, Record, RecordError, RecordKey};
 use super::transaction::ProducerEpoch;
+use super::txn_offsets::{Numbered, OpenOffsets};
 
 /// A state change to be written as a record.
 #[derive(Clone, Debug)]

@@ -24,6 +24,7 @@ use chronik_wal::planted::{Bug, is_planted};
 use chronik_wal::shard_wal::ShardWal;
 use chronik_wal::types::{KafkaOffset, NodeId, PeerId, RaftGroupId, RaftIndex, ShardId, Term};
 
+use super::disk_space::DiskSpace;
 use super::events::{Event, Job, JobId, JobOwner, Now, Outputs, ShardLimits, Timer};
 use super::fitness::ClusterFitness;
 use super::memory::MemoryUse;
@@ -32,8 +33,7 @@ use super::open::CorruptReplica;
 use super::partition::{Partition, Waiter, Waiting};
 use super::remote::Remote;
 use super::replication::replaced_replicas;
-use super::space::DiskSpace;
-use super::stop::Stopping;
+use super::shutdown::Stopping;
 use super::storage::lost_files::LostFiles;
 use crate::metrics::ShardMetrics;
 use crate::metrics::limits::Limit;

@@ -24,7 +24,7 @@ pub mod hold {
 }
 
 pub mod housekeeping {
-    pub use crate::stop::Stopping;
+    pub use crate::shutdown::Stopping;
 }
 
 pub mod in_sync {

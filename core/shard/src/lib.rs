@@ -20,8 +20,8 @@
 //! 1. The fields of a component are private to its folder.
 //! 2. A component never calls another. It returns the work that others must do, or records what they need to
 //!    know in the shared [`context`](context::ShardContext).
-//! 3. Only [`Shard`] calls components: in this file for each event, in `turn.rs` in the fixed order of a
-//!    shard step, in `topics.rs` when partitions are created or deleted, and in `caching.rs` and `stop.rs`.
+//! 3. Only [`Shard`] calls components: in this file for each event, in `step.rs` in the fixed order of a
+//!    shard step, in `topics.rs` when partitions are created or deleted, and in `caching.rs` and `shutdown.rs`.
 //!
 //! `partition/` holds the state of one replica, between Raft and the partition's files. `remote/` reads from
 //! the object store. `open/` recovers a shard at startup. `message.rs` defines the messages between shards,
@@ -42,6 +42,7 @@ mod context;
 pub mod controller;
 pub(crate) mod coordinators;
 pub(crate) mod creation;
+mod disk_space;
 mod events;
 mod fitness;
 #[allow(missing_docs)]
@@ -55,13 +56,12 @@ mod remote;
 pub mod replication;
 pub mod report;
 pub mod shares;
-mod space;
-mod stop;
+mod shutdown;
+pub(crate) mod step;
 pub(crate) mod storage;
 mod tiering;
 mod to_controller;
 pub mod topics;
-pub(crate) mod turn;
 mod watermarks;
 
 use std::collections::BTreeMap;

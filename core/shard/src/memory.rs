@@ -37,7 +37,7 @@ pub(super) struct MemoryUse {
     /// Bytes of produced batches that wait before they are proposed (`clients/waiting_batches.rs`).
     pub(super) held_bytes: u64,
     /// Bytes of produced batches that a helper thread is validating, and of the batches queued behind them
-    /// (`clients/opening.rs`).
+    /// (`clients/validation.rs`).
     pub(super) opening_bytes: u64,
     /// Bytes of entries received for Raft groups that have not been created yet (`replication/messages.rs`).
     pub(super) early_bytes: u64,

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use chronik_security::tls::expiry::{DAY_S, warning};
 use serde_json::{Value, json};
 
-use super::protection::Protection;
+use super::access::Protection;
 
 /// A certificate in use.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -10,7 +10,7 @@
 //! GET /v1/groups?after=&limit=     consumer groups of this node, paginated
 //! ```
 //! By default the endpoint uses plain HTTP and is open to everyone. With HTTPS, clients must authenticate.
-//! With ACLs, they need DESCRIBE permission on the cluster (protection.rs). `/health` never requires
+//! With ACLs, they need DESCRIBE permission on the cluster (access.rs). `/health` never requires
 //! authentication.
 //!
 //! The endpoint runs on ordinary threads, never on a shard. It reads frequently changing values from atomics.
@@ -18,12 +18,13 @@
 //! shard cannot hang the endpoint.
 //!
 //! Reading order: this file (routing; the server is `crate::http`), `request.rs`,
-//! `protection.rs`, `inspect.rs`, `lag.rs`, then one file per response. The `cluster` commands discover the
+//! `access.rs`, `inspect.rs`, `lag.rs`, then one file per response. The `cluster` commands discover the
 //! endpoint through `signpost.rs`.
 //!
 //! Invariants: a scrape never blocks a shard; every response is bounded by a named limit; the endpoint is
 //! available from before recovery until the end of a clean shutdown.
 
+mod access;
 pub(crate) mod certificates;
 mod client_metrics;
 mod cluster;
@@ -35,7 +36,6 @@ mod lag;
 mod mirrors;
 mod process;
 mod prometheus;
-mod protection;
 mod raft_metrics;
 mod request;
 mod security_metrics;
@@ -57,8 +57,8 @@ use chronik_net::rt::mailbox::Sender;
 use chronik_wal::types::NodeId;
 use rustls::ServerConfig;
 
+pub(crate) use self::access::Protection;
 pub(crate) use self::credentials::Credentials;
-pub(crate) use self::protection::Protection;
 use self::request::{Get, Response};
 use crate::client_metrics::ClientMetrics;
 use crate::http::{self, ClientInfo, Limits, Server, Site};

@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 use chronik_net::rt::clock;
 use chronik_security::quota::{Filter, QuotaKey};
 
+use super::access::Protection;
 use super::collector::{Families, Labels};
 use super::prometheus::label;
-use super::protection::Protection;
 use super::{NodeView, certificates};
 use crate::metrics::limits::Limit;
 use crate::metrics::security::Outcomes;

@@ -51,7 +51,7 @@ pub mod producer_id {
 }
 
 pub mod settle {
-    pub use crate::handlers::cluster::settle::{LEADERS_MAX, LeaderCheck as Look, Step, settle};
+    pub use crate::handlers::cluster::leader_check::{LEADERS_MAX, LeaderCheck as Look, Step, settle};
 }
 
 pub mod topic_partitions {

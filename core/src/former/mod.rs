@@ -26,7 +26,7 @@ pub mod peers {
 
 pub(crate) mod shard {
     pub mod pace {
-        pub use crate::runtime::pace::Pace;
+        pub use crate::runtime::step_budget::Pace;
     }
 
     pub mod pump {

@@ -13,7 +13,7 @@ use chronik_net::rt::clock;
 use chronik_wal::types::{RaftGroupId, ShardId};
 
 use super::affinity::{self, Affinity};
-use super::authorization::topic_rights::TopicPermissionCache;
+use super::authorization::topic_authorizer::TopicPermissionCache;
 use super::data::fetch::FetchWatches;
 use super::data::fetch_session::{MovedSession, PartitionKey, SessionCache, TopicKey};
 use super::groups::modern::sessions::{ShareSessions, UsedSessions};

@@ -19,13 +19,13 @@ use chronik_net::codec::{
 };
 
 use super::authorization::{self, AuthorizationResult};
-use super::cluster::{changes, metadata_changes};
+use super::cluster::{audit, metadata_changes};
 use super::context::{Connection, HandlerContext};
 use super::data::{fetch, log_dirs, offsets, produce, producers};
 use super::groups::modern;
-use super::meter::QuotaMeter;
+use super::quotas::QuotaMeter;
 use super::transactions::{producer_id, transaction_admin};
-use super::users::{acls, client_quotas, login, tokens};
+use super::users::{acls, client_quotas, sasl, tokens};
 use super::{groups, software, telemetry, transactions, users};
 use crate::coordinator::modern::Kind;
 use crate::metadata::command::{TRANSACTION_VERSION, TRANSACTION_VERSION_MAX};
@@ -102,7 +102,7 @@ pub fn dispatch(
     done: impl FnOnce() -> Done,
 ) -> Started {
     let bytes = request_frame.len();
-    let request_frame = match login::take(context, connection, request_frame) {
+    let request_frame = match sasl::take(context, connection, request_frame) {
         Ok(started) => return started,
         Err(request_frame) => request_frame,
     };
@@ -173,7 +173,7 @@ fn start(
     match request {
         Request::Fetch(request) => fetch::start(context, connection, header, request, meter.clone()),
         Request::Modern(request) => {
-            modern::delivery::start(context, connection, header, *request, meter.clone())
+            modern::share_fetch::start(context, connection, header, *request, meter.clone())
         }
         Request::ApiVersions(request) => {
             let snapshot = context.router.snapshot();
@@ -249,7 +249,7 @@ fn slow(
         AuthorizationResult::Denied(Some(response)) => return now(&header, response),
         AuthorizationResult::Denied(None) => return Box::pin(std::future::ready(Outcome::Close)),
     };
-    let change = changes::RequestedChange::new(connection, &request);
+    let change = audit::RequestedChange::new(connection, &request);
     let caller = groups::Caller::new(&header, connection);
     let listener = connection.listener.clone();
     let context = context.clone();

@@ -21,7 +21,7 @@ pub(crate) mod data;
 pub mod dispatch;
 pub mod gather;
 pub mod groups;
-pub(crate) mod meter;
+pub(crate) mod quotas;
 pub(crate) mod relay;
 pub mod service;
 pub(crate) mod software;

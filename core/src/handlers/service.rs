@@ -17,7 +17,7 @@ use rustls::pki_types::CertificateDer;
 pub use super::context::Connection;
 use super::context::HandlerContext;
 use super::dispatch::{self, Done, Outcome, Started};
-use super::groups::modern::delivery;
+use super::groups::modern::share_fetch;
 use crate::metrics::limits::Limit;
 use crate::security::identity::Identity;
 
@@ -97,7 +97,7 @@ impl Service for BrokerService {
         self.0.metrics.connections.sub(1);
         self.0.watches.borrow_mut().remove(connection.id);
         for session in self.0.share_sessions.leave(connection.id, connection.share_sessions) {
-            delivery::release(&self.0, &session);
+            share_fetch::release(&self.0, &session);
         }
         if let Some(instance) = &connection.telemetry {
             instance.leave(clock::monotonic_ms());

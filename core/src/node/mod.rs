@@ -7,28 +7,28 @@
 //! Every check that can fail startup runs before the first port serves requests. Each failure is reported in
 //! one line that says how to fix it.
 
+mod accept_clients;
 mod completeness;
 mod copy_on_write;
 mod cores;
 pub mod data;
 pub(crate) mod descriptors;
+mod disk;
 mod disk_budget;
 mod dsync;
 pub mod dump;
 mod file_access;
 mod heap;
 mod memory;
-mod opening;
 pub mod outdated;
-mod privacy;
+mod permissions;
 pub mod repair;
 #[doc(hidden)]
 pub mod shard_task;
-mod sparing_disk;
 #[doc(hidden)]
 pub mod start;
 pub mod version;
-mod wal_place;
+mod wal_dir;
 mod watchdog;
 
 use std::net::SocketAddr;
@@ -45,7 +45,7 @@ use chronik_net::rt::mailbox::{Sender, Unbound, mailbox};
 use chronik_net::rt::signal;
 use chronik_wal::write_cache::remove_cache;
 
-use self::opening::{ClientPorts, Notices};
+use self::accept_clients::{ClientPorts, Notices};
 use self::shard_task::ShardTask;
 use self::start::{Opened, StartError};
 use self::watchdog::Watchdog;

@@ -33,11 +33,11 @@ use uuid::Uuid;
 use super::copy_on_write;
 use super::data::{self, DataSetup, ShardStart};
 use super::descriptors::{Descriptors, TooFewDescriptors};
+use super::disk::DescriptorRetryDisk;
 use super::disk_budget;
 use super::memory::MemoryBudget;
 use super::outdated::Outdated;
-use super::sparing_disk::DescriptorRetryDisk;
-use super::wal_place::{self, WalLocationError};
+use super::wal_dir::{self, WalLocationError};
 use crate::admin::{AdminEndpoint, Protection};
 use crate::config::endpoint::Endpoint;
 use crate::config::server::security::{LinksMode, SecurityConfig};
@@ -211,7 +211,7 @@ pub fn open(config: &ServerConfig) -> Result<Opened, StartError> {
         .iter()
         .chain([&config.data_dir])
         .try_for_each(|path| refuse_kafka_directory(&OsDisk, path))?;
-    let open_directories = super::privacy::create_directories(config);
+    let open_directories = super::permissions::create_directories(config);
     let mut locks = vec![DirectoryLock::acquire(&config.data_dir)?];
     preflight::check_data_directory(&config.data_dir)?;
     // Lock `wal_dir` too, because two nodes may have been configured with the same one.
@@ -343,7 +343,7 @@ fn open_identity(config: &ServerConfig, disk: &dyn Disk) -> Result<Identity, Sta
     });
     // ORDER: the identity must be durable before any data is written to the directory (core/docs/safety.md,
     // rule 8).
-    Ok(wal_place::locate(disk, &config.data_dir, identity, is_new, config.wal_dir.as_deref())?)
+    Ok(wal_dir::locate(disk, &config.data_dir, identity, is_new, config.wal_dir.as_deref())?)
 }
 
 /// Returns the default shard count for a new data directory: one shard per core, except that a two-core

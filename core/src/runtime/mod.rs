@@ -9,11 +9,11 @@ pub(crate) mod helpers;
 pub(crate) mod io_scheduler;
 pub(crate) mod job_thread;
 pub(crate) mod links;
-pub(crate) mod pace;
 pub(crate) mod pump;
 pub(crate) mod router;
-mod turn_file;
+pub(crate) mod step_budget;
 mod wal_task;
+mod wal_writer;
 
 /// Advice for the operator when the process runs out of file descriptors.
 pub(crate) const DESCRIPTORS_REMEDY: &str = "raise the open file limit (`ulimit -n`, LimitNOFILE= in the unit file; fs.file-max is the system-wide \

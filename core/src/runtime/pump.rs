@@ -30,8 +30,8 @@ use chronik_wal_remote::Store;
 
 use super::helpers::JobQueues;
 use super::io_scheduler::SharedLoad;
-use super::pace::Pace;
 use super::router::{Inbound, Router};
+use super::step_budget::Pace;
 use super::wal_task;
 use crate::metadata::snapshot::Snapshot;
 use crate::metrics::pauses::{Cause, PAUSE_MS};

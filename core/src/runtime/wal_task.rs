@@ -19,7 +19,7 @@ use chronik_wal::shard_wal::TurnWrite;
 
 use super::io_scheduler::SharedLoad;
 use super::router::{Inbound, Router};
-use super::turn_file::WalWriter;
+use super::wal_writer::WalWriter;
 use crate::metrics::ShardMetrics;
 use crate::metrics::pauses::Cause;
 use crate::runtime::DESCRIPTORS_REMEDY;

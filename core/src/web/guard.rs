@@ -9,7 +9,7 @@ use hyper::http::uri::Authority;
 use hyper::{Method, StatusCode};
 use maud::Markup;
 
-use super::visit::Problem;
+use super::page_request::Problem;
 use crate::http::{Request, Response};
 
 const HEADERS: [(&str, &str); 5] = [

@@ -7,8 +7,8 @@ use maud::{DOCTYPE, Markup, html};
 
 use super::format::count;
 use super::login::User;
+use super::page_request::Problem;
 use super::params::Params;
-use super::visit::Problem;
 
 pub(super) const READ_ONLY: &str = "This console is read-only (console.read_only).";
 

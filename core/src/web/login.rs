@@ -11,8 +11,8 @@ use hyper::Method;
 use hyper::header::{COOKIE, HeaderValue, ORIGIN, SET_COOKIE};
 use maud::html;
 
+use super::page_request::Problem;
 use super::params::{Params, link};
-use super::visit::Problem;
 use super::{NodeHandle, State, guard, layout};
 use crate::admin::Credentials;
 use crate::http::{ClientInfo, Request, Response};

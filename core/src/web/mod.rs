@@ -17,13 +17,13 @@ mod format;
 mod guard;
 mod layout;
 mod login;
+mod page_request;
 mod pages;
 mod params;
 mod queries;
 mod records;
 mod sessions;
 mod tunnel;
-mod visit;
 
 use std::io;
 use std::sync::{Arc, OnceLock};
@@ -36,11 +36,11 @@ use rustls::ServerConfig;
 
 use self::layout::{Frame, Page};
 use self::login::User;
+use self::page_request::{PageRequest, Problem};
 use self::params::Params;
 use self::records::Searches;
 use self::sessions::Sessions;
 use self::tunnel::Throttles;
-use self::visit::{PageRequest, Problem};
 use crate::admin::Protection;
 use crate::config::server::console::ConsoleConfig;
 use crate::http::{ClientInfo, Limits, Request, Response, Server, Site};

@@ -3,7 +3,7 @@
 use std::fmt::Display;
 use std::str::FromStr;
 
-use super::visit::Problem;
+use super::page_request::Problem;
 use crate::http::Request;
 
 /// Maximum number of parameters that are read from a request.

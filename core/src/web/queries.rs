@@ -19,7 +19,7 @@ use chronik_net_client::requests::{all_topics, topic_name};
 use chronik_security::acl::Operation;
 use kafka_protocol::protocol::{Decodable, Encodable, Message};
 
-use super::visit::{PageRequest, Problem};
+use super::page_request::{PageRequest, Problem};
 
 /// The timestamps with which ListOffsets returns the start and the end of a partition.
 pub(super) const EARLIEST: i64 = -2;

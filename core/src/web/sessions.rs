@@ -11,7 +11,7 @@ use aws_lc_rs::hmac;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 
-use super::visit::Problem;
+use super::page_request::Problem;
 use crate::metadata::security::SecurityState;
 use crate::security::identity::Identity;
 

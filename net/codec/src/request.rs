@@ -9,9 +9,9 @@ use super::api_versions::{ApiVersionsRequest, ApiVersionsResponse};
 use super::create_topics;
 use super::fetch::FetchRequest;
 use super::header::{RequestHeader, RequestPrefix, decode_header_rest};
+use super::kafka_4_4;
 use super::metadata::MetadataRequest;
 use super::modern::{ModernRequest, modern_api};
-use super::newer;
 use super::offsets_by_id;
 use super::produce::ProduceRequest;
 use super::shape::{ShapeError, check_request};
@@ -162,9 +162,9 @@ macro_rules! requests {
                         .map(Request::CreateTopics)
                         .map_err(|reason| DecodeError::Refused { api, version, reason });
                 }
-                ApiKey::AddRaftVoter if version >= newer::ADD_RAFT_VOTER_FROM => {
+                ApiKey::AddRaftVoter if version >= kafka_4_4::ADD_RAFT_VOTER_FROM => {
                     let body = checked_body(api, version, frame.into_rest())?;
-                    newer::decode_add_raft_voter(body).map(Request::AddRaftVoter)
+                    kafka_4_4::decode_add_raft_voter(body).map(Request::AddRaftVoter)
                 }
                 ApiKey::OffsetCommit if version >= offsets_by_id::BY_ID_FROM => {
                     offsets_by_id::decode_commit(&mut frame).map(Request::OffsetCommit)
@@ -288,7 +288,7 @@ fn checked_body(api: ApiKey, version: i16, mut body: BytesMut) -> Result<BytesMu
 
 fn decode_cold<M: Decodable>(api: ApiKey, version: i16, body: BytesMut) -> Result<M, DecodeError> {
     let mut body: Bytes = checked_body(api, version, body)?.freeze();
-    M::decode(&mut body, newer::general_version(api, version)).map_err(|error| DecodeError::Refused {
+    M::decode(&mut body, kafka_4_4::general_version(api, version)).map_err(|error| DecodeError::Refused {
         api,
         version,
         reason: error.to_string(),

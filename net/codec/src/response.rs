@@ -9,8 +9,8 @@ use super::api_versions::ApiVersionsResponse;
 use super::create_topics;
 use super::fetch_response::FetchResponse;
 use super::header::RequestHeader;
+use super::kafka_4_4;
 use super::modern::ModernResponse;
-use super::newer;
 use super::produce::ProduceResponse;
 use super::txn_offsets_by_id;
 use super::writer::{EncodeError, ResponseFrame};
@@ -88,11 +88,11 @@ macro_rules! responses {
                 Response::CreateTopics(response) if header.api_version < create_topics::GENERAL_FROM => {
                     create_topics::encode_old(header, &response)
                 }
-                Response::DescribeLogDirs(response) if header.api_version >= newer::DESCRIBE_LOG_DIRS_FROM => {
-                    newer::encode_describe_log_dirs(header, &response)
+                Response::DescribeLogDirs(response) if header.api_version >= kafka_4_4::DESCRIBE_LOG_DIRS_FROM => {
+                    kafka_4_4::encode_describe_log_dirs(header, &response)
                 }
-                Response::DeleteGroups(response) if header.api_version >= newer::DELETE_GROUPS_FROM => {
-                    newer::encode_delete_groups(header, &response)
+                Response::DeleteGroups(response) if header.api_version >= kafka_4_4::DELETE_GROUPS_FROM => {
+                    kafka_4_4::encode_delete_groups(header, &response)
                 }
                 Response::TxnOffsetCommit(response) if header.api_version >= txn_offsets_by_id::BY_ID_FROM => {
                     txn_offsets_by_id::encode(header, &response)
@@ -180,7 +180,7 @@ pub fn encode_response(header: &RequestHeader, response: Response) -> Result<Res
 fn encode_cold<M: Encodable>(header: &RequestHeader, message: &M) -> Result<ResponseFrame, EncodeError> {
     let (api, version) = (header.api.name(), header.api_version);
     let rejected = |error: String| EncodeError::Refused { api, version, reason: error };
-    let layout = newer::general_version(header.api, version);
+    let layout = kafka_4_4::general_version(header.api, version);
     let capacity = message.compute_size(layout).map_err(|error| rejected(error.to_string()))?;
     let mut writer = header.response_writer(capacity);
     message.encode(writer.own_buffer(), layout).map_err(|error| rejected(error.to_string()))?;

@@ -3,7 +3,7 @@
 //!
 //! One OS thread named `acceptor` serves all listeners, so that a connection storm never delays a shard. A
 //! socket is sent as a plain file descriptor through the shard's mailbox, and the shard turns it into a
-//! glommio stream. Connection rate limits are in `arrivals.rs`.
+//! glommio stream. Connection rate limits are in `rate_limit.rs`.
 //!
 //! Invariants:
 //! - Every accepted socket holds a [`Permit`]. Dropping the permit, on any thread, releases its connection
@@ -22,16 +22,16 @@ use std::time::Duration;
 use rustix::event::{EventfdFlags, PollFd, PollFlags, Timespec, eventfd, poll};
 use socket2::{SockRef, Socket, TcpKeepalive};
 
-use self::arrivals::Held;
+use self::rate_limit::Held;
 use crate::rt::clock;
 use crate::rt::mailbox::{Full, Sender};
 use crate::rt::rate_limit::LogRateLimit;
 
-mod arrivals;
 mod port;
+mod rate_limit;
 
-pub use arrivals::{ConnectionRateLimiter, Unlimited};
 pub use port::{BindError, BoundListener, ListenerConfig, ReservedPort, bind, reserve};
+pub use rate_limit::{ConnectionRateLimiter, Unlimited};
 
 /// Time to pause when the process is out of file descriptors, or when every shard's mailbox is full.
 const BACK_OFF: Duration = Duration::from_millis(50);

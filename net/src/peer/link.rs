@@ -5,7 +5,7 @@
 //!
 //! Invariants:
 //! - Frames are sent in the order of [`Link::try_send`], except that frames of other Raft groups may be
-//!   interleaved with a large frame (`pieces.rs`).
+//!   interleaved with a large frame (`fragments.rs`).
 //! - Everything queued in one shard step is sent in one vectored write, because the task runs only when the
 //!   pump yields.
 //! - Nothing is queued while the connection is down.
@@ -20,12 +20,12 @@ use std::time::Duration;
 use futures_lite::future::or;
 
 use super::backoff::Backoff;
+use super::fragments::{Pieces, is_long};
 use super::frame::{Frame, PIECES_FROM};
 use super::handshake::{
     HandshakeMessage, KIND_HELLO, KIND_KEEPALIVE, KIND_PROBE, KIND_REFUSAL, KIND_WELCOME, Refusal,
     RefusalCode,
 };
-use super::pieces::{Pieces, is_long};
 use super::queue::{NotSent, NotSentReason, SendQueue};
 use super::registry::{Admission, Claim, Direction, Registry};
 use super::resolve::resolve;

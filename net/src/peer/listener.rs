@@ -17,12 +17,12 @@ use std::time::Duration;
 
 use futures_lite::future::or;
 
+use super::fragments::Joiner;
 use super::frame::{Frame, FrameError, KIND_PIECE};
 use super::handshake::{
     HandshakeMessage, KIND_HELLO, KIND_KEEPALIVE, KIND_PROBE, KIND_REFUSAL, KIND_WELCOME, Refusal,
 };
 use super::link::{ADMISSION_RETRY, Held};
-use super::pieces::Joiner;
 use super::registry::{Admission, Direction, Registry};
 use super::session::{FrameReceiver, Session, down, within};
 use super::{DownReason, PeerConfig, PeerInfo};

@@ -31,7 +31,7 @@
 //! # Invariants
 //! - A peer connection delivers frames in the order they were sent, also across reconnects. The only
 //!   exception is a large frame that is sent in pieces: small frames of other Raft groups may overtake it
-//!   (`pieces.rs`). If a frame is lost, all frames in flight at that moment are lost too, and
+//!   (`fragments.rs`). If a frame is lost, all frames in flight at that moment are lost too, and
 //!   [`link::LinkEvent::Down`] reports the loss.
 //! - Data from the network is trusted only after its checksum is verified, and a length only after it is
 //!   checked against its limit. Memory is bounded by the limits on queue size, frame size and number of
@@ -39,18 +39,18 @@
 //! - No borrow is held across an await, and sending never blocks the pump.
 
 pub mod backoff;
+mod crc_combine;
+mod fragments;
 pub mod frame;
 pub mod handshake;
 pub mod link;
 pub mod listener;
 pub mod liveness;
-mod pieces;
 pub mod queue;
 pub mod registry;
 mod resolve;
 pub mod security;
 mod session;
-mod sum;
 mod targets;
 #[cfg(test)]
 mod tests;

@@ -3,8 +3,8 @@
 
 use std::collections::VecDeque;
 
+use super::fragments::is_long;
 use super::frame::{Frame, FrameError};
-use super::pieces::is_long;
 
 /// A frame that was not queued. It is returned so that the shard can decide what to drop.
 #[derive(Debug, PartialEq, Eq)]

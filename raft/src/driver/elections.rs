@@ -14,7 +14,7 @@
 //!
 //! These delays apply to an election timeout of 300 ms, and scale up with longer timeouts.
 //!
-//! `gate.rs` limits the number of concurrent elections. Attempts are repeated after 15, 30, 60, … ms, because
+//! `election_limit.rs` limits the number of concurrent elections. Attempts are repeated after 15, 30, 60, … ms, because
 //! the other replicas may notice the leader's failure slightly later and refuse their vote until then.
 //!
 //! A replica that has scheduled an election also reacts to other candidates. If a candidate's log is behind
@@ -26,7 +26,7 @@ use raft::StateRole;
 use raft::eraftpb::{Message, MessageType};
 
 use super::Driver;
-use super::gate::{Cause, PERMIT_MS};
+use super::election_limit::{Cause, PERMIT_MS};
 use crate::group::peers::{Election, Lost};
 
 /// Maximum number of elections that one tick starts, about a millisecond of work. The rest start in the next

@@ -26,7 +26,7 @@ use raft::StateRole;
 use raft::eraftpb::{Entry, Message, MessageType};
 
 use super::Driver;
-use super::pace::has_backpressure_flag;
+use super::throttle::has_backpressure_flag;
 use crate::error::StepError;
 use crate::group::Group;
 
@@ -197,7 +197,7 @@ impl Group {
     }
 
     /// Returns whether this message is a response that the leader must not follow up with more entries. That
-    /// is the case if the sender is out of memory or is throttled (`pace.rs`).
+    /// is the case if the sender is out of memory or is throttled (`throttle.rs`).
     pub(crate) fn is_throttled_response(&self, message: &Message) -> bool {
         use MessageType::{MsgAppendResponse, MsgHeartbeatResponse};
         let raft = &self.node.raft;

@@ -36,19 +36,19 @@
 mod backlog;
 mod cached;
 mod durable;
+mod election_limit;
 mod elections;
 mod fetch;
-mod gate;
 mod load;
 mod members;
 pub(crate) mod memory;
 mod output;
-pub(crate) mod pace;
 mod propose;
+mod quiescence;
 mod ready;
-mod rest;
 mod step;
 mod stragglers;
+pub(crate) mod throttle;
 mod tick;
 
 use std::collections::{BTreeSet, VecDeque};
@@ -165,7 +165,7 @@ pub struct Driver {
     /// Scheduled elections, as due time and group slot.
     elections: BTreeSet<(u64, usize)>,
     /// Limits the number of concurrent elections.
-    election_limit: gate::ElectionLimit,
+    election_limit: election_limit::ElectionLimit,
     /// Maximum number of groups that one call to [`Driver::run_ready`] visits.
     visits_max: usize,
     counters: DriverCounters,
@@ -175,7 +175,7 @@ impl Driver {
     /// Creates a driver without groups.
     #[must_use]
     pub fn new(config: DriverConfig) -> Self {
-        let gate = gate::ElectionLimit::new(config.scaled(gate::PERMIT_MS));
+        let gate = election_limit::ElectionLimit::new(config.scaled(election_limit::PERMIT_MS));
         Self {
             config,
             logger: crate::log::raft_logger(),

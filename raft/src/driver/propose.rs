@@ -8,7 +8,7 @@ use protobuf::Message as _;
 use raft::eraftpb::ConfChangeV2;
 
 use super::Driver;
-use super::gate::Cause;
+use super::election_limit::Cause;
 use crate::error::ProposeError;
 
 /// An entry to append.

@@ -6,7 +6,7 @@ use raft::eraftpb::{Message, MessageType};
 
 use super::Driver;
 use super::elections::Seen;
-use super::rest::Before;
+use super::quiescence::Before;
 use crate::error::StepError;
 use crate::guard;
 

@@ -18,8 +18,8 @@ use chronik_wal::types::RaftGroupId;
 use raft::StateRole;
 
 use super::Driver;
-use super::gate::Cause;
-use crate::group::rest::Quiescence;
+use super::election_limit::Cause;
+use crate::group::quiescence::Quiescence;
 
 /// Maximum length of a gap for which ticks are replayed, in election timeouts. A leader steps down after two
 /// election timeouts without its quorum, so replaying more ticks would only add work.
@@ -88,7 +88,7 @@ impl Driver {
 
     /// Handles the ticks of a follower or candidate without calling raft-rs, where possible, and returns true
     /// if it did. That is possible if the ticks only advance the election timer, or if the timer fires but
-    /// the election has to wait for a permit (`gate.rs`).
+    /// the election has to wait for a permit (`election_limit.rs`).
     fn advance_timer_only(&mut self, slot: usize, rounds: u64) -> bool {
         let group = self.at(slot);
         if group.node.raft.state == StateRole::Leader || !group.may_elect() {

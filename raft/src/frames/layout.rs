@@ -17,7 +17,7 @@ pub(super) const FORM_SNAPSHOT: u8 = 3;
 pub(super) const FORM_HEARTBEATS: u8 = 4;
 pub(super) const FORM_PROTOBUF: u8 = 5;
 
-/// Flag for the message's `reject` field. On a heartbeat it is the offer to quiesce (`driver/rest.rs`).
+/// Flag for the message's `reject` field. On a heartbeat it is the offer to quiesce (`driver/quiescence.rs`).
 pub(super) const FLAG_REJECT: u8 = 1;
 
 /// Flag on a heartbeat response whose sender cannot accept more entries (`driver/memory.rs`). Other frame

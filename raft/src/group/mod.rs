@@ -6,7 +6,7 @@
 //! restores the deterministic election timeout ([`Group::seed_election_timeout`]).
 
 pub(crate) mod peers;
-pub(crate) mod rest;
+pub(crate) mod quiescence;
 
 use std::collections::VecDeque;
 
@@ -19,7 +19,7 @@ use raft::{ProgressState, RawNode, SnapshotStatus, StateRole};
 use crate::convert;
 use crate::driver::DriverConfig;
 use crate::driver::memory::Counted;
-use crate::driver::pace::Paced;
+use crate::driver::throttle::Paced;
 use crate::error::ProposeError;
 use crate::leadership::Leadership;
 use crate::snapshot;
@@ -98,7 +98,7 @@ pub(crate) struct Group {
     /// This group's contribution to the driver's memory totals.
     pub counted: Counted,
     /// Quiescence state.
-    pub quiescence: rest::Quiescence,
+    pub quiescence: quiescence::Quiescence,
     /// On a quiescent leader: the reachable members that are not quiescent.
     pub stragglers: Vec<PeerId>,
     /// On the leader: the round number of the latest offer to quiesce. On a quiescent follower: the round
@@ -165,7 +165,7 @@ impl Group {
             cached: Vec::new(),
             members_stable_at: None,
             counted: Counted::default(),
-            quiescence: rest::Quiescence::AWAKE,
+            quiescence: quiescence::Quiescence::AWAKE,
             stragglers: Vec::new(),
             quiesce_round: 0,
             responded: Vec::new(),

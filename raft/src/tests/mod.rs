@@ -11,7 +11,7 @@
 //! - offsets have no gaps;
 //! - after all faults are healed, each group commits again and all its members reach the same last index.
 
-mod calm;
+mod idle;
 mod links;
 mod members;
 

@@ -1,4 +1,4 @@
-// Readers for the every_log suite: `clients SCENARIO HOST:PORT ISOLATION TOPIC...` reads partition 0 of each topic from its start and
+// Readers for the log_kinds suite: `clients SCENARIO HOST:PORT ISOLATION TOPIC...` reads partition 0 of each topic from its start and
 // prints a `topic offset key value` line for each record until it is killed.
 
 package main

@@ -1,4 +1,4 @@
-// The Java reader of the every_log suite.
+// The Java reader of the log_kinds suite.
 
 import java.nio.charset.StandardCharsets;
 import java.time.Duration;

@@ -11,7 +11,7 @@ use chronik_wal::types::KafkaOffset;
 use rand::Rng;
 
 use super::clients::PendingRequest;
-use super::movers::{REQUEST_TIMEOUT_MS, TxnOutcome, TxnProducerRequest, origin};
+use super::txn_producers::{REQUEST_TIMEOUT_MS, TxnOutcome, TxnProducerRequest, origin};
 use super::world::World;
 use crate::topics::text;
 

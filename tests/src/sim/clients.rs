@@ -15,18 +15,18 @@ use chronik_wal::types::{RaftGroupId, ShardId};
 use rand::Rng;
 use rand::rngs::SmallRng;
 
+use super::acls::Fact;
 use super::admin::AdminRequest;
 use super::caching::Caching;
 use super::consumers::ConsumerRequest;
 use super::groups::MemberRequest;
 use super::mirrors::MirrorOperation;
 use super::model::Bounds;
-use super::movers::TxnProducerRequest;
 use super::node::Node;
 use super::records::{Sent, TopicPartition};
-use super::rights::Fact;
 use super::setup::{RunPlan, node_number};
-use super::sharers::ShareConsumerRequest;
+use super::share_consumers::ShareConsumerRequest;
+use super::txn_producers::TxnProducerRequest;
 use super::world::{Phase, World, WorldEvent};
 
 /// Maximum time by which a response may exceed the request's timeout, to allow for message delivery, shard

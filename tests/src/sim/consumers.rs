@@ -22,10 +22,10 @@ use chronik_net::codec::modern::{
 };
 use rand::Rng;
 
-use super::asks::group_request;
+use super::classic_members::{self, Classic, Word};
 use super::clients::PendingRequest;
-use super::migrants::{self, Classic, Word};
-use super::sharers::{PARTITIONS, REQUEST_TIMEOUT_MS, TOPIC};
+use super::requests::group_request;
+use super::share_consumers::{PARTITIONS, REQUEST_TIMEOUT_MS, TOPIC};
 use super::watch::STALE_US_MAX;
 use super::world::{Phase, World};
 use crate::groups::{about, joining};
@@ -175,7 +175,12 @@ impl World {
     }
 
     fn send_classic(&mut self, operation: ConsumerRequest, kind: RequestKind) {
-        self.send_to_coordinator_of(GROUP, PendingRequest::Consumer(operation), kind, migrants::VERSION);
+        self.send_to_coordinator_of(
+            GROUP,
+            PendingRequest::Consumer(operation),
+            kind,
+            classic_members::VERSION,
+        );
     }
 
     pub(super) fn send_to_coordinator_of(

@@ -11,11 +11,11 @@ use chronik_wal::batch::batches;
 use chronik_wal::compress::DecompressCaps;
 use chronik_wal::records::Records;
 
-use super::asks::fetch_item;
 use super::clients::PendingRequest;
 use super::finish::whole;
 use super::records::end_of;
-use super::sharers::{ShareConsumerRequest, USED, VALUE};
+use super::requests::fetch_item;
+use super::share_consumers::{ShareConsumerRequest, USED, VALUE};
 use super::world::World;
 
 /// The name of the topic, which the broker creates with one partition.

@@ -14,12 +14,12 @@ use chronik_wal::entry::LogEntry;
 use chronik_wal::partition::{FileDone, FilesError};
 use chronik_wal::types::RaftGroupId;
 
-use super::asks::{fetch_item, offset_query};
 use super::clients::{InRequest, PendingRequest};
 use super::faults::WALL_OFF_MS_MAX;
 use super::model::Bounds;
 use super::node::Host;
 use super::records::{Seen, TopicPartition, end_of, read};
+use super::requests::{fetch_item, offset_query};
 use super::setup::{WALL_START_MS, node_number};
 use super::world::{Phase, World};
 

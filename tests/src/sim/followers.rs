@@ -12,10 +12,10 @@ use chronik_net::codec::ErrorCode;
 use chronik_wal::types::{LeaderEpoch, RaftGroupId};
 use rand::Rng;
 
-use super::asks::fetch_item;
 use super::clients::PendingRequest;
 use super::model::{Bounds, Model};
 use super::records::TopicPartition;
+use super::requests::fetch_item;
 use super::world::World;
 
 impl World {

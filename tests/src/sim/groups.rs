@@ -14,8 +14,8 @@ use chronik_net::codec::messages::join_group_request::{JoinGroupRequest, JoinGro
 use chronik_net::codec::messages::sync_group_request::{SyncGroupRequest, SyncGroupRequestAssignment};
 use rand::Rng;
 
-use super::asks::group_request;
 use super::clients::{PendingRequest, Target};
+use super::requests::group_request;
 use super::world::World;
 
 /// The longest session timeout that brokers allow. It exceeds the length of any run.

@@ -12,9 +12,9 @@ use chronik_net::codec::messages::offset_fetch_request::{OffsetFetchRequestGroup
 use chronik_net::codec::messages::{OffsetCommitRequest, OffsetFetchRequest};
 use rand::Rng;
 
-use super::asks::group_request;
 use super::clients::PendingRequest;
 use super::mirrors::{MirrorOperation, TOPICS};
+use super::requests::group_request;
 use super::source_log::SOURCE_EPOCH;
 use super::world::World;
 use crate::topics::text;

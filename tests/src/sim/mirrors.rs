@@ -26,14 +26,14 @@ use chronik_wal::records::{BatchBuilder, Records};
 use chronik_wal::types::{KafkaOffset, RaftGroupId, Term};
 use rand::Rng;
 
-use super::asks::fetch_item;
 use super::clients::{PendingRequest, Target};
 use super::finish::whole;
 use super::mirrored_groups::MirroredGroup;
-use super::movers::REQUEST_TIMEOUT_MS;
 use super::records::end_of;
+use super::requests::fetch_item;
 use super::setup::WALL_START_MS;
 use super::source_log::{SourceLog, source_value};
+use super::txn_producers::REQUEST_TIMEOUT_MS;
 use super::world::{Phase, World};
 
 /// The mirror topics, each with one partition. The last one is never promoted.

@@ -4,18 +4,18 @@
 //! `chronik_core::node::data` starts a node, as it does in the server. A queue of steps (`node`) replaces
 //! glommio, the storage device and the helper threads, and `network` replaces the peer connections.
 //!
-//! Simulated clients (`clients`, `asks`, `admin`) do the following:
+//! Simulated clients (`clients`, `requests`, `admin`) do the following:
 //!
 //! - produce with and without producer IDs, and resend both unacknowledged and acknowledged batches
 //! - fetch from leaders and followers, look up offsets by timestamp and query the end offsets of leader
 //!   epochs (`followers`)
 //! - skip unchanged partitions in fetches (`watching`)
 //! - delete records, and commit offsets with and without consumer group membership (`groups`)
-//! - join and leave consumer, share and streams groups (`consumers`, `sharers`, `streams`), and switch group
-//!   protocols (`migrants`)
+//! - join and leave consumer, share and streams groups (`consumers`, `share_consumers`, `streams`), and switch group
+//!   protocols (`classic_members`)
 //! - create, expand, configure and delete topics, and reassign their replicas
 //! - copy mirror topics and their group offsets from a simulated source, and promote them (`mirrors`)
-//! - grant and revoke permissions (`rights`, `door`)
+//! - grant and revoke permissions (`acls`, `authentication`)
 //!
 //! Meanwhile a fourth node may join, and `faults` injects these faults:
 //!
@@ -28,7 +28,7 @@
 //!
 //! In the liveness mode, one fault does not end, and clients must make progress meanwhile (`liveness`).
 //!
-//! Every response must be consistent with all earlier responses to any client (`model`, `answers`). After
+//! Every response must be consistent with all earlier responses to any client (`model`, `responses`). After
 //! each shard step, the internal state of every replica must be consistent with the committed history
 //! (`watch`, `members`). At the end (`finish`), every request must have a response, every replica must be on
 //! its assigned node, and every partition must accept a record. All data is then read twice, before and after
@@ -47,17 +47,17 @@
 //!
 //! `core/docs/safety.md` lists the tests that cover each safety rule.
 
+mod acls;
 mod admin;
-mod answers;
-mod asks;
+mod authentication;
 mod caching;
 mod churn;
+mod classic_members;
 mod clients;
 mod compacted;
 mod consumers;
 mod dead_letters;
 mod disk;
-mod door;
 mod faults;
 mod finish;
 mod followers;
@@ -66,29 +66,29 @@ mod incidents;
 mod last_copy;
 mod liveness;
 mod members;
-mod migrants;
 mod mirrored_groups;
 mod mirrors;
 mod mistakes;
 mod mix;
 mod model;
-mod moved;
-mod movers;
 mod network;
 mod node;
 mod producers;
 mod queue;
 mod records;
+mod requests;
+mod responses;
 mod restore;
-mod rights;
 mod segments;
 mod setup;
-mod sharers;
+mod share_consumers;
 mod source_log;
 mod steady;
 mod store;
 mod streams;
 mod tiered;
+mod transactions;
+mod txn_producers;
 mod watch;
 mod watching;
 mod world;

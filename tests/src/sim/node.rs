@@ -30,13 +30,13 @@ use rand::rngs::SmallRng;
 use rand::{Rng, RngCore};
 use uuid::Uuid;
 
+use super::acls::UserRequest;
+use super::authentication::NodeAuth;
 use super::caching::WINDOW_MS;
 use super::consumers::renew;
 use super::disk::NodeDisk;
-use super::door::NodeAuth;
 use super::last_copy::Destroyed;
 use super::queue::Queue;
-use super::rights::UserRequest;
 use super::setup::{DATA, Planted, RunPlan, WALL_START_MS, data_setup, endpoint, node_id, node_number};
 use super::watching::WatchingConsumer;
 
@@ -274,7 +274,7 @@ impl Node {
         self.auth = Some(NodeAuth::new(freshness.clone()));
         let setup = data_setup(self.number, nodes, &self.wal, &self.limits, shards, rng.next_u64(), wall_ms);
         let mut setup = DataSetup { recency: freshness, ..setup };
-        setup.configs.extend(super::sharers::configs().filter(|_| self.has_groups));
+        setup.configs.extend(super::share_consumers::configs().filter(|_| self.has_groups));
         setup.configs.insert("auto.leader.rebalance.enable".to_owned(), self.balances.to_string());
         let scrub_rate = if self.scrubs { "3000000" } else { "0" };
         setup.configs.insert("log.scrub.bytes.per.second".to_owned(), scrub_rate.to_owned());

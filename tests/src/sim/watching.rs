@@ -12,7 +12,7 @@ use chronik_core::shard::{Event, Now, Outputs, Shard};
 use chronik_raft::leadership::Leadership;
 use chronik_wal::types::{RaftGroupId, ShardId};
 
-use super::asks::fetch_item;
+use super::requests::fetch_item;
 
 /// The ids of its two requests, above those of all other clients.
 const READ: u64 = u64::MAX;

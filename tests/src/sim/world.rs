@@ -17,6 +17,7 @@ use chronik_wal::types::RaftGroupId;
 use rand::rngs::SmallRng;
 use rand::{Rng, RngCore, SeedableRng};
 
+use super::acls::Permissions;
 use super::caching::Ledger;
 use super::clients::{Clients, Pending};
 use super::consumers::Consumers;
@@ -24,18 +25,17 @@ use super::faults::ActiveFaults;
 use super::incidents::{Incident, Progress, RESERVE_BYTES};
 use super::mirrors::Mirrors;
 use super::model::Model;
-use super::moved::Readers;
-use super::movers::TxnProducers;
 use super::network::{NetEvent, Network};
 use super::node::{Node, NodeOutput, Step};
 use super::queue::Queue;
 use super::records::TopicPartition;
-use super::rights::Permissions;
 use super::setup::{Planted, RunPlan, sizes, sizes_for_direct_writes, small_limits};
-use super::sharers::ShareConsumers;
+use super::share_consumers::ShareConsumers;
 use super::steady::Steady;
 use super::store::{Store, StoreCall};
 use super::tiered::{TieredHistory, small_tiering_limits};
+use super::transactions::Readers;
+use super::txn_producers::TxnProducers;
 use super::watch::Watch;
 
 /// Maximum number of steps. A run that takes more fails.

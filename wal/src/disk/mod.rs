@@ -23,7 +23,7 @@ mod file_id;
 mod guarded_mapping;
 mod origins;
 pub mod os;
-mod patient;
+mod retry_on_emfile;
 pub mod sim;
 mod sim_file;
 mod sim_names;
@@ -35,7 +35,7 @@ pub(crate) use file_id::displaced;
 pub use file_id::{FileId, still_named};
 pub use origins::origin_of;
 pub use os::OsDisk;
-pub use patient::{RetryOnEmfile, lacks_descriptor};
+pub use retry_on_emfile::{RetryOnEmfile, lacks_descriptor};
 pub use sim::SimDisk;
 
 use crate::shard_wal::{TurnWrite, WalError};

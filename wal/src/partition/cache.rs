@@ -12,10 +12,10 @@ use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
+use super::direct_read::ReadBuffers;
 use super::mapped::{IdleWindows, MappedLog};
 use super::names::{Part, SegmentFiles};
 use super::pool::SegmentPool;
-use super::read_past::ReadBuffers;
 use crate::disk::{Disk, DiskFile, Mapping, OpenMode};
 
 /// Number of bytes by which the mapping of a growing segment extends beyond its end, so that it also serves

@@ -6,13 +6,13 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use super::ahead::AllocateJob;
 use super::append_job::AppendJob;
 use super::cache::FileCache;
 use super::compact::{Compaction, CompactionStep, Discard, FinalizeJob, ReplaceJob};
 use super::error::FilesError;
 use super::names::{DELETED, EPOCHS_FILE, Part, SegmentFiles, topic_id_in, topic_id_text};
 use super::pool::PoolJob;
+use super::preallocate::AllocateJob;
 use super::read::{ReadBatches, SegmentView};
 use super::set_aside::{ReleaseJob, SetAsideJob};
 use crate::disk::destroy::{self, Reason};

@@ -17,7 +17,7 @@ use std::ops::Range;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
-use super::read_past::UncachedReadTracker;
+use super::direct_read::UncachedReadTracker;
 use crate::disk::Mapping;
 
 /// Size of a window, the unit in which a mapping's pages are released.

@@ -39,13 +39,13 @@
 //! - A partition of that size opens in 0.3 ms, and a partition with 10,000 segments in 0.28 s.
 //! - An append job with one 4 KB batch takes 22 µs.
 
-mod ahead;
 mod append;
 mod append_job;
 mod beyond_wal;
 mod cache;
 mod compact;
 mod delete;
+mod direct_read;
 mod displaced;
 mod dump;
 mod error;
@@ -58,9 +58,9 @@ mod names;
 mod open;
 mod open_segment;
 mod pool;
+mod preallocate;
 mod raft_log_file;
 mod read;
-mod read_past;
 mod retention;
 mod salvage;
 mod scan;

@@ -6,12 +6,12 @@
 use bytes::Bytes;
 
 use super::PartitionLog;
+use super::direct_read::Loaded;
 use super::error::FilesError;
 use super::jobs::{FileJob, Work};
 use super::names::{Part, REPLACING};
 use super::raft_log_file::{RAFT_FILE_BYTES_MAX, RaftFile};
 use super::read::{READ_BYTES_MAX, ReadBatches, SegmentView};
-use super::read_past::Loaded;
 use super::view::LogView;
 use crate::disk::{self, AlignedBuffer, BLOCK_BYTES, Disk, OpenMode};
 use crate::types::KafkaOffset;

@@ -12,9 +12,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::direct_read::{Loaded, ReadBuffers, ReadRequest};
 use super::error::FilesError;
 use super::mapped::{Held, MappedLog};
-use super::read_past::{Loaded, ReadBuffers, ReadRequest};
 use crate::batch::{BatchInfo, HEADER_BYTES, check_crc, peek};
 use crate::disk::DiskFile;
 use crate::types::KafkaOffset;

@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use super::direct_writes::{Whole, read_direct_batch};
 use super::groups::GroupBuilder;
-use super::placed::{Whole, read_direct_batch};
 use super::scan::{Found, ScannedFrame, SegmentScan};
 use super::{CorruptGroups, LiveSegment, Recovered, Slot};
 use crate::disk::Disk;

@@ -7,7 +7,7 @@ use super::{CorruptGroups, EntryLocation, LiveSegment, RecoveredGroup};
 use crate::entry::{FlushPoint, GroupState, LogStart};
 use crate::frame::{FrameKind, PlacedBatch, decode_checkpoint, decode_state};
 use crate::placing::Place;
-use crate::shard_wal::ledger::Ledger;
+use crate::shard_wal::live_data::Ledger;
 use crate::types::{RaftGroupId, RaftIndex, WalWriteNumber};
 
 #[derive(Debug, Default)]

@@ -35,15 +35,15 @@ use crate::disk::{Disk, DiskFile, OpenMode, sync_dir_and_parent};
 use crate::entry::{EntryKind, FlushPoint, GroupState};
 use crate::frame::{BLOCK, HeaderFault, SegmentHeader, SegmentInfo, WalIdentity};
 use crate::placing::{Place, Placed};
-use crate::shard_wal::ledger::Ledger;
+use crate::shard_wal::live_data::Ledger;
 use crate::shard_wal::{WalConfig, WalError, slot_of_name, slot_path};
 use crate::types::{KafkaOffset, RaftGroupId, RaftIndex, Term, WalSeq, WalWriteNumber};
 
 mod chain;
+mod direct_writes;
 mod dump;
 mod groups;
 pub(crate) mod mark;
-mod placed;
 mod reader;
 mod scan;
 

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::EntryLocation;
-use super::placed::{Whole, read_direct_batch};
+use super::direct_writes::{Whole, read_direct_batch};
 use crate::disk::{Disk, DiskFile, OpenMode};
 use crate::entry::LogEntry;
 use crate::frame::{FRAME_HEADER, FrameHeader, FrameInfo, PlacedBatch, WalIdentity};

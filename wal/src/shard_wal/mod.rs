@@ -42,27 +42,27 @@ use crate::write_cache::WriteCache;
 
 mod caching;
 mod config;
-mod demand;
-pub(crate) mod ledger;
-mod making;
+mod direct_writes;
+pub(crate) mod live_data;
 mod open;
-mod places;
+mod preparation;
 mod recycle;
 mod segments;
-mod turn;
+mod sizing;
+mod wal_write;
 
 pub use config::{OPENING, WRITE};
 pub use config::{PARTITIONS, PAYLOAD_MAX, WalConfig, WalError, shard_directory, slot_of_name, slot_path};
-pub use making::WalJob;
 pub use open::write_turn_blocking;
+pub use preparation::WalJob;
 pub use recycle::{GroupProgress, Needs, StillNeeded};
-pub use turn::{TurnWrite, copy_in_steps};
+pub use wal_write::{TurnWrite, copy_in_steps};
 
-use demand::Demand;
-use ledger::Ledger;
+use live_data::Ledger;
 use recycle::CheckpointMark;
 use segments::{Segment, Segments, segment_len_for};
-use turn::Frame;
+use sizing::Demand;
+use wal_write::Frame;
 
 /// A WAL write whose contents and position are final.
 #[derive(Debug)]

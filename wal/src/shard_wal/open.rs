@@ -5,10 +5,10 @@ use std::collections::VecDeque;
 use std::path::Path;
 use std::sync::Arc;
 
-use super::demand::Demand;
-use super::making::WalJob;
+use super::preparation::WalJob;
 use super::segments::{FreeSlot, Segment, Segments};
-use super::turn::{Frame, TurnWrite};
+use super::sizing::Demand;
+use super::wal_write::{Frame, TurnWrite};
 use super::{OPENING, OpenWrite, ShardWal, WRITE, WalConfig, WalError, frame_len, slot_path};
 use crate::disk::{Disk, DiskFile, OpenMode, create_dirs_durably};
 use crate::frame::{

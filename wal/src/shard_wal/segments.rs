@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
 
-use super::making::{SegmentPreparation, WalJob};
+use super::preparation::{SegmentPreparation, WalJob};
 use super::{ShardWal, WalConfig, WalError, slot_path};
 use crate::frame::{BLOCK, FIRST_TURN, FRAME_HEADER, padded_turn_len};
 use crate::types::WalSeq;

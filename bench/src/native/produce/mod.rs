@@ -7,7 +7,7 @@
 //! records, it limits each partition to one batch in flight. With acks=all, `--validate` also makes the
 //! producer idempotent.
 
-mod fate;
+mod outcome;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -3,8 +3,8 @@
 use chronik_security::tls::ClientAuth;
 
 use super::security::ListenerSecurity;
+use super::security::values::SWITCH;
 use super::security::warnings::is_loopback;
-use super::security::words::SWITCH;
 use super::settings::Settings;
 use super::{ServerConfig, ServerConfigError};
 use crate::endpoint::Endpoint;

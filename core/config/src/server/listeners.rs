@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use chronik_security::client::Protocol;
 use chronik_wal_format::types::NodeId;
 
-use super::agreement::is_wildcard;
+use super::address_check::is_wildcard;
 use super::settings::Settings;
 use super::{DEFAULT_LISTENER, Listener, Peer, ServerConfigError};
 use crate::endpoint::Endpoint;

@@ -18,7 +18,7 @@ use super::layers::ConfigMap;
 use super::timing::RaftTiming;
 use crate::endpoint::Endpoint;
 
-mod agreement;
+mod address_check;
 mod all_errors;
 pub mod console;
 mod cores;
@@ -26,15 +26,15 @@ mod file;
 pub mod import;
 mod items;
 mod keys;
-mod levels;
 mod listeners;
+mod log_filter;
 pub mod mirrors;
 pub mod security;
 mod settings;
 pub mod store;
 mod variables;
 
-pub use levels::log_filter;
+pub use log_filter::log_filter;
 use security::SecurityConfig;
 use settings::Settings;
 use store::StoreConfig;

@@ -23,8 +23,8 @@ mod listener;
 mod node;
 #[cfg(test)]
 mod tests;
+pub(super) mod values;
 pub(super) mod warnings;
-pub(super) mod words;
 
 /// All security settings of a node. The default has no security.
 #[derive(Clone, Debug, Default, PartialEq)]

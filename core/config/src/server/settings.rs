@@ -14,7 +14,8 @@ use super::listeners::advertised;
 use super::security::warnings::warnings;
 use super::security::{self, described};
 use super::{
-    Listener, LogFormat, Origin, Peer, SHARDS_MAX, ServerConfig, ServerConfigError, levels, parse_endpoint,
+    Listener, LogFormat, Origin, Peer, SHARDS_MAX, ServerConfig, ServerConfigError, log_filter,
+    parse_endpoint,
 };
 use crate::broker::check_together;
 use crate::cli::{
@@ -238,7 +239,7 @@ impl Settings {
 
     fn log_levels(&self) -> Result<String, ServerConfigError> {
         let text = self.text("log").unwrap_or("info");
-        match levels::check(text) {
+        match log_filter::check(text) {
             Ok(()) => Ok(text.to_owned()),
             Err(problem) => reject(self.origin("log"), format!("log = {text}: {problem}")),
         }

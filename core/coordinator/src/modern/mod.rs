@@ -28,6 +28,7 @@ mod classic;
 mod commits;
 mod consumer;
 mod describe;
+mod fast_heartbeat;
 mod group;
 mod log;
 mod member;
@@ -37,7 +38,6 @@ mod patterns;
 mod re2;
 mod reconcile;
 mod records;
-mod renewal;
 mod settings;
 mod share;
 mod share_requests;
@@ -52,7 +52,7 @@ use bytes::Bytes;
 use chronik_net_codec::modern::{ModernRequest, ModernResponse};
 use chronik_net_codec::{ErrorCode, Fault, Wire};
 
-pub use self::renewal::Renewal;
+pub use self::fast_heartbeat::Renewal;
 pub use self::settings::{
     DEAD_LETTERS_LEVEL, DeadLetterSettings, Kind, Limits, Settings, ShareSettings, StartAt,
 };

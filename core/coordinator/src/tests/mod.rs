@@ -7,7 +7,7 @@ mod membership;
 mod modern;
 mod offsets;
 mod simulation;
-mod statics;
+mod static_members;
 mod topics;
 
 use std::collections::{BTreeMap, VecDeque};

@@ -10,7 +10,6 @@
 //! against the shard's memory budget.
 
 mod acks;
-mod admissions;
 mod commit_waits;
 mod early_acks;
 pub(crate) mod fetch;
@@ -18,11 +17,12 @@ mod hung_disks;
 mod markers;
 mod mirrored;
 pub(crate) mod offsets;
-mod opening;
 pub(crate) mod produce;
 mod producers;
 pub(crate) mod quorum_check;
 mod remote_offsets;
+mod txn_verification;
+mod validation;
 pub(crate) mod waiting_batches;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -32,16 +32,16 @@ use chronik_wal::types::{KafkaOffset, RaftGroupId};
 pub use self::fetch::{FetchWatch, trim};
 pub(crate) use self::markers::MarkerRequester;
 pub use self::offsets::special;
-pub use self::opening::{Opened, ValidateJob};
+pub use self::validation::{Opened, ValidateJob};
 
-use self::admissions::Verifications;
 use self::commit_waits::CommitWaits;
 use self::fetch::{PendingFetch, ReadsAhead};
 use self::markers::Markers;
 use self::offsets::{PendingDelete, PendingOffsets};
-use self::opening::Opening;
 use self::produce::{PendingProduce, Stalled};
 use self::quorum_check::Contacts;
+use self::txn_verification::Verifications;
+use self::validation::Opening;
 use self::waiting_batches::{HeldBatches, OutOfSequenceBatches};
 use super::context::ShardContext;
 use super::message::Call;

@@ -4,7 +4,7 @@
 //! A shard's part of a request (a "slice") is answered when each of its batches has an outcome: rejected,
 //! applied, or timed out. If the WAL or the memory budget is full, batches wait in `stalled`, in arrival
 //! order, until there is capacity or they time out (`memory.rs`; core/docs/safety.md, rules 4 and 7). If the
-//! disk is full (`space.rs`), batches do not wait, but are rejected with KAFKA_STORAGE_ERROR, which clients
+//! disk is full (`disk_space.rs`), batches do not wait, but are rejected with KAFKA_STORAGE_ERROR, which clients
 //! retry (rule 5). Batches also wait during a leadership transfer (`waiting_batches.rs`).
 
 use std::collections::VecDeque;

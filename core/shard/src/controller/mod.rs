@@ -11,7 +11,7 @@
 //! - `forward.rs`: forwarding requests to the active controller
 //! - `requests.rs`: turning a request into a plan
 //! - `proposals.rs`: proposing and committing plans
-//! - `refusals.rs`: remembered responses to requests that changed nothing
+//! - `response_cache.rs`: remembered responses to requests that changed nothing
 //! - `state.rs`: applying, publishing and truncating the metadata log
 //! - `producer_ids.rs`, `quorum.rs`, `elections.rs`
 //! - `periodic.rs`: background tasks
@@ -19,7 +19,7 @@
 //! - `registration.rs`: registering this node as a broker
 //! - `leaders.rs`: partition leaders and node reachability
 //! - `store.rs`: tiered storage and restores
-//! - `recency.rs`: metadata freshness
+//! - `freshness.rs`: metadata freshness
 //!
 //! Invariants: a snapshot is published at most once per step, and before the responses that depend on it.
 //! Metadata reads never wait for the quorum. A leader plans changes only after it has applied an entry of its
@@ -28,16 +28,16 @@
 pub mod elections;
 pub mod formation;
 pub mod forward;
+mod freshness;
 pub mod leaders;
 mod limits;
 mod periodic;
 mod producer_ids;
 mod proposals;
 pub mod quorum;
-mod recency;
-mod refusals;
 pub mod registration;
 mod requests;
+mod response_cache;
 mod state;
 mod store;
 
@@ -66,8 +66,8 @@ use chronik_core_metadata::state::{Broker, Change, MetadataState};
 use self::elections::Elections;
 use self::forward::Forwards;
 use self::leaders::KnownLeaders;
-use self::refusals::ResponseCache;
 use self::registration::Registration;
+use self::response_cache::ResponseCache;
 use super::message::Call;
 use crate::controller::proposals::PendingPlan;
 

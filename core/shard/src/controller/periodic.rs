@@ -38,7 +38,7 @@ impl ControllerHost {
             context.timers.remove(&(at_ms, Timer::Controller));
         }
         // ORDER: check metadata freshness before changing the membership. A single node may assume that its
-        // metadata is complete only while it is the only member (`recency.rs`).
+        // metadata is complete only while it is the only member (`freshness.rs`).
         let may_lag = self.check_freshness(context);
         self.bootstrap(context);
         self.register(context);

@@ -16,7 +16,7 @@ use chronik_wal::types::{RaftGroupId, RaftIndex};
 
 use super::ControllerHost;
 use super::proposals::PlanRequester;
-use super::refusals::ResponseCache;
+use super::response_cache::ResponseCache;
 use super::{ControllerReply, Unpublished, random_uuid};
 use crate::context::ShardContext;
 

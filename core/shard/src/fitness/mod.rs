@@ -21,7 +21,7 @@ pub(crate) use self::status::{Impairment, NodeFitness};
 use crate::Event;
 use crate::context::ShardContext;
 use crate::message::PeerMessage;
-use crate::turn::PERIODIC_TASKS_EVERY_MS as CHECK_MS;
+use crate::step::PERIODIC_TASKS_EVERY_MS as CHECK_MS;
 
 /// Time without a message after which a node, or another shard of this node, counts as silent.
 const SILENT_MS: u64 = 4_000;

@@ -34,7 +34,7 @@ use super::coordinators::AllCoordinators;
 use super::creation::PartitionCreation;
 use super::memory::MemoryUse;
 use super::replication::{Budgets, LeaderContact, Replication};
-use super::stop::Stopping;
+use super::shutdown::Stopping;
 use super::storage::Storage;
 use super::topics::metadata_identity;
 use super::{Shard, ShardLimits, Timer};

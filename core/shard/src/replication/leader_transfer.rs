@@ -6,7 +6,7 @@
 //! (`clients/waiting_batches.rs`). A transfer that does not complete is aborted after an election timeout.
 //!
 //! A shutdown transfers every Raft group that this shard leads, a bounded number at a time and the metadata
-//! Raft group last. Then the shard completes its requests in flight (`stop.rs`). Raft groups with a single
+//! Raft group last. Then the shard completes its requests in flight (`shutdown.rs`). Raft groups with a single
 //! voter are not transferred.
 
 use chronik_net_codec::ErrorCode;

@@ -4,7 +4,7 @@
 //! applied entries ─▶ write_behind ─▶ partition files ─▶ synced ─▶ wal_recycling: the WAL segment is free again
 //! log start moves ─▶ durable ─▶ file_deletion: segments below it are deleted
 //! ```
-//! In addition, `compaction.rs` rewrites the closed segments of compacted topics, `ground.rs` sets up direct
+//! In addition, `compaction.rs` rewrites the closed segments of compacted topics, `direct_write_region.rs` sets up direct
 //! writes of large batches, and `producers.rs` stores the producer state. `scrub.rs` looks for corrupt
 //! segments, and `repair/` replaces them. `lost_files.rs` replaces a whole replica.
 //!
@@ -12,8 +12,8 @@
 
 mod compaction;
 mod deletion_plan;
+mod direct_write_region;
 mod file_deletion;
-mod ground;
 pub(crate) mod integrity_job;
 pub(crate) mod lost_files;
 mod producers;
@@ -36,7 +36,7 @@ pub(super) use self::producers::complete_snapshot;
 
 use self::compaction::Compactor;
 use self::deletion_plan::DeletionPlan;
-use self::ground::DirectWrites;
+use self::direct_write_region::DirectWrites;
 use self::wal_recycling::Recycling;
 use self::write_behind::WriteBehind;
 

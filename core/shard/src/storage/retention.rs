@@ -5,7 +5,7 @@ use chronik_raft::leadership::Leadership;
 use chronik_wal::types::RaftGroupId;
 
 use super::Storage;
-use super::ground::trim_pool;
+use super::direct_write_region::trim_pool;
 use super::producers::expire_producers;
 use crate::context::ShardContext;
 use crate::{Job, JobOwner};

@@ -18,7 +18,7 @@ use chronik_wal::partition::{FileDone, FileJob, FilesError, ProducerSnapshot, Ro
 use chronik_wal::types::{RaftGroupId, RaftIndex};
 
 use super::Storage;
-use super::ground::large_bytes;
+use super::direct_write_region::large_bytes;
 use super::lost_files::write_error;
 use crate::context::ShardContext;
 use crate::memory::MemoryUse;

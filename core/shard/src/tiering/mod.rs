@@ -22,12 +22,12 @@
 mod backups;
 mod claim;
 mod deleted;
-mod figures;
 mod identity;
 mod marker;
 mod replay;
 mod retention;
 mod scrub;
+mod stats;
 mod sweep;
 mod upload;
 mod verify;
@@ -44,10 +44,10 @@ use chronik_wal::types::{KafkaOffset, RaftGroupId, RaftIndex, Term};
 
 use self::backups::Backups;
 use self::deleted::{DeletedTopics, Purge};
-pub use self::figures::{PartitionObjects, TieringFigures};
 use self::identity::Identity;
 pub(crate) use self::identity::Step;
 use self::retention::Retention;
+pub use self::stats::{PartitionObjects, TieringFigures};
 use self::sweep::Sweeper;
 pub(crate) use self::upload::{BlockJob, ReadBlock};
 use self::upload::{Cut, Uploads};

@@ -25,7 +25,7 @@ mod groups;
 mod merge;
 pub(crate) mod modern;
 mod offsets;
-pub(crate) mod topic_rights;
+pub(crate) mod topic_authorizer;
 mod topics;
 mod transactions;
 

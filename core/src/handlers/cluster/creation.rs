@@ -22,7 +22,7 @@ use kafka_protocol::ResponseError;
 use super::metadata_changes::send;
 use crate::config::broker::BrokerConfig;
 use crate::handlers::context::HandlerContext;
-use crate::handlers::meter::QuotaMeter;
+use crate::handlers::quotas::QuotaMeter;
 use crate::metadata::controller::topics::partitions_of;
 use crate::metadata::controller::{REQUEST_CONFIG_BYTES_MAX, REQUEST_PARTITIONS_MAX};
 use crate::shard::controller::{ControllerReply, ControllerRequest};

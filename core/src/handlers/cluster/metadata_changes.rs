@@ -23,14 +23,14 @@ use chronik_net::codec::{
 use chronik_wal::types::{NodeId, ShardId};
 use kafka_protocol::ResponseError;
 
+use super::leader_check::{LEADERS_MAX, settle};
 use super::metadata::{MetadataAnswer, MetadataQuery, TopicKey, TopicSelection, metadata};
-use super::settle::{LEADERS_MAX, settle};
 use super::{config_resources, configs, creation, elections, topic_partitions};
 use crate::handlers::cluster;
 use crate::handlers::context::HandlerContext;
 use crate::handlers::data::log_dirs;
 use crate::handlers::groups::find_coordinator;
-use crate::handlers::meter::QuotaMeter;
+use crate::handlers::quotas::QuotaMeter;
 use crate::metadata::controller::AdminResponse;
 use crate::metadata::names::CLUSTER_METADATA;
 use crate::security::access::Access;

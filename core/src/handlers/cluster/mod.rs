@@ -1,14 +1,14 @@
 //! DescribeCluster (versions 0 to 2) and ListPartitionReassignments (version 0), served from the metadata
 //! snapshot.
 
-pub(crate) mod changes;
+pub(crate) mod audit;
 pub(crate) mod config_resources;
 pub(crate) mod configs;
 pub(crate) mod creation;
 pub(crate) mod elections;
+pub(crate) mod leader_check;
 pub(crate) mod metadata;
 pub(crate) mod metadata_changes;
-pub(crate) mod settle;
 pub(crate) mod topic_partitions;
 
 use bytes::Bytes;

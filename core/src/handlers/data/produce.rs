@@ -20,11 +20,11 @@ use chronik_wal::batch::{self, BatchInfo};
 use chronik_wal::compress::Compression;
 use chronik_wal::types::{NodeId, ShardId};
 
-use crate::handlers::authorization::topic_rights::{Subject, TopicAuthorizer};
+use crate::handlers::authorization::topic_authorizer::{Subject, TopicAuthorizer};
 use crate::handlers::context::{Connection, HandlerContext, resolve};
 use crate::handlers::dispatch::{Done, Outcome, frame, frame_or_close};
 use crate::handlers::gather::slice_for;
-use crate::handlers::meter::QuotaMeter;
+use crate::handlers::quotas::QuotaMeter;
 use crate::metadata::snapshot::Snapshot;
 use crate::runtime::router::LocalSnapshot;
 use crate::shard::message::{

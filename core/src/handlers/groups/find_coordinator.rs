@@ -9,7 +9,7 @@ use kafka_protocol::messages::find_coordinator_response::Coordinator;
 use kafka_protocol::messages::{BrokerId, FindCoordinatorRequest, FindCoordinatorResponse};
 use kafka_protocol::protocol::StrBytes;
 
-use crate::handlers::cluster::settle::LEADERS_MAX;
+use crate::handlers::cluster::leader_check::LEADERS_MAX;
 use crate::metadata::names::{CONSUMER_OFFSETS, TRANSACTION_STATE};
 use crate::metadata::snapshot::{Leader, Snapshot};
 

@@ -8,7 +8,7 @@
 
 pub(crate) mod acls;
 pub(crate) mod client_quotas;
-pub(crate) mod login;
+pub(crate) mod sasl;
 pub(crate) mod tokens;
 
 use std::collections::{BTreeMap, BTreeSet};

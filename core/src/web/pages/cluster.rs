@@ -13,9 +13,9 @@ use crate::shard::report::BUSIEST_MAX;
 use crate::web::charts::{self, Series};
 use crate::web::format::{UNKNOWN, byte_rate, count, known, latency, record_rate, size};
 use crate::web::layout::{Page, Tone, badge, stat_row, table};
+use crate::web::page_request::{PageRequest, Problem};
 use crate::web::params::topic_link;
 use crate::web::queries::Nodes;
-use crate::web::visit::{PageRequest, Problem};
 
 /// What one node has reported.
 struct Report {

@@ -14,8 +14,8 @@ use maud::{Markup, html};
 use super::topic::framed;
 use crate::web::format::{duration, size};
 use crate::web::layout::{Page, Tone, badge, done, table};
+use crate::web::page_request::{PageRequest, Problem};
 use crate::web::params::{link, topic_link};
-use crate::web::visit::{PageRequest, Problem};
 
 /// Kafka's resource type for a topic.
 const TOPIC: i8 = 2;

@@ -12,9 +12,9 @@ use maud::{Markup, html};
 use super::groups::{ends, state, total_lag, type_name};
 use crate::web::format::{UNKNOWN, count, counted, known, list};
 use crate::web::layout::{Page, done, empty, paginate, stat_row, table, tabs};
+use crate::web::page_request::{PageRequest, Problem};
 use crate::web::params::{group_link, link, topic_link};
 use crate::web::queries::ByPartition;
-use crate::web::visit::{PageRequest, Problem};
 
 fn describe(page_request: &mut PageRequest<'_>) -> Result<(Coordinator, Group), Problem> {
     let id = page_request.params.get("id");

@@ -19,9 +19,9 @@ use super::topic::framed;
 use crate::metadata::names::check_topic_name;
 use crate::web::format::{UNKNOWN, count, counted, known};
 use crate::web::layout::{Page, Tone, badge, done, empty, filter, matcher, menu, paginate, table};
+use crate::web::page_request::{PageRequest, Problem};
 use crate::web::params::{group_link, topic_link};
 use crate::web::queries::{ByPartition, LATEST};
-use crate::web::visit::{PageRequest, Problem};
 
 /// Number of groups whose offsets are requested at once.
 const GROUPS_PER_REQUEST: usize = 200;

@@ -8,8 +8,8 @@ use crate::mirror::status::{PartitionStatus, TopicStatus};
 use crate::mirror::view::View;
 use crate::web::format::{UNKNOWN, count, counted, duration, known, list, size};
 use crate::web::layout::{Page, Tone, badge, empty, filter, matcher, paginate, table};
+use crate::web::page_request::{PageRequest, Problem};
 use crate::web::params::topic_link;
-use crate::web::visit::{PageRequest, Problem};
 
 pub(super) fn page(page_request: &mut PageRequest<'_>) -> Result<Page, Problem> {
     let nodes = page_request.nodes()?;

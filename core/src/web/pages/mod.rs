@@ -14,7 +14,7 @@ mod topics;
 mod transactions;
 
 use super::layout::Page;
-use super::visit::{Action, PageRequest, Problem};
+use super::page_request::{Action, PageRequest, Problem};
 use crate::metadata::names::check_topic_name;
 
 /// Renders a page.

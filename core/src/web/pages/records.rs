@@ -11,13 +11,13 @@ use maud::{Markup, html};
 use super::topic::framed;
 use crate::web::format::{counted, size};
 use crate::web::layout::{Page, done, empty, menu};
+use crate::web::page_request::{PageRequest, Problem};
 use crate::web::params::{Params, topic_link};
 use crate::web::queries::{EARLIEST, LATEST, Topic};
 use crate::web::records::fetch::TopicLog;
 use crate::web::records::scan::{Detail, Filter, Scanner};
 use crate::web::records::search::{Found, Ranges, Search, TIME_MAX};
 use crate::web::records::view::{self, Encoding};
-use crate::web::visit::{PageRequest, Problem};
 
 /// Number of records on a page.
 const RECORDS_PER_PAGE: usize = 50;

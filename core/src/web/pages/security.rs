@@ -10,8 +10,8 @@ use maud::{Markup, html};
 
 use crate::web::format::{UNKNOWN, count, counted};
 use crate::web::layout::{Page, Tone, badge, empty, filter, matcher, paginate, table, tabs};
+use crate::web::page_request::{PageRequest, Problem};
 use crate::web::params::link;
-use crate::web::visit::{PageRequest, Problem};
 
 fn framed(tab: &str, number: &str, body: Markup) -> Page {
     let links = [("/security".to_owned(), "Users"), ("/security/acls".to_owned(), "ACLs")];

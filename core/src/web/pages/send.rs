@@ -10,8 +10,8 @@ use maud::html;
 
 use super::topic::framed;
 use crate::web::layout::Page;
+use crate::web::page_request::{CHANGE_TIMEOUT_MS, PageRequest, Problem};
 use crate::web::params::{Params, topic_link};
-use crate::web::visit::{CHANGE_TIMEOUT_MS, PageRequest, Problem};
 
 pub(super) fn page(page_request: &mut PageRequest<'_>) -> Result<Page, Problem> {
     page_request.own_topic()?;

@@ -6,9 +6,9 @@ use maud::html;
 
 use crate::web::format::{UNKNOWN, count, size};
 use crate::web::layout::{Page, Tone, badge, empty, filter, matcher, paginate, stat_row, table};
+use crate::web::page_request::{PageRequest, Problem};
 use crate::web::params::topic_link;
 use crate::web::queries::name_of;
-use crate::web::visit::{PageRequest, Problem};
 
 const TITLE: &str = "Tiered storage";
 

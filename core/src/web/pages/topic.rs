@@ -13,9 +13,9 @@ use maud::{Markup, html};
 use super::topics::wait_for_leaders;
 use crate::web::format::{count, known, list, size};
 use crate::web::layout::{Page, Tone, badge, done, paginate, stat_row, table, tabs};
+use crate::web::page_request::{CHANGE_TIMEOUT_MS, PageRequest, Problem};
 use crate::web::params::topic_link;
 use crate::web::queries::{ByPartition, EARLIEST, LATEST, Topic, total};
-use crate::web::visit::{CHANGE_TIMEOUT_MS, PageRequest, Problem};
 
 const TABS: [(&str, &str); 5] = [
     ("", "Records"),

@@ -12,9 +12,9 @@ use maud::html;
 use super::topic::{record_span, replication_factor, state};
 use crate::web::format::{count, counted, known, size};
 use crate::web::layout::{Page, Tone, badge, done, empty, filter, matcher, paginate, table};
+use crate::web::page_request::{CHANGE_TIMEOUT_MS, PageRequest, Problem};
 use crate::web::params::topic_link;
 use crate::web::queries::{EARLIEST, LATEST, name_of, total};
-use crate::web::visit::{CHANGE_TIMEOUT_MS, PageRequest, Problem};
 
 /// How often, and at which interval, a change checks whether the new partitions have leaders.
 const LEADER_CHECKS_MAX: usize = 60;

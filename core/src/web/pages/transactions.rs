@@ -13,8 +13,8 @@ use maud::html;
 
 use crate::web::format::{counted, duration, list};
 use crate::web::layout::{Page, Tone, badge, empty, filter, matcher, paginate, table};
+use crate::web::page_request::{PageRequest, Problem};
 use crate::web::params::topic_link;
-use crate::web::visit::{PageRequest, Problem};
 
 /// The states in which a transaction holds back `read_committed` consumers.
 const OPEN: [&str; 4] = ["Ongoing", "PrepareCommit", "PrepareAbort", "PrepareEpochFence"];

@@ -12,8 +12,8 @@ use chronik_net::codec::{ApiKey, RequestHeader};
 use chronik_net_client::connection::CLIENT_ID_IN_TUNNEL;
 use chronik_net_client::requests::topic_name;
 
+use crate::web::page_request::Problem;
 use crate::web::tunnel::NodeTunnel;
-use crate::web::visit::Problem;
 
 /// Maximum size of a batch that the console reads, as stored.
 pub(super) const BATCH_BYTES_MAX: u32 = 4 << 20;

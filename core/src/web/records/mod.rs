@@ -13,7 +13,7 @@ pub(super) mod view;
 use std::sync::{Condvar, Mutex, PoisonError};
 use std::time::Duration;
 
-use super::visit::Problem;
+use super::page_request::Problem;
 
 /// Maximum number of searches that a node runs at once.
 const SEARCHES_MAX: usize = 2;

@@ -14,7 +14,7 @@ use memchr::memmem::Finder;
 use regex::bytes::{Regex, RegexBuilder};
 
 use super::fetch::{BATCH_BYTES_MAX, Fetched};
-use crate::web::visit::Problem;
+use crate::web::page_request::Problem;
 
 /// Maximum size of a decompressed batch. One scan also stops once it has decompressed this much.
 const CAPS: DecompressCaps = DecompressCaps { bytes_max: 8 << 20, ratio_max: usize::MAX };

@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 
 use super::fetch::Log;
 use super::scan::{Hit, Scanner};
-use crate::web::visit::Problem;
+use crate::web::page_request::Problem;
 
 /// A search stops once it has fetched and decompressed this many bytes, or has run for this long.
 const BYTES_MAX: usize = 64 << 20;

@@ -13,7 +13,7 @@ use super::Searches;
 use super::fetch::{BATCH_BYTES_MAX, Fetched, Log};
 use super::scan::{Detail, Filter, Hit, Scanner};
 use super::search::{Found, Ranges, Search};
-use crate::web::visit::Problem;
+use crate::web::page_request::Problem;
 
 #[derive(Default)]
 struct Memory {

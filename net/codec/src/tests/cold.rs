@@ -1,7 +1,7 @@
 //! Tests shape validation against `kafka_protocol`, with random bodies generated from the shapes for every
 //! supported version.
 
-use super::super::newer::general_version;
+use super::super::kafka_4_4::general_version;
 use super::super::shape::{Field, Kind, request_shape};
 use super::super::*;
 use super::*;

@@ -15,15 +15,15 @@
 //!   resources that have no binding.
 
 mod authorizer;
+mod enums;
 mod index;
 mod model;
 mod set;
-mod words;
 
 pub use authorizer::{Authorizer, AuthorizerRules, Decision, Reason};
+pub use enums::{Operation, PatternFilter, PatternType, Permission, ResourceType};
 pub use model::{Binding, CLUSTER_NAME, EVERY_NAME, Filter, check_principal};
 pub use set::AclSet;
-pub use words::{Operation, PatternFilter, PatternType, Permission, ResourceType};
 
 #[cfg(test)]
 mod tests;

@@ -23,7 +23,7 @@ use serde_json::{Map, Value};
 
 use super::fetch::{ReadError, Source};
 use super::jwks::{Found, SetError};
-use super::keeper::{self, Shared};
+use super::jwks_refresh::{self, Shared};
 use super::server::Login;
 use crate::tls::Passwords;
 
@@ -148,7 +148,7 @@ impl Keys {
         let source = Source::new(&settings.jwks, trusted.map(|file| (file, passwords.clone())))
             .ok_or(SettingsError::Jwks)?;
         let shared = Arc::new(Shared::default());
-        let refresher = keeper::start(source, &shared)?;
+        let refresher = jwks_refresh::start(source, &shared)?;
         Ok(Self { settings, shared, refresher })
     }
 

@@ -27,7 +27,7 @@ pub mod delegation;
 pub(crate) mod fetch;
 mod hash;
 mod jwks;
-mod keeper;
+mod jwks_refresh;
 mod oauthbearer;
 pub mod plain;
 mod scram;

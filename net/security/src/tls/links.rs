@@ -13,13 +13,13 @@ use rustls::version::TLS13;
 use rustls::{ClientConfig, ServerConfig};
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 
-use super::by_name::cover;
 use super::certificate::{CertificateFields, Name};
 use super::error::TlsError;
 use super::files::Files;
 use super::identity::{Identity, shake_hands, unfit};
 use super::pem::Contents;
 use super::rejection::ISSUE_COMMAND;
+use super::sni::cover;
 use super::trust::{Role, Trust};
 use super::verifier::{HostCheck, Verifier};
 

@@ -22,7 +22,6 @@
 //!   has no effect.
 
 mod algorithms;
-mod by_name;
 mod certificate;
 pub mod client;
 mod cryptography;
@@ -44,6 +43,7 @@ mod rejection;
 mod revocation;
 pub mod rules;
 pub mod server;
+mod sni;
 pub(crate) mod stores;
 #[cfg(test)]
 mod tests;

@@ -13,12 +13,12 @@ use rustls::server::{
 use rustls::{ServerConfig, SupportedCipherSuite, SupportedProtocolVersion, version};
 use rustls_pki_types::{ServerName, UnixTime};
 
-use super::by_name::{ByName, cover};
 use super::certificate::Name;
 use super::error::TlsError;
 use super::files::{ClientAuth, TlsSettings, TlsVersion};
 use super::identity::{Identity, shake_hands};
 use super::pem::Contents;
+use super::sni::{ByName, cover};
 use super::trust::{Role, Trust};
 use super::verifier::Verifier;
 

@@ -299,10 +299,7 @@ fn nodes_verify_each_other_and_reject_client_certificates() {
     directory.issue(&directory.authority.node(&["*.example".to_owned()], 1).unwrap());
     let (listening, dialling, _) = links(&directory.files()).unwrap();
     assert!(connect(&dialling, &listening).is_ok(), "a wildcard certificate must work for all nodes");
-    assert!(
-        !super::by_name::cover(&["*.0.0.1".to_owned()], "10.0.0.1"),
-        "a wildcard never matches an address"
-    );
+    assert!(!super::sni::cover(&["*.0.0.1".to_owned()], "10.0.0.1"), "a wildcard never matches an address");
 }
 
 #[test]

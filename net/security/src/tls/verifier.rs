@@ -12,9 +12,9 @@ use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, 
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 
 use super::algorithms::HandshakeSignatures;
-use super::by_name::cover;
 use super::certificate::{CertificateFields, Name};
 use super::rejection::ISSUE_COMMAND;
+use super::sni::cover;
 use super::trust::{Role, Trust};
 
 /// Maximum number of rejections logged per second. Anyone who can reach the port can cause one.

@@ -30,7 +30,7 @@ pub use chronik_net_codec::peer_protocol::{BODY_BYTES_MAX, PIECE_BODY_BYTES_MAX,
 use zerocopy::byteorder::little_endian::{U16, U32, U64};
 use zerocopy::{FromBytes, FromZeros, Immutable, IntoBytes, KnownLayout, Unaligned};
 
-use super::sum::joined;
+use super::crc_combine::joined;
 
 /// First bytes of every frame: "CHRK".
 pub const MAGIC: [u8; 4] = *b"CHRK";
@@ -43,7 +43,7 @@ pub const SMALL_BYTES: usize = 24;
 pub const PARTS_MAX: usize = 16_384;
 /// The largest kind that callers may use. Higher kinds are reserved for the peer connection itself.
 pub const KIND_MAX: u8 = 238;
-/// A piece of a frame (`pieces.rs`).
+/// A piece of a frame (`fragments.rs`).
 pub(super) const KIND_PIECE: u8 = 239;
 /// Maximum body size of a control frame: a handshake or a refusal.
 pub const CONTROL_BODY_BYTES_MAX: usize = 512;

@@ -1,12 +1,12 @@
 //! Tests of single-voter groups, as on a single-node broker, and of many groups on one driver.
 
 mod backlog;
+mod durability;
 mod elections;
 mod members;
 mod memory;
-mod pace;
-mod promises;
-mod rest;
+mod quiescence;
+mod throttle;
 mod ticks;
 
 use bytes::Bytes;

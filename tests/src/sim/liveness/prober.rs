@@ -24,9 +24,9 @@ use chronik_wal::records::BatchBuilder;
 use chronik_wal::types::RaftGroupId;
 use rand::Rng;
 
-use crate::sim::asks::{fetch_item, group_request};
 use crate::sim::clients::{PendingRequest, Target};
 use crate::sim::records::end_of;
+use crate::sim::requests::{fetch_item, group_request};
 use crate::sim::setup::{WALL_START_MS, node_number};
 use crate::sim::world::World;
 use crate::topics::text;

@@ -1,8 +1,8 @@
 //! Tests of the partition files, with a single-threaded harness that works on either disk.
 
 mod compaction;
+mod corruption;
 mod crash;
-mod damage;
 mod displaced;
 mod large;
 mod model;

@@ -3,7 +3,7 @@
 use super::configs::PLACEHOLDER_REMEDY;
 use super::{Broker, items, quoted};
 use crate::server::DEFAULT_LISTENER;
-use crate::server::agreement::is_wildcard;
+use crate::server::address_check::is_wildcard;
 
 const LEGACY_ADDRESSES: [&str; 4] = ["host.name", "port", "advertised.host.name", "advertised.port"];
 

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use chronik_security::tls::{Files, Passwords, TlsSettings};
 
 use super::kafka::PASSWORDS;
-use super::words::{SWITCH, VERSIONS};
+use super::values::{SWITCH, VERSIONS};
 use crate::server::ServerConfigError;
 use crate::server::settings::{Settings, shown};
 

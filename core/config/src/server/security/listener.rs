@@ -9,7 +9,7 @@ use chronik_security::tls::{ClientAuth, MappingRules, TlsSettings};
 
 use super::ListenerSecurity;
 use super::files::Level;
-use super::words::{CLIENT_AUTH, MECHANISMS, PROTOCOLS, SWITCH, meaning};
+use super::values::{CLIENT_AUTH, MECHANISMS, PROTOCOLS, SWITCH, meaning};
 use crate::definition::split_list;
 use crate::server::settings::{Settings, shown};
 use crate::server::{DEFAULT_LISTENER, ServerConfigError};

@@ -9,7 +9,7 @@ use chronik_security::tls::{ClientAuth, Passwords, TlsSettings};
 
 use super::files::{Level, Named};
 use super::kafka::{OPEN_WITHOUT_ACL, SUPER_USERS};
-use super::words::{LINKS, SWITCH};
+use super::values::{LINKS, SWITCH};
 use super::{AuthorizationConfig, LinksConfig, LinksMode, ListenerLimits, SecurityConfig};
 use crate::server::DEFAULT_LISTENER;
 use crate::server::ServerConfigError;

@@ -8,7 +8,7 @@
 //! records (`remote.rs`). Partitions that have not changed are not read at all (`watch.rs`, `waking.rs`).
 
 mod ahead;
-mod found;
+mod available_bytes;
 mod remote;
 mod skipping;
 mod waking;
@@ -24,7 +24,7 @@ use chronik_wal::partition::{FileDone, FilesError, ReadBatches};
 use chronik_wal::types::{KafkaOffset, NodeId, RaftGroupId};
 
 pub(super) use self::ahead::ReadsAhead;
-use self::found::FollowingRange;
+use self::available_bytes::FollowingRange;
 use self::remote::read_remote;
 use self::skipping::{MARKER_BYTES, gap_batch, gets_marker, hide_empty, skip_to};
 pub use self::watch::FetchWatch;

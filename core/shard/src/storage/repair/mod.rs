@@ -241,7 +241,7 @@ impl Storage {
                 return self.request_piece(context, key, *bounds.indexes.start(), bounds.compacted_to);
             }
         }
-        segment.retry_at_ms = context.now.mono_ms + crate::turn::PERIODIC_TASKS_EVERY_MS / 2;
+        segment.retry_at_ms = context.now.mono_ms + crate::step::PERIODIC_TASKS_EVERY_MS / 2;
         if written.segment_base == base_offset {
             partition.files.close_segment();
             context.wal.take_ground(group);

@@ -8,8 +8,8 @@
 //! then on, the cluster rejects any node that would mistake them for classic groups (core/docs/safety.md,
 //! rule 25).
 
-pub(crate) mod delivery;
 pub(crate) mod sessions;
+pub(crate) mod share_fetch;
 
 use std::collections::BTreeSet;
 use std::ops::ControlFlow::{self, Break, Continue};
@@ -34,7 +34,7 @@ use crate::handlers::cluster::metadata_changes::send;
 use crate::handlers::context::{Connection, HandlerContext};
 use crate::handlers::dispatch::{Later, Outcome, frame};
 use crate::handlers::groups::{self, Caller};
-use crate::handlers::meter::QuotaMeter;
+use crate::handlers::quotas::QuotaMeter;
 use crate::metadata::command::KAFKA_4_4_USED;
 use crate::metadata::names::{CONSUMER_OFFSETS, SHARE_STATE};
 use crate::metadata::snapshot::Snapshot;

@@ -29,9 +29,9 @@ use chronik_net::codec::messages::txn_offset_commit_request::{
 use chronik_wal::records::BatchBuilder;
 use rand::Rng;
 
-use super::asks::group_request;
 use super::churn::CHURN;
 use super::clients::{PendingRequest, Target};
+use super::requests::group_request;
 use super::setup::{WALL_START_MS, node_number};
 use super::world::{Phase, World};
 use crate::topics::text;

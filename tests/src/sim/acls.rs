@@ -19,8 +19,8 @@ use chronik_wal::types::ShardId;
 use rand::Rng;
 
 use super::admin::TIMEOUT_MS;
+use super::authentication::{Decision, MECHANISM, SUPER_USER, password_text};
 use super::clients::PendingRequest;
-use super::door::{Decision, MECHANISM, SUPER_USER, password_text};
 use super::faults::REQUEST_US_MAX;
 use super::world::{Phase, World, WorldEvent};
 use crate::topics::text;

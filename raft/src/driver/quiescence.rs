@@ -52,7 +52,7 @@ use raft::eraftpb::{Message, MessageType};
 use super::Driver;
 use crate::group::Group;
 use crate::group::peers::{QuorumCheck, Received};
-use crate::group::rest::Quiescence;
+use crate::group::quiescence::Quiescence;
 
 /// The Raft role before a message was handled, and the fields of the message that matter for quiescence.
 pub(super) struct Before {

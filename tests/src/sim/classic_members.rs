@@ -19,7 +19,7 @@ use kafka_protocol::messages::{
 use kafka_protocol::protocol::{Decodable, Encodable, StrBytes};
 
 use super::consumers::{GROUP, SESSION_US};
-use super::sharers::{PARTITIONS, TOPIC};
+use super::share_consumers::{PARTITIONS, TOPIC};
 use crate::topics::text;
 
 /// API version of all requests from classic members.

@@ -22,9 +22,9 @@ use chronik_wal::records::{Marker, Records};
 use chronik_wal::types::RaftGroupId;
 use rand::Rng;
 
-use super::asks::{fetch_item, group_request};
 use super::clients::PendingRequest;
-use super::movers::{PARTITIONS, TOPIC, TxnOutcome, id, origin};
+use super::requests::{fetch_item, group_request};
+use super::txn_producers::{PARTITIONS, TOPIC, TxnOutcome, id, origin};
 use super::world::World;
 use crate::topics::text;
 

@@ -45,17 +45,29 @@ const ALIASES: [(&str, &str); 11] = [
     ("chronik_net::codec", "chronik_net_codec"),
 ];
 
-/// Returns the filter for these log levels, with each aliased module path replaced by its log target.
+/// Former log targets, and the current target of each one's code.
+const RENAMED: [(&str, &str); 6] = [
+    ("chronik_core::node::opening", "chronik_core::node::accept_clients"),
+    ("chronik_core::node::sparing_disk", "chronik_core::node::disk"),
+    ("chronik_core_shard::space", "chronik_core_shard::disk_space"),
+    ("chronik_core_shard::stop", "chronik_core_shard::shutdown"),
+    ("chronik_core_shard::turn", "chronik_core_shard::step"),
+    ("chronik_security::sasl::keeper", "chronik_security::sasl::jwks_refresh"),
+];
+
+/// Returns the filter for these log levels, with each aliased or former module path replaced by its log target.
 #[must_use]
 pub fn log_filter(levels: &str) -> String {
-    let translate = |part: &str| {
-        let replaced = ALIASES.iter().find_map(|(path, target)| {
-            let rest = part.trim_start().strip_prefix(path)?;
-            (rest.is_empty() || rest.starts_with([':', '=', '[', ' '])).then(|| format!("{target}{rest}"))
-        });
-        replaced.unwrap_or_else(|| part.to_owned())
-    };
-    levels.split(',').map(translate).collect::<Vec<_>>().join(",")
+    let parts = levels.split(',').map(|part| translate(&translate(part, &ALIASES), &RENAMED));
+    parts.collect::<Vec<_>>().join(",")
+}
+
+fn translate(part: &str, targets: &[(&str, &str)]) -> String {
+    let replaced = targets.iter().find_map(|(path, target)| {
+        let rest = part.trim_start().strip_prefix(path)?;
+        (rest.is_empty() || rest.starts_with([':', '=', '[', ' '])).then(|| format!("{target}{rest}"))
+    });
+    replaced.unwrap_or_else(|| part.to_owned())
 }
 
 /// Validates log levels. The error describes the problem and the fix.
@@ -105,6 +117,14 @@ fn unknown(what: &str, word: &str, known: &[&str]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_former_module_name_selects_the_renamed_module() {
+        assert_eq!(
+            log_filter("chronik_core::shard::turn=debug,chronik_core_shard::stop=off"),
+            "chronik_core_shard::step=debug,chronik_core_shard::shutdown=off"
+        );
+    }
 
     #[test]
     fn accepts_valid_levels_and_suggests_fixes_for_invalid_ones() {

@@ -1,4 +1,4 @@
-//! The conditions under which a leader and its followers may become quiescent. `driver/rest.rs` describes the
+//! The conditions under which a leader and its followers may become quiescent. `driver/quiescence.rs` describes the
 //! protocol.
 
 use chronik_wal::types::PeerId;

@@ -1,7 +1,7 @@
 //! Direct writes in the shard's WAL: the frames of directly written batches, and which Raft groups may use
 //! direct writes (core/docs/large-batches.md). Pure.
 
-use super::turn::Frame;
+use super::wal_write::Frame;
 use super::{ShardWal, entry_info, frame_len};
 use crate::entry::LogEntry;
 use crate::frame::{FrameInfo, FrameKind, PlacedBatch};
