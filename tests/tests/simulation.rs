@@ -129,6 +129,11 @@ fn fresh_seeds_of_lost_directories() {
 }
 
 #[test]
+fn fresh_seeds_of_removed_replicas() {
+    fresh(FRESH / 10, |seed| RunPlan::with_lasting(seed, LastingFault::CorruptReplicaKept));
+}
+
+#[test]
 fn fresh_seeds_of_overload() {
     fresh(FRESH / 10, |seed| RunPlan::with_lasting(seed, LastingFault::Overloaded));
 }
@@ -155,6 +160,7 @@ fn planted_bugs_of_lasting_faults_are_found() {
         (Bug::IncomingLossIgnored, LastingFault::Firewall(0b101)),
         (Bug::CorruptionNotReported, LastingFault::Corruption),
         (Bug::LostFilesIgnored, LastingFault::LostDirectories),
+        (Bug::KeptCopyUnverified, LastingFault::CorruptReplicaKept),
     ] {
         find_planted(Planted::Within(bug), 0, |seed| RunPlan::with_lasting(seed, fault));
     }

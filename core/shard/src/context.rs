@@ -35,6 +35,7 @@ use super::remote::Remote;
 use super::replication::replaced_replicas;
 use super::shutdown::Stopping;
 use super::storage::lost_files::LostFiles;
+use super::storage::repair::kept_copy::KeptCopyChecks;
 use crate::metrics::ShardMetrics;
 use crate::metrics::limits::Limit;
 
@@ -72,6 +73,7 @@ pub(crate) struct ShardContext {
     /// Partitions of this shard whose log is corrupt. They are not served.
     pub(super) corrupt: BTreeMap<RaftGroupId, CorruptReplica>,
     pub(super) lost_files: BTreeMap<RaftGroupId, LostFiles>,
+    pub(super) kept_copy_checks: KeptCopyChecks,
     pub(super) snapshot: Arc<Snapshot>,
     /// Nodes whose peer connections are up.
     pub(super) nodes_up: BTreeSet<NodeId>,

@@ -6,7 +6,7 @@
 pub const VERSION_MIN: u16 = 1;
 /// Newest inter-node protocol version that this build supports. Version 2 added longer frames, sent in pieces
 /// ([`PIECES_FROM`]).
-pub const VERSION_MAX: u16 = SELF_REPAIR_FROM;
+pub const VERSION_MAX: u16 = KEPT_COPY_CHECK_FROM;
 /// First protocol version that supports sending frames in pieces.
 pub const PIECES_FROM: u16 = 2;
 /// First version whose nodes can read the logs of compacted topics.
@@ -33,6 +33,8 @@ pub const CLIENT_METRICS_FROM: u16 = 12;
 pub const CONSOLE_FROM: u16 = 13;
 /// First version whose nodes report their fitness to lead, and supply batches for the repair of a segment.
 pub const SELF_REPAIR_FROM: u16 = 14;
+/// First version whose nodes verify a replica for its leader, before the number of replicas is reduced.
+pub const KEPT_COPY_CHECK_FROM: u16 = 15;
 
 /// Maximum size of a frame's table and parts. A topic may permit record batches as large as a client request
 /// (core/docs/safety.md, rule 24), so the limit allows for one such batch plus 2 MiB of metadata. Raft

@@ -201,6 +201,8 @@ pub enum Bug {
     CorruptionNotReported,
     /// A running replica that has lost its directory is not replaced.
     LostFilesIgnored,
+    /// A reassignment removes replicas without verifying one that stays.
+    KeptCopyUnverified,
 }
 
 #[cfg(debug_assertions)]

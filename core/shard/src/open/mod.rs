@@ -215,6 +215,7 @@ impl Shard {
             partitions: BTreeMap::new(),
             corrupt: BTreeMap::new(),
             lost_files: BTreeMap::new(),
+            kept_copy_checks: Default::default(),
             snapshot,
             nodes_up: std::collections::BTreeSet::new(),
             older_nodes: Default::default(),

@@ -9,6 +9,9 @@
 //! a replica holds no data. If it and its replacement were both voters, the loss of one more node would cost
 //! the Raft group its quorum, even with all replicas in sync.
 //!
+//! A new replica has verified every batch that it received. If none is added, one that stays is verified before any
+//! is removed (`storage/repair/kept_copy.rs`).
+//!
 //! A leader that is being removed first transfers leadership, and the next leader continues the reassignment.
 //! The number of replicas that catch up concurrently is limited, as are their file reads (`catch_up.rs`), so
 //! that produce and fetch are not starved.
@@ -61,7 +64,7 @@ pub(crate) struct Round {
     groups: BTreeSet<RaftGroupId>,
     /// Number of learners that are catching up.
     catching_up: usize,
-    /// Whether any Raft group's members changed in this round.
+    /// Whether any Raft group's members changed, or are being verified, in this round.
     made_progress: bool,
 }
 
@@ -119,6 +122,7 @@ impl Replication {
         if !leads || self.reassignment(context, group).is_none() {
             self.membership.groups.remove(&group);
             self.membership.reported_ms.remove(&group);
+            context.kept_copy_checks.forget(group);
             return;
         }
         self.membership.groups.insert(group);
@@ -252,13 +256,30 @@ impl Replication {
             },
         };
         let is_to_change = context.placement(group).is_some_and(PartitionView::is_reassigning);
-        match next_step(configuration, &peers, &members) {
+        let step = next_step(configuration, &peers, &members);
+        let (removes_voter, is_replaced) = match step {
+            Step::Change(MemberChange::Remove(peer)) => {
+                (configuration.get_voters().contains(&peer.0), partition.gone.contains(&peer))
+            }
+            _ => (false, false),
+        };
+        let adds_none = context.placement(group).is_some_and(|view| view.adding.is_empty());
+        if is_to_change
+            && removes_voter
+            && !is_replaced
+            && adds_none
+            && !is_planted(Bug::KeptCopyUnverified)
+            && !context.verify_kept_copy(group, target)
+        {
+            round.made_progress = true;
+            return;
+        }
+        match step {
             Step::Wait => {}
             // A reassignment is reported as complete only once.
             Step::Reached if !is_to_change => {}
             // Keep the voter: it was added by a newer assignment that this leader does not know yet.
-            Step::Change(MemberChange::Remove(peer))
-                if !is_to_change && configuration.get_voters().contains(&peer.0) => {}
+            Step::Change(MemberChange::Remove(_)) if !is_to_change && removes_voter => {}
             // The assignment lists a replica that is not in the Raft group. Either its removal was cancelled
             // too late, or this leader has not yet learned that the removal is permanent. The controller
             // decides which. In the first case the replica restarts under a new peer id, through an ordinary

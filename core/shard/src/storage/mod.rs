@@ -17,7 +17,7 @@ mod file_deletion;
 pub(crate) mod integrity_job;
 pub(crate) mod lost_files;
 mod producers;
-mod repair;
+pub(crate) mod repair;
 mod retention;
 pub(crate) mod scrub;
 mod scrub_position;

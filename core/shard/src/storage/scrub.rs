@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use chronik_core_config::scrub::{scrub_interval_ms, scrub_rate};
 use chronik_core_health::scrub::ScrubProgress;
 use chronik_wal::partition::{FileDone, FilesError, READ_BYTES_MAX};
-use chronik_wal::types::{KafkaOffset, RaftGroupId};
+use chronik_wal::types::{KafkaOffset, NodeId, RaftGroupId};
 
 use super::Storage;
 use super::integrity_job::{IntegrityJob, Work};
@@ -41,6 +41,8 @@ pub(crate) struct Verification {
 enum Requester {
     Background,
     Client(Call),
+    /// The node of the leader, and the offset from which it has requested a part (`repair/kept_copy.rs`).
+    Leader(NodeId, KafkaOffset),
     /// A failed compaction or repair, which needs the replica verified up to this offset.
     Storage(KafkaOffset),
 }
@@ -156,6 +158,16 @@ impl Storage {
         self.begin_verification(context, group, from, Requester::Client(call));
     }
 
+    pub(super) fn scrub_for_leader(
+        &mut self,
+        context: &mut ShardContext,
+        leader: NodeId,
+        group: RaftGroupId,
+        from: KafkaOffset,
+    ) {
+        self.begin_verification(context, group, from, Requester::Leader(leader, from));
+    }
+
     /// Verifies a replica from its log start, without the rate limit.
     pub(super) fn scrub_up_to(&mut self, context: &mut ShardContext, group: RaftGroupId, end: KafkaOffset) {
         self.begin_verification(context, group, KafkaOffset(0), Requester::Storage(end));
@@ -227,7 +239,9 @@ impl Storage {
             }
         }
         match run.requester {
-            Requester::Client(_) if run.progress.bytes < REQUEST_BYTES && run.progress.errors.is_empty() => {
+            Requester::Client(_) | Requester::Leader(..)
+                if run.progress.bytes < REQUEST_BYTES && run.progress.errors.is_empty() =>
+            {
                 self.verify_next(context, run)
             }
             Requester::Storage(end) if run.progress.next_offset < end.0 => self.verify_next(context, run),
@@ -270,6 +284,9 @@ impl Storage {
     fn end_verification(&mut self, context: &mut ShardContext, run: Verification) {
         match run.requester {
             Requester::Client(call) => context.reply(call, Reply::Scrubbed(run.progress)),
+            Requester::Leader(node, from) => {
+                self.report_verified(context, (node, from), run.group, &run.progress)
+            }
             Requester::Storage(_) => {}
             Requester::Background => {
                 let scrubber = &mut self.scrubber;

@@ -292,3 +292,46 @@ fn other_topics_are_served_after_all_nodes_have_lost_the_directory_of_one() {
         ErrorCode::None
     );
 }
+
+fn is_assigned_to(cluster: &Cluster, nodes: &[i32]) -> bool {
+    let view = super::membership::view(cluster);
+    !view.is_reassigning() && view.replicas.iter().map(|replica| replica.node.0).eq(nodes.iter().copied())
+}
+
+#[test]
+fn replicas_are_removed_only_after_one_that_stays_is_intact() {
+    for (segment, is_removed) in [(0, false), (1, true), (2, false), (3, false), (3, true)] {
+        for (keeps_leader, keeps_follower) in [(true, false), (false, true), (true, true)] {
+            let (mut cluster, group) = filled("0", &[]);
+            let leader = cluster.leader(group);
+            let kept = [keeps_leader.then_some(leader), keeps_follower.then(|| cluster.others(leader)[0])];
+            let kept: Vec<i32> = kept.into_iter().flatten().collect();
+            let before = segments(&cluster[leader]);
+            for node in &kept {
+                match is_removed {
+                    true => cluster[*node].disk.remove_file(&before[segment].0).unwrap(),
+                    false => cluster[*node].disk.flip_bit(&before[segment].0, 6_000, 0),
+                }
+            }
+            super::membership::reassign(&mut cluster, &kept);
+            cluster.wait_until("the reassignment completes", |cluster| is_assigned_to(cluster, &kept));
+            assert!(kept.iter().any(|node| segments(&cluster[*node]) == before), "{segment} on {kept:?}");
+        }
+    }
+}
+
+#[test]
+fn the_only_intact_replica_is_not_removed_while_its_node_is_down() {
+    let (mut cluster, group) = filled("0", &[]);
+    let before = segments(&cluster[1]);
+    cluster.kill(3, true);
+    (1..=2).for_each(|node| cluster[node].disk.flip_bit(&before[1].0, 6_000, 0));
+    cluster.leader(group);
+    super::membership::reassign(&mut cluster, &[1, 2]);
+    cluster.advance(30_000);
+    assert!(super::membership::view(&cluster).is_reassigning());
+    assert!((1..=2).any(|node| reports(&cluster[node], Kind::SegmentUnrepairable)));
+    cluster.restart(3);
+    cluster.wait_until("the reassignment completes", |cluster| is_assigned_to(cluster, &[1, 2]));
+    assert!((1..=2).any(|node| segments(&cluster[node]) == before));
+}

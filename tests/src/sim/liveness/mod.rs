@@ -11,7 +11,7 @@ use chronik_core::shard::Partition;
 use chronik_core_health::{Condition, Kind, Severity};
 use chronik_wal::disk::Disk as _;
 use chronik_wal::partition::log_path;
-use chronik_wal::types::NodeId;
+use chronik_wal::types::{NodeId, RaftGroupId};
 use rand::Rng;
 use rand::seq::IndexedRandom;
 
@@ -56,6 +56,8 @@ pub enum LastingFault {
     CrashDuringRepair,
     /// One node loses the directories of the partitions that keep all their records.
     LostDirectories,
+    /// A partition is reassigned to one of its replicas, whose corruption no scrubber has found.
+    CorruptReplicaKept,
 }
 
 #[derive(Default)]
@@ -158,7 +160,15 @@ impl World {
                 faulty = (0..3).filter(|one| (0..3).all(|other| is_apart(*one, other))).collect();
             }
             LastingFault::Corruption | LastingFault::CrashDuringRepair => {
-                (0..3).for_each(|node| self.corrupt_segments(node));
+                (0..3).for_each(|node| self.corrupt_segments(node, |group| group.0 as usize % 3 == node));
+                faulty.clear();
+            }
+            LastingFault::CorruptReplicaKept => {
+                let snapshot = self.nodes[0].snapshot.as_ref();
+                let view = snapshot.and_then(|snapshot| snapshot.topic(prober::TOPIC)?.partition(0));
+                let group = view.map(|view| view.group);
+                self.corrupt_segments(node, |one| Some(one) == group);
+                self.liveness.prober.keep_only(node);
                 faulty.clear();
             }
             LastingFault::LostDirectories => {
@@ -183,11 +193,11 @@ impl World {
         }
     }
 
-    fn corrupt_segments(&mut self, number: usize) {
+    fn corrupt_segments(&mut self, number: usize, is_affected: impl Fn(RaftGroupId) -> bool) {
         self.count("bit rot");
         let node = &self.nodes[number];
         let replicas = node.hosts.iter().flat_map(|host| host.shard.partitions().values());
-        for replica in replicas.filter(keeps_all).filter(|replica| replica.group.0 as usize % 3 == number) {
+        for replica in replicas.filter(keeps_all).filter(|replica| is_affected(replica.group)) {
             let files = &replica.files;
             let segments = std::iter::successors(files.segment_bounds(replica.log_start), |last| {
                 files.segment_bounds(last.next_offset)
@@ -245,6 +255,7 @@ impl World {
             LastingFault::AllDisksSlow
             | LastingFault::Corruption
             | LastingFault::CrashDuringRepair
+            | LastingFault::CorruptReplicaKept
             | LastingFault::LostDirectories => {
                 return self.expect_no_condition();
             }

@@ -14,6 +14,9 @@ use chronik_core::shard::message::{
     Acks, FetchSlice, HeaderTrust, Isolation, ProduceItem, ProduceSlice, Reply, Request,
 };
 use chronik_net::codec::ErrorCode;
+use chronik_net::codec::messages::alter_partition_reassignments_request::{
+    AlterPartitionReassignmentsRequest, ReassignablePartition, ReassignableTopic,
+};
 use chronik_net::codec::messages::create_topics_request::{
     CreatableTopic, CreatableTopicConfig, CreateTopicsRequest,
 };
@@ -27,7 +30,7 @@ use rand::Rng;
 use crate::sim::clients::{PendingRequest, Target};
 use crate::sim::records::end_of;
 use crate::sim::requests::{fetch_item, group_request};
-use crate::sim::setup::{WALL_START_MS, node_number};
+use crate::sim::setup::{WALL_START_MS, node_id, node_number};
 use crate::sim::world::World;
 use crate::topics::text;
 
@@ -52,6 +55,8 @@ enum Operation {
     InitTransactions,
     AddPartitions,
     EndTransaction,
+    /// Reassigns partition 0 to this node alone.
+    KeepOnly(usize),
 }
 
 #[derive(Default)]
@@ -69,6 +74,10 @@ pub(super) struct Prober {
 }
 
 impl Prober {
+    pub(super) fn keep_only(&mut self, node: usize) {
+        self.operations.push_back(Operation::KeepOnly(node));
+    }
+
     fn plan_round(&mut self) {
         use Operation::*;
         match self.rounds {
@@ -158,6 +167,16 @@ impl World {
                 ))
             }
             Operation::CreateInternal(name) => change(ControllerRequest::AutoCreate(vec![name.to_owned()])),
+            Operation::KeepOnly(node) => {
+                let partition =
+                    ReassignablePartition::default().with_replicas(Some(vec![node_id(node).0.into()]));
+                let topic = ReassignableTopic::default()
+                    .with_name(text(TOPIC).into())
+                    .with_partitions(vec![partition]);
+                change(ControllerRequest::Reassign(
+                    AlterPartitionReassignmentsRequest::default().with_topics(vec![topic]),
+                ))
+            }
             Operation::ProducerId => Some((own, Request::ProducerId)),
             Operation::Produce(partition) => {
                 let target = leader(snapshot.topic(TOPIC)?.partition(partition)?)?;
@@ -226,6 +245,10 @@ impl World {
         let has_succeeded = match (prober.operations.front_mut(), reply) {
             (Some(Operation::CreateInternal(name)), _) => {
                 self.nodes[0].snapshot.as_ref().is_some_and(|snapshot| snapshot.topic(name).is_some())
+            }
+            (Some(Operation::KeepOnly(_)), Reply::Controller(reply)) => {
+                matches!(&**reply, ControllerReply::Reassign(response)
+                    if response.error_code == 0 && response.responses[0].partitions[0].error_code == 0)
             }
             (_, Reply::Controller(reply)) => {
                 let exists = |code| code == 0 || code == ErrorCode::TopicAlreadyExists.code();

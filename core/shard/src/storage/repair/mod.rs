@@ -11,6 +11,7 @@
 //! - A partition is not compacted while it has a corrupt segment, because both use the same temporary names.
 //! - A source has compacted at least as far as the segment was, so no removed value returns (rule 28).
 
+pub(crate) mod kept_copy;
 mod wire;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -35,7 +36,7 @@ const RESPONSE_MS: u64 = 5_000;
 /// Delay after every source has failed. It is longer than a source takes to write applied entries to its files.
 const RETRY_MS: u64 = 3_000;
 
-/// Maximum number of concurrent reads for the repairs of other nodes.
+/// Maximum number of concurrent reads for the repairs and checks of other nodes.
 const SUPPLYING_MAX: usize = 8;
 
 /// A partition, and the base offset of one of its segments.
@@ -313,6 +314,8 @@ impl Storage {
                     context.driver.ask_quorum(group);
                 }
             }
+            Some(RepairMessage::Verify { from }) => self.verify_for_leader(context, node, group, from),
+            Some(RepairMessage::Verified { from, next }) => context.on_part_verified(group, node, from, next),
             Some(RepairMessage::Declined { id }) => _ = self.repairs.take_for_response(group, id, node),
             Some(RepairMessage::Response { id, batches }) => {
                 let Some(piece) = self.repairs.take_for_response(group, id, node) else { return };

@@ -1,10 +1,13 @@
-//! The messages with which a replica gets the batches of a corrupt segment from another replica. Pure.
+//! The messages with which a replica gets the batches of a corrupt segment from another replica, and with which a
+//! leader has a replica verified. Pure.
 //!
 //! ```text
 //! request    0 | id u64 | first index u64 | compacted offset i64                           (little-endian)
 //! response   1 | id u64 | for each consecutive entry: length u32 (0 if it is no batch), batch
 //! declined   2 | id u64
 //! corrupt    3 | 0 u64
+//! verify     4 | first offset i64
+//! verified   5 | first offset i64 | next offset i64
 //! ```
 
 use bytes::{Buf, BufMut, Bytes};
@@ -23,6 +26,10 @@ pub(super) enum RepairMessage {
     Declined { id: u64 },
     /// The sender is corrupt. The leader keeps its leadership, but checks that it still has a quorum.
     Corrupt,
+    /// The receiver verifies the next part of its replica.
+    Verify { from: KafkaOffset },
+    /// The sender's batches from `from` up to `next` are intact. The range is empty if it could verify none.
+    Verified { from: KafkaOffset, next: KafkaOffset },
 }
 
 impl RepairMessage {
@@ -42,6 +49,15 @@ impl RepairMessage {
             Self::Corrupt => {
                 body.put_u8(3);
                 body.put_u64_le(0);
+            }
+            Self::Verify { from } => {
+                body.put_u8(4);
+                body.put_i64_le(from.0);
+            }
+            Self::Verified { from, next } => {
+                body.put_u8(5);
+                body.put_i64_le(from.0);
+                body.put_i64_le(next.0);
             }
             Self::Response { id, batches } => {
                 body.put_u8(1);
@@ -72,6 +88,11 @@ impl RepairMessage {
             }
             (2, id) => Some(Self::Declined { id }),
             (3, _) => Some(Self::Corrupt),
+            (4, from) => Some(Self::Verify { from: KafkaOffset(from.cast_signed()) }),
+            (5, from) => Some(Self::Verified {
+                from: KafkaOffset(from.cast_signed()),
+                next: KafkaOffset(body.try_get_i64_le().ok()?),
+            }),
             _ => None,
         }
     }
@@ -85,6 +106,8 @@ mod tests {
     fn messages_round_trip_and_a_truncated_one_is_never_taken_for_the_whole() {
         for message in [
             RepairMessage::Corrupt,
+            RepairMessage::Verify { from: KafkaOffset(6) },
+            RepairMessage::Verified { from: KafkaOffset(6), next: KafkaOffset(7) },
             RepairMessage::Declined { id: 5 },
             RepairMessage::Request { id: 1, from: RaftIndex(2), compacted_to: KafkaOffset(3) },
             RepairMessage::Response { id: 4, batches: vec!["one".into(), Bytes::new(), "two".into()] },

@@ -1,0 +1,143 @@
+//! Verifies a replica that stays before a reassignment removes the others (core/docs/safety.md, rule 37). The
+//! partition's leader drives the check, and the replica reads its files as for `topic scrub`.
+//!
+//! Invariant: the check passes only after one replica has read every batch that was committed when the check began.
+//! A failed read starts a repair from the replicas that are about to leave, and is then repeated.
+
+use std::collections::BTreeMap;
+
+use chronik_core_health::scrub::ScrubProgress;
+use chronik_core_metadata::command::Replica;
+use chronik_net_codec::peer_protocol::KEPT_COPY_CHECK_FROM;
+use chronik_wal::types::{KafkaOffset, NodeId, RaftGroupId};
+
+use super::wire::RepairMessage;
+use super::{RESPONSE_MS, SUPPLYING_MAX, send};
+use crate::context::ShardContext;
+use crate::storage::Storage;
+
+/// Maximum number of a shard's checks that wait for a response.
+const IN_FLIGHT_MAX: usize = 4;
+
+/// Delay before a part that could not be verified is requested again.
+const RETRY_MS: u64 = 1_000;
+
+#[derive(Debug)]
+struct Check {
+    replica: Replica,
+    /// The offsets that remain to be verified.
+    next: KafkaOffset,
+    end: KafkaOffset,
+    is_in_flight: bool,
+    retry_at_ms: u64,
+}
+
+/// The checks of the partitions that a shard leads.
+#[derive(Debug, Default)]
+pub(crate) struct KeptCopyChecks(BTreeMap<RaftGroupId, Check>);
+
+impl KeptCopyChecks {
+    pub(crate) fn forget(&mut self, group: RaftGroupId) {
+        self.0.remove(&group);
+    }
+}
+
+impl ShardContext {
+    /// Returns whether one of the `kept` replicas has been verified. If not, starts or continues its check.
+    pub(crate) fn verify_kept_copy(&mut self, group: RaftGroupId, kept: &[Replica]) -> bool {
+        let Some(end) = self.partitions.get(&group).map(|partition| partition.high_watermark) else {
+            return false;
+        };
+        let is_usable = |replica: &Replica| {
+            kept.contains(replica)
+                && (replica.node == self.node
+                    || self.reachable(group, replica.peer).is_some()
+                        && self.driver.is_caught_up(group, replica.peer)
+                        && !self.is_older_than(replica.node, KEPT_COPY_CHECK_FROM))
+        };
+        // A follower that lags for a moment keeps its progress.
+        let current = self.kept_copy_checks.0.get(&group).map(|check| check.replica);
+        let usable = kept.iter().copied().filter(is_usable);
+        let best = usable.min_by_key(|replica| (Some(*replica) != current, replica.node != self.node));
+        let Some(replica) = best else { return false };
+        let (checks, now_ms) = (&mut self.kept_copy_checks.0, self.now.mono_ms);
+        if current != Some(replica) {
+            checks.insert(
+                group,
+                Check { replica, next: KafkaOffset(0), end, is_in_flight: false, retry_at_ms: 0 },
+            );
+        }
+        let Some(check) = checks.get(&group) else { return false };
+        if check.next >= check.end {
+            return true;
+        }
+        let in_flight = checks.values().filter(|check| check.is_in_flight && now_ms < check.retry_at_ms);
+        if now_ms >= check.retry_at_ms && in_flight.count() < IN_FLIGHT_MAX {
+            self.request_next_part(group);
+        }
+        false
+    }
+
+    fn request_next_part(&mut self, group: RaftGroupId) {
+        let Some(check) = self.kept_copy_checks.0.get_mut(&group) else { return };
+        (check.is_in_flight, check.retry_at_ms) = (true, self.now.mono_ms + RESPONSE_MS);
+        let (node, from) = (check.replica.node, check.next);
+        send(self, node, group, &RepairMessage::Verify { from });
+    }
+
+    /// Handles a replica's report that its batches from `from` up to `next` are intact.
+    pub(super) fn on_part_verified(
+        &mut self,
+        group: RaftGroupId,
+        node: NodeId,
+        from: KafkaOffset,
+        next: KafkaOffset,
+    ) {
+        let check = self.kept_copy_checks.0.get_mut(&group);
+        let Some(check) = check.filter(|check| (check.replica.node, check.next) == (node, from)) else {
+            return;
+        };
+        (check.is_in_flight, check.retry_at_ms) = (false, self.now.mono_ms + RETRY_MS);
+        check.next = next.max(from);
+        if from < next && next < check.end {
+            self.request_next_part(group);
+        }
+    }
+}
+
+impl Storage {
+    /// Verifies the next part of the local replica for its leader on `node`.
+    pub(super) fn verify_for_leader(
+        &mut self,
+        context: &mut ShardContext,
+        node: NodeId,
+        group: RaftGroupId,
+        from: KafkaOffset,
+    ) {
+        if self.repairs.supplying >= SUPPLYING_MAX || self.repairs.has_corrupt(group) {
+            return send(context, node, group, &RepairMessage::Verified { from, next: from });
+        }
+        self.repairs.supplying += 1;
+        self.scrub_for_leader(context, node, group, from);
+    }
+
+    pub(in crate::storage) fn report_verified(
+        &mut self,
+        context: &mut ShardContext,
+        (node, from): (NodeId, KafkaOffset),
+        group: RaftGroupId,
+        progress: &ScrubProgress,
+    ) {
+        self.repairs.supplying -= 1;
+        let is_intact = progress.errors.is_empty() && !context.lost_files.contains_key(&group);
+        let next = match context.partitions.get(&group).filter(|_| is_intact) {
+            // The batches that are not in the files yet are in memory.
+            Some(partition) if progress.next_offset >= partition.files.written().next_offset.0 => {
+                partition.high_watermark
+            }
+            Some(_) => KafkaOffset(progress.next_offset),
+            None => from,
+        };
+        send(context, node, group, &RepairMessage::Verified { from, next });
+    }
+}
