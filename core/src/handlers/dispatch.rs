@@ -207,6 +207,9 @@ fn start(
                 frame(encode_response(&header, response))
             })
         }
+        request if is_for_another_node(context, connection, &request) => {
+            Box::pin(std::future::ready(Outcome::Close))
+        }
         request => slow(context, connection, header, request, meter.clone()),
     }
 }
@@ -230,6 +233,20 @@ fn api_versions(snapshot: &Snapshot) -> ApiVersionsResponse {
         .map(|(name, _, level)| FinalizedFeature { name, level })
         .collect();
     response
+}
+
+/// Returns whether a client must send this request elsewhere, because this node's disk hangs or it is cut off. Its
+/// metadata is then frozen, so it would deny that a new topic exists, and never see a requested change take effect.
+/// It still lists the other brokers, describes itself and serves the console.
+fn is_for_another_node(context: &HandlerContext, connection: &Connection, request: &Request) -> bool {
+    let snapshot = context.router.snapshot();
+    snapshot.fenced.contains(&snapshot.node)
+        && *connection.listener != *super::relay::NO_LISTENER
+        && match request {
+            Request::Metadata(request) => request.topics.as_ref().is_none_or(|topics| !topics.is_empty()),
+            Request::DescribeCluster(_) | Request::DescribeLogDirs(_) => false,
+            _ => true,
+        }
 }
 
 /// Starts a request that has no dedicated fast path.

@@ -22,7 +22,7 @@ use crate::security::identity::Identity;
 const IN_FLIGHT_MAX: usize = 64;
 
 /// The name of the connection's listener for the metrics and security settings, which no real listener can have.
-const NO_LISTENER: &str = "";
+pub(super) const NO_LISTENER: &str = "";
 
 /// Returns the handler of relayed requests for a shard.
 pub(crate) fn server(context: &Rc<HandlerContext>) -> Serve {

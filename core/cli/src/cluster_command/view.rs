@@ -137,14 +137,16 @@ impl View {
     pub fn read(client: &mut Client) -> Result<Self, Failure> {
         let request = DescribeClusterRequest::default().with_include_fenced_brokers(true);
         let cluster: DescribeClusterResponse = client.ask(ApiKey::DescribeCluster, &request)?;
+        // A node whose disk hangs responds to nothing else.
+        for broker in cluster.brokers.iter().filter(|broker| !broker.is_fenced) {
+            client.learn(&format!("{}:{}", broker.host.as_str(), broker.port));
+        }
         let metadata: MetadataResponse = client.ask(ApiKey::Metadata, &all_topics())?;
         let request = ListPartitionReassignmentsRequest::default().with_topics(None).with_timeout_ms(10_000);
         let moving: ListPartitionReassignmentsResponse =
             client.ask(ApiKey::ListPartitionReassignments, &request)?;
         let quorum: DescribeQuorumResponse = client.ask(ApiKey::DescribeQuorum, &quorum_request())?;
-        let view = Self::from(&cluster, &metadata, &moving, &quorum);
-        view.nodes.values().filter(|node| node.is_up).for_each(|node| client.learn(&node.address));
-        Ok(view)
+        Ok(Self::from(&cluster, &metadata, &moving, &quorum))
     }
 
     /// Builds the view from the four responses.

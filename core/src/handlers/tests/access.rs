@@ -396,3 +396,16 @@ fn client_claiming_to_be_a_replica_is_treated_as_a_consumer() {
         assert_eq!(send(1), consumer, "v{version}: the shard gets the same request");
     }
 }
+
+#[test]
+fn a_withdrawn_node_lists_the_brokers_but_describes_no_topic() {
+    let mut rig = rig(&["known"]);
+    let all = MetadataRequest { topics: None, ..MetadataRequest::default() };
+    let requests = [metadata_of(&[]), metadata_of(&[named("known")]), metadata_of(&[named("new")]), all];
+    for is_withdrawn in [true, false] {
+        rig.set_withdrawn(is_withdrawn);
+        let is_served =
+            requests.each_ref().map(|one| rig.send(one.encode(&header(ApiKey::Metadata, 12))).is_some());
+        assert_eq!(is_served, [true, !is_withdrawn, !is_withdrawn, !is_withdrawn]);
+    }
+}

@@ -113,6 +113,12 @@ impl Rig {
         self.published.store(self.world.snapshot());
     }
 
+    /// Makes the node stop listing itself to clients, as it does if its disk hangs.
+    pub(super) fn set_withdrawn(&mut self, is_withdrawn: bool) {
+        self.world.builder.broker_reachable(NodeId(1), !is_withdrawn);
+        self.published.store(self.world.snapshot());
+    }
+
     /// Sends a request and returns the response with its length prefix, or `None` if the connection is
     /// closed.
     pub(super) fn send(&mut self, request: Result<ResponseFrame, EncodeError>) -> Option<Bytes> {
