@@ -42,6 +42,13 @@ pub(in crate::cluster_command) fn read(view: &View, responses: &Responses, acces
     responding.map(|(id, node)| (*id, query(&node.address))).collect()
 }
 
+/// Returns whether a majority of the nodes has reported its conditions, without `no_controller`.
+pub(super) fn majority_has_controller(view: &View, reported: &Reported) -> bool {
+    let has_controller = |conditions: &&Conditions| !conditions.iter().any(|one| one.is(Kind::NoController));
+    2 * reported.iter().flat_map(|(_, conditions)| conditions).filter(has_controller).count()
+        > view.nodes.len()
+}
+
 /// Returns a line for each fault that the cluster's metadata does not already show.
 pub(super) fn problems(view: &View, reported: &Reported) -> Vec<String> {
     let is_shown = |condition: &Condition| {

@@ -180,7 +180,7 @@ pub(super) fn health(
     certificates: Vec<String>,
     warnings: Vec<String>,
 ) -> Outcome {
-    let problems = [problems(view, responses), conditions::problems(view, reported)].concat();
+    let problems = [problems(view, responses, reported), conditions::problems(view, reported)].concat();
     let mut text = String::new();
     match problems.is_empty() {
         true => text.push_str("healthy\n"),
@@ -200,12 +200,18 @@ pub(super) fn health(
     Outcome { text, json, is_ok: problems.is_empty() }
 }
 
-fn problems(view: &View, responses: &Responses) -> Vec<String> {
+fn problems(view: &View, responses: &Responses, reported: &conditions::Reported) -> Vec<String> {
     let mut problems = Vec::new();
     if view.is_denied {
         problems.push(format!("the metadata quorum cannot be checked: {DENIED}"));
     } else if let Some(id) = view.quorum_error.as_ref().and_then(|_| cut_off_node(view, responses)) {
         problems.push(format!("the queried node reaches no leader of the metadata quorum, and node {id} is cut off from a majority of the nodes"));
+    } else if view.quorum_error.is_some() && conditions::majority_has_controller(view, reported) {
+        problems.push(
+            "the queried node reaches no leader of the metadata quorum, although a majority of the nodes does: \
+             check the CPU and the network of the first bootstrap node"
+                .to_owned(),
+        );
     } else if let Some(error) = &view.quorum_error {
         problems.push(format!(
             "the metadata quorum has no reachable leader ({error}): no changes are possible until a \

@@ -210,3 +210,25 @@ fn an_isolated_node_is_named_instead_of_a_lost_quorum() {
     let text = health(&view, &responses, Vec::new()).text;
     assert!(text.contains("node 3 is cut off") && !text.contains("no changes are possible"), "{text}");
 }
+
+#[test]
+fn the_quorum_counts_as_lost_only_if_no_majority_has_a_controller() {
+    let view = View { quorum_error: Some("no leader".to_owned()), ..three() };
+    for without_controller in 0..=3 {
+        let report = |node| {
+            let mut conditions = chronik_core_health::Conditions::default();
+            if node <= without_controller {
+                conditions.add(chronik_core_health::Kind::NoController, node, "no active controller");
+            }
+            (node, Ok(conditions))
+        };
+        let outcome = super::health(&view, &agreed(), &(1..=3).map(report).collect(), Vec::new(), Vec::new());
+        assert!(!outcome.is_ok);
+        assert_eq!(
+            outcome.text.contains("no changes are possible"),
+            without_controller > 1,
+            "{}",
+            outcome.text
+        );
+    }
+}
