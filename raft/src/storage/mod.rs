@@ -141,7 +141,11 @@ impl GroupStorage {
         let fits = entries.iter().zip(low.0..).all(|(entry, index)| {
             entry.index.0 == index && self.term_runs.term(entry.index) == Some(entry.term)
         });
-        if !fits || entries.is_empty() {
+        // The shard reports a failed read, which raft-rs repeats at every heartbeat.
+        if entries.is_empty() {
+            return Vec::new();
+        }
+        if !fits {
             tracing::warn!(%low, fits, "entries for a follower could not be read from files");
             return Vec::new();
         }
