@@ -50,9 +50,11 @@ impl Controller {
     /// Replaces a replica that lost part of its log with a new replica on the same node. Does nothing if the
     /// partition has no other replica to copy the log from.
     pub fn plan_renewal(&mut self, topic: &Uuid, number: i32, lost: Replica) -> Plan<()> {
-        let target = self.speculative.partition(topic, number).map(Partition::target);
+        // A replica that a reassignment is removing can still supply the log.
+        let partition = self.speculative.partition(topic, number).filter(|one| one.replicas.len() > 1);
+        let target = partition.map(Partition::target);
         let mut commands = Vec::new();
-        if let Some(mut replicas) = target.filter(|target| target.len() > 1 && target.contains(&lost)) {
+        if let Some(mut replicas) = target.filter(|target| target.contains(&lost)) {
             let (_, peer) = self.speculative.next_ids();
             for replica in replicas.iter_mut().filter(|replica| **replica == lost) {
                 replica.peer = peer;

@@ -208,7 +208,7 @@ impl Replication {
         let mut asks = Vec::new();
         for topic in context.snapshot.topics.values() {
             for (number, view) in (0i32..).zip(&topic.partitions) {
-                if !has_leader(&view.group) || view.target().len() < 2 {
+                if !has_leader(&view.group) || view.replicas.len() < 2 {
                     continue;
                 }
                 if let Some(peer) = context.own_replica(view) {

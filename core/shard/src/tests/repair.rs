@@ -321,6 +321,19 @@ fn replicas_are_removed_only_after_one_that_stays_is_intact() {
 }
 
 #[test]
+fn a_replica_that_stays_but_has_lost_its_directory_is_rebuilt_before_the_others_are_removed() {
+    for node in 1..=3 {
+        let (mut cluster, group) = filled("0", &[]);
+        let before = segments(&cluster[node]);
+        cluster[node].disk.remove_dir_all(before[0].0.parent().unwrap()).unwrap();
+        super::membership::reassign(&mut cluster, &[node]);
+        cluster.advance(30_000);
+        assert!(is_assigned_to(&cluster, &[node]), "{:?}", super::membership::view(&cluster));
+        assert_eq!(cluster.read_all(group, 0), Vec::from_iter(0..12));
+    }
+}
+
+#[test]
 fn the_only_intact_replica_is_not_removed_while_its_node_is_down() {
     let (mut cluster, group) = filled("0", &[]);
     let before = segments(&cluster[1]);
