@@ -63,7 +63,7 @@ pub enum Step {
     /// A message or completion reaches a shard's inbox.
     Arrive(usize, Event),
     /// A shard handles the events in its inbox and runs one shard step.
-    ShardStep(usize, u64),
+    RunShard(usize, u64),
     /// The device performs one WAL write.
     WalWrite(usize, TurnWrite),
     /// A helper thread runs a job.
@@ -422,7 +422,7 @@ impl Node {
                 let at_us = self.queue.now_us() + rng.random_range(0..60);
                 self.plan_step(shard, at_us);
             }
-            Step::ShardStep(shard, number) => self.step_shard(shard, number, rng, node_outputs),
+            Step::RunShard(shard, number) => self.step_shard(shard, number, rng, node_outputs),
             Step::WalWrite(..) if self.is_wal_hung => _ = self.queue.after(HUNG_RETRY_US, step),
             Step::RunJob(_, _, Job::File(_) | Job::Block(_) | Job::Integrity(_)) if self.are_files_hung => {
                 _ = self.queue.after(HUNG_RETRY_US, step)
@@ -500,7 +500,7 @@ impl Node {
             return;
         }
         self.steps += 1;
-        let at_us = self.queue.at(at_us, Step::ShardStep(shard, self.steps));
+        let at_us = self.queue.at(at_us, Step::RunShard(shard, self.steps));
         host.planned = Some((at_us, self.steps));
     }
 

@@ -372,7 +372,7 @@ impl World {
     fn node_step(&mut self, node: usize, step: Step) -> Result<(), String> {
         let mut node_outputs = Vec::new();
         let turned = match &step {
-            Step::ShardStep(shard, _) => Some(*shard),
+            Step::RunShard(shard, _) => Some(*shard),
             _ => None,
         };
         self.nodes[node].step(step, &mut self.rng, &mut node_outputs);
