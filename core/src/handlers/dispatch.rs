@@ -17,6 +17,7 @@ use chronik_net::codec::{
     ApiKey, ApiVersionsResponse, DecodeError, EncodeError, ErrorCode, FinalizedFeature, Request,
     RequestHeader, Response, ResponseFrame, StrBytes, SupportedFeature, decode_request, encode_response,
 };
+use chronik_net_client::connection::CLIENT_ID;
 
 use super::authorization::{self, AuthorizationResult};
 use super::cluster::{audit, metadata_changes};
@@ -170,6 +171,9 @@ fn start(
     request: Request,
     meter: &QuotaMeter,
 ) -> Later {
+    if is_for_another_node(context, connection, &header, &request) {
+        return Box::pin(std::future::ready(Outcome::Close));
+    }
     match request {
         Request::Fetch(request) => fetch::start(context, connection, header, request, meter.clone()),
         Request::Modern(request) => {
@@ -207,9 +211,6 @@ fn start(
                 frame(encode_response(&header, response))
             })
         }
-        request if is_for_another_node(context, connection, &request) => {
-            Box::pin(std::future::ready(Outcome::Close))
-        }
         request => slow(context, connection, header, request, meter.clone()),
     }
 }
@@ -237,14 +238,20 @@ fn api_versions(snapshot: &Snapshot) -> ApiVersionsResponse {
 
 /// Returns whether a client must send this request elsewhere, because this node's disk hangs or it is cut off. Its
 /// metadata is then frozen, so it would deny that a new topic exists, and never see a requested change take effect.
-/// It still lists the other brokers, describes itself and serves the console.
-fn is_for_another_node(context: &HandlerContext, connection: &Connection, request: &Request) -> bool {
+/// It still serves the console, and describes itself to `cluster health`.
+fn is_for_another_node(
+    context: &HandlerContext,
+    connection: &Connection,
+    header: &RequestHeader,
+    request: &Request,
+) -> bool {
     let snapshot = context.router.snapshot();
     snapshot.fenced.contains(&snapshot.node)
         && *connection.listener != *super::relay::NO_LISTENER
         && match request {
-            Request::Metadata(request) => request.topics.as_ref().is_none_or(|topics| !topics.is_empty()),
-            Request::DescribeCluster(_) | Request::DescribeLogDirs(_) => false,
+            // librdkafka would keep retrying its requests on a broker that completes the handshake.
+            Request::ApiVersions(_) => header.client_id.as_deref() != Some(CLIENT_ID),
+            Request::Fetch(_) | Request::DescribeCluster(_) | Request::DescribeLogDirs(_) => false,
             _ => true,
         }
 }

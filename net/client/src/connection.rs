@@ -31,6 +31,8 @@ const RESPONSE_BYTES_MAX: usize = FRAME_BYTES_MAX_DEFAULT + (16 << 20);
 
 /// The client id of requests through a [`Tunnel`], to which quotas may refer.
 pub const CLIENT_ID_IN_TUNNEL: &str = "chronik-console";
+/// The client id of all other connections.
+pub const CLIENT_ID: &str = "chronik-server";
 /// In a tunnel, the address of a node is this text followed by the node id.
 pub(crate) const NODE_IN_TUNNEL: &str = "node ";
 
@@ -162,7 +164,7 @@ impl Connection {
 
     fn next_header(&mut self, api: ApiKey, api_version: i16) -> RequestHeader {
         self.correlation_id = self.correlation_id.wrapping_add(1);
-        let client_id = if self.access.tunnel.is_some() { CLIENT_ID_IN_TUNNEL } else { "chronik-server" };
+        let client_id = if self.access.tunnel.is_some() { CLIENT_ID_IN_TUNNEL } else { CLIENT_ID };
         let client_id = Some(StrBytes::from_static_str(client_id));
         RequestHeader { api, api_version, correlation_id: self.correlation_id, client_id }
     }

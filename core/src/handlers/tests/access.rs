@@ -398,14 +398,21 @@ fn client_claiming_to_be_a_replica_is_treated_as_a_consumer() {
 }
 
 #[test]
-fn a_withdrawn_node_lists_the_brokers_but_describes_no_topic() {
+fn a_withdrawn_node_closes_connections_except_for_the_handshake_of_its_own_commands() {
     let mut rig = rig(&["known"]);
     let all = MetadataRequest { topics: None, ..MetadataRequest::default() };
-    let requests = [metadata_of(&[]), metadata_of(&[named("known")]), metadata_of(&[named("new")]), all];
     for is_withdrawn in [true, false] {
         rig.set_withdrawn(is_withdrawn);
-        let is_served =
-            requests.each_ref().map(|one| rig.send(one.encode(&header(ApiKey::Metadata, 12))).is_some());
-        assert_eq!(is_served, [true, !is_withdrawn, !is_withdrawn, !is_withdrawn]);
+        for request in
+            [&metadata_of(&[]), &metadata_of(&[named("known")]), &metadata_of(&[named("new")]), &all]
+        {
+            assert_eq!(rig.send(request.encode(&header(ApiKey::Metadata, 12))).is_none(), is_withdrawn);
+        }
+        for (client_id, is_closed) in [("rdkafka", is_withdrawn), ("chronik-server", false)] {
+            let mut header = header(ApiKey::ApiVersions, 0);
+            header.client_id = Some(text(client_id));
+            let request = chronik_net::codec::ApiVersionsRequest::default();
+            assert_eq!(rig.send(request.encode(&header)).is_none(), is_closed);
+        }
     }
 }
