@@ -48,15 +48,15 @@ impl ShardContext {
         let Some(end) = self.partitions.get(&group).map(|partition| partition.high_watermark) else {
             return false;
         };
-        let is_usable = |replica: &Replica| {
-            kept.contains(replica)
-                && (replica.node == self.node
-                    || self.reachable(group, replica.peer).is_some()
-                        && self.driver.is_caught_up(group, replica.peer)
-                        && !self.is_older_than(replica.node, KEPT_COPY_CHECK_FROM))
-        };
-        // A follower that lags for a moment keeps its progress.
         let current = self.kept_copy_checks.0.get(&group).map(|check| check.replica);
+        let is_usable = |replica: &Replica| {
+            // A follower that lags for a moment keeps its progress.
+            let is_ready = Some(*replica) == current || self.driver.is_caught_up(group, replica.peer);
+            replica.node == self.node
+                || is_ready
+                    && self.reachable(group, replica.peer).is_some()
+                    && !self.is_older_than(replica.node, KEPT_COPY_CHECK_FROM)
+        };
         let usable = kept.iter().copied().filter(is_usable);
         let best = usable.min_by_key(|replica| (Some(*replica) != current, replica.node != self.node));
         let Some(replica) = best else { return false };
