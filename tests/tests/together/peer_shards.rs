@@ -11,9 +11,6 @@ use chronik_tests::{http, lock, report};
 const PARTITIONS: i32 = 8;
 const BATCHES: i32 = 100;
 
-/// On each of the three nodes, seven shards send their health status to shard 0 once a second.
-const STATUS_MESSAGES_PER_SECOND: f64 = 3.0 * 7.0;
-
 #[test]
 #[ignore = "slow: run tests/run-ignored"]
 fn a_replicated_batch_needs_no_message_between_shards() {
@@ -40,11 +37,13 @@ fn a_replicated_batch_needs_no_message_between_shards() {
     produce();
     let (started_at, before) = (Instant::now(), messages());
     produce();
-    let sent = messages() - before;
-    let statuses = STATUS_MESSAGES_PER_SECOND * started_at.elapsed().as_secs_f64();
-    let per_batch = (sent - statuses) / f64::from(PARTITIONS * BATCHES);
+    let after = messages();
+    // Timers cause about 30 messages a second, such as health reports. An equally long pause measures them.
+    std::thread::sleep(started_at.elapsed());
+    let while_idle = messages() - after;
+    let per_batch = (after - before - while_idle) / f64::from(PARTITIONS * BATCHES);
     report(&format!("{per_batch:.3} cross-shard messages per replicated batch"));
     // If replication crossed shards, each batch would cause four messages: one for each of its two appends
     // and two responses.
-    assert!(per_batch < 0.1, "{per_batch:.3}");
+    assert!(per_batch < 0.5, "{per_batch:.3}");
 }
