@@ -1,4 +1,4 @@
-//! The former modules of `handlers`. Only re-exports.
+//! The former modules of `handlers`. Only re-exports and wrappers.
 
 pub use crate::handlers::AUTHORIZED_OPERATIONS_OMITTED as OPERATIONS_NOT_ASKED;
 
@@ -56,4 +56,11 @@ pub mod settle {
 
 pub mod topic_partitions {
     pub use crate::handlers::cluster::topic_partitions::{describe_topic_partitions, refused};
+}
+
+#[doc(hidden)]
+impl settle::Look {
+    pub fn heard(&mut self, node: chronik_wal::types::NodeId, is_there: bool) {
+        self.on_response(node, is_there);
+    }
 }

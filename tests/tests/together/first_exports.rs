@@ -377,7 +377,7 @@ methods! { chronik_core::handlers::service::Broker: count_sessions }
 fields! { chronik_core::handlers::service::Connection: id listener peer session_id software }
 methods! { chronik_core::handlers::service::Connection: new }
 items! { chronik_core::handlers::settle: LEADERS_MAX Look Step settle }
-methods! { chronik_core::handlers::settle::Look: on_response into_lost new step }
+methods! { chronik_core::handlers::settle::Look: heard into_lost new step }
 items! { chronik_core::handlers::settle::Step: Answer Ask Wait }
 items! { chronik_core::handlers::topic_partitions: describe_topic_partitions refused }
 items! { chronik_core::metadata: admin bootstrap chunk_map client_metrics command controller first_users
