@@ -245,15 +245,17 @@ fn is_for_another_node(
     header: &RequestHeader,
     request: &Request,
 ) -> bool {
+    let is_always_served = match request {
+        // librdkafka would keep retrying its requests on a broker that completes the handshake.
+        Request::ApiVersions(_) => header.client_id.as_deref() == Some(CLIENT_ID),
+        Request::Fetch(_) | Request::DescribeCluster(_) | Request::DescribeLogDirs(_) => true,
+        _ => false,
+    };
+    if is_always_served || *connection.listener == *super::relay::NO_LISTENER {
+        return false;
+    }
     let snapshot = context.router.snapshot();
     snapshot.fenced.contains(&snapshot.node)
-        && *connection.listener != *super::relay::NO_LISTENER
-        && match request {
-            // librdkafka would keep retrying its requests on a broker that completes the handshake.
-            Request::ApiVersions(_) => header.client_id.as_deref() != Some(CLIENT_ID),
-            Request::Fetch(_) | Request::DescribeCluster(_) | Request::DescribeLogDirs(_) => false,
-            _ => true,
-        }
 }
 
 /// Starts a request that has no dedicated fast path.
