@@ -87,7 +87,7 @@ impl World {
 
     fn get(&self, target: &str) -> (u16, String) {
         let head = format!("GET {target} HTTP/1.1\r\n\r\n");
-        let response = route(&self.state, &request::parse(head.as_bytes()).unwrap(), &nobody());
+        let response = route(&self.state, &request::parse(head.as_bytes()).unwrap(), &anonymous());
         (response.status, response.body)
     }
 
@@ -97,7 +97,7 @@ impl World {
     }
 }
 
-fn nobody() -> ClientInfo {
+fn anonymous() -> ClientInfo {
     ClientInfo { address: IpAddr::from([127, 0, 0, 1]), certificates: None }
 }
 
@@ -355,7 +355,7 @@ fn a_node_that_still_recovers_is_live_but_not_ready() {
     let state = State::new(Protection::default());
     let get = |path: &str| {
         let head = format!("GET {path} HTTP/1.1\r\n\r\n");
-        route(&state, &request::parse(head.as_bytes()).unwrap(), &nobody()).status
+        route(&state, &request::parse(head.as_bytes()).unwrap(), &anonymous()).status
     };
     assert_eq!(get("/health/live"), 200);
     for path in [

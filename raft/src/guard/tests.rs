@@ -113,9 +113,9 @@ fn responses_about_entries_the_leader_never_had_are_dropped() {
     accept.reject_hint = 0;
     accept.request_snapshot = 1;
     assert_eq!(Replica::leader().step(accept), Err(StepError::Kind));
-    let mut unauthenticated = message(MessageType::MsgHeartbeatResponse, 1);
-    unauthenticated.from = 44;
-    assert_eq!(Replica::leader().step(unauthenticated), Err(StepError::Refused));
+    let mut from_non_member = message(MessageType::MsgHeartbeatResponse, 1);
+    from_non_member.from = 44;
+    assert_eq!(Replica::leader().step(from_non_member), Err(StepError::Refused));
 }
 
 #[test]

@@ -27,7 +27,7 @@ fn kafka_tools_administer_the_node_and_untrusted_clients_are_rejected() {
 fn rejections(cluster: &Secured) {
     let (directory, strange) = (cluster.directory(), cluster.directory().join("strange"));
     authority(&strange);
-    let unauthenticated = issue(&strange, directory, "stranger", Time::Good);
+    let untrusted = issue(&strange, directory, "stranger", Time::Good);
     let expired = issue(&cluster.files(), directory, "expired", Time::Over);
     let mut command = java();
     command.arg("refusals");
@@ -35,7 +35,7 @@ fn rejections(cluster: &Secured) {
         command.arg(cluster.address(1, listener));
     }
     command.arg(cluster.admin_properties());
-    for files in [unauthenticated, expired] {
+    for files in [untrusted, expired] {
         command.arg(files.certificate).arg(files.key);
     }
     // The program has its own users to authenticate as. From these settings it takes only the CA certificate

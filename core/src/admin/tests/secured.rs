@@ -251,7 +251,7 @@ fn the_console_accepts_no_certificate_that_a_listener_would_rename() {
     let issued = Fixture::new().authority.client("alice", 5).unwrap();
     let certificate =
         rustls::pki_types::CertificateDer::from_pem_slice(issued.certificate_pem.as_bytes()).unwrap();
-    let client = ClientInfo { certificates: Some(vec![certificate]), ..nobody() };
+    let client = ClientInfo { certificates: Some(vec![certificate]), ..anonymous() };
     let principal = |rules: &str| {
         let mapping = chronik_security::tls::MappingRules::parse(rules).unwrap();
         let gate = Arc::new(Gate { protocol: Protocol::Ssl, mapping, ..Gate::default() });
@@ -345,7 +345,7 @@ fn plain_endpoint_treats_unauthenticated_clients_as_anonymous() {
     view.snapshot.store(Arc::new(snapshot));
     assert_eq!(requested(&site, ""), 200);
     let site = Site::new(http(authorization(false)));
-    assert_eq!(requested(&site, ""), 200, "unenforced ACLs reject nobody");
+    assert_eq!(requested(&site, ""), 200, "unenforced ACLs reject no request");
     assert_eq!(site.world.state.protection.security.audit.counts.let_through.get(), 1);
 }
 

@@ -122,16 +122,16 @@ pub(super) fn talk(from: &mut Connection, to: &mut Connection, text: &[u8]) -> V
 #[test]
 fn a_client_without_certificate_is_anonymous_unless_one_is_required() {
     let directory = Fixture::new();
-    let nobody = directory.client(None);
+    let anonymous = directory.client(None);
     for client_auth in [ClientAuth::None, ClientAuth::Requested] {
         let identity = server(&directory.settings(client_auth)).unwrap();
         assert_eq!(identity.warnings, Vec::<String>::new());
-        let (mut client, mut server) = connect(&nobody, &identity.config).unwrap();
+        let (mut client, mut server) = connect(&anonymous, &identity.config).unwrap();
         assert_eq!(principal_of(&server).as_deref(), Some("User:ANONYMOUS"));
         assert_eq!(talk(&mut client, &mut server, b"hello"), b"hello");
     }
     let identity = server(&directory.settings(ClientAuth::Required)).unwrap();
-    assert_eq!(connect(&nobody, &identity.config).unwrap_err(), Error::NoCertificatesPresented);
+    assert_eq!(connect(&anonymous, &identity.config).unwrap_err(), Error::NoCertificatesPresented);
 }
 
 #[test]
@@ -150,14 +150,14 @@ fn a_certificate_gives_the_principal_in_both_modes_and_versions() {
 #[test]
 fn a_bad_certificate_ends_the_handshake_in_both_modes() {
     let directory = Fixture::new();
-    let unauthenticated = Authority::new("Test CA", 10).unwrap().client("alice", 1).unwrap();
+    let untrusted = Authority::new("Test CA", 10).unwrap().client("alice", 1).unwrap();
     let expired = directory.odd(|params| params.not_after = rcgen::date_time_ymd(2020, 1, 1));
     let servers_only =
         directory.odd(|params| params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth]);
     for client_auth in [ClientAuth::Requested, ClientAuth::Required] {
         let identity = server(&directory.settings(client_auth)).unwrap();
         for (issued, reason) in
-            [(&unauthenticated, "BadSignature"), (&expired, "xpired"), (&servers_only, "Purpose")]
+            [(&untrusted, "BadSignature"), (&expired, "xpired"), (&servers_only, "Purpose")]
         {
             // Our own client would refuse to present some of these, so build the configuration directly.
             let config =
@@ -227,9 +227,9 @@ fn a_session_resumes_on_its_own_listener_and_on_no_other() {
         let with = |client_auth| TlsSettings { versions: vec![version], ..directory.settings(client_auth) };
         let open = server(&with(ClientAuth::None)).unwrap().config;
         let closed = server(&with(ClientAuth::Required)).unwrap().config;
-        let nobody = directory.client(None);
+        let anonymous = directory.client(None);
         let kind = |config: &Arc<ServerConfig>| {
-            let (mut client, mut server) = connect(&nobody, config)?;
+            let (mut client, mut server) = connect(&anonymous, config)?;
             // TLS 1.3 sends the session ticket after the handshake.
             talk(&mut server, &mut client, b"x");
             Ok(server.handshake_kind())
@@ -246,9 +246,9 @@ fn sessions_can_be_off() {
     let directory = Fixture::new();
     let settings = TlsSettings { sessions: 0, ..directory.settings(ClientAuth::None) };
     let config = server(&settings).unwrap().config;
-    let nobody = directory.client(None);
+    let anonymous = directory.client(None);
     for _ in 0..2 {
-        let (mut client, mut server) = connect(&nobody, &config).unwrap();
+        let (mut client, mut server) = connect(&anonymous, &config).unwrap();
         talk(&mut server, &mut client, b"x");
         assert_eq!(server.handshake_kind(), Some(HandshakeKind::Full));
     }

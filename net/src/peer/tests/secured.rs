@@ -118,11 +118,11 @@ fn certificate_authenticates_only_the_node_it_was_issued_for() {
     assert_eq!(rejection.code, RefusalCode::Untrusted);
     one.run(|shard| shard.link.take().unwrap().stop());
 
-    let unauthenticated = Authority::new();
+    let other_authority = Authority::new();
     let no_certificate = LinkTls { client: authority.client(None, &[&TLS13]), ..tls_of(&authority, 2) };
     let other_host = link_tls(&authority, &authority.identity(&["two.example"]));
     for (tls, expected) in
-        [(no_certificate, "CertificateRequired"), (tls_of(&unauthenticated, 2), "invalid peer certificate")]
+        [(no_certificate, "CertificateRequired"), (tls_of(&other_authority, 2), "invalid peer certificate")]
     {
         let two = start(2, LinkMode::Require, tls);
         let reason = down(&two.dial(1, &one.address.to_string()));

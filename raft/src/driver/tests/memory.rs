@@ -191,7 +191,7 @@ fn entries_dropped_by_a_follower_are_sent_again() {
         assert_eq!(sends(&mut leader, 3), 1);
     }
     // The backpressure flag has no effect if it comes from a non-member or from another term.
-    let mut unauthenticated = response_message(MessageType::MsgHeartbeatResponse, 0, BACKPRESSURE);
-    unauthenticated.from = 7;
-    assert!(leader.step(unauthenticated).is_err());
+    let mut from_non_member = response_message(MessageType::MsgHeartbeatResponse, 0, BACKPRESSURE);
+    from_non_member.from = 7;
+    assert!(leader.step(from_non_member).is_err());
 }

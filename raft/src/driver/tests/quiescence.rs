@@ -164,9 +164,9 @@ fn quiescent_leader_is_woken_by_requests_and_member_messages() {
         assert_eq!(leadership, Some(Leadership::Leader { term: Term(1) }), "{name}");
     }
     let mut replica = quiescent_leader(&mut 0);
-    let mut unauthenticated = message(MessageType::MsgRequestPreVote, 2);
-    unauthenticated.from = 9;
-    replica.step(unauthenticated).unwrap();
+    let mut from_non_member = message(MessageType::MsgRequestPreVote, 2);
+    from_non_member.from = 9;
+    replica.step(from_non_member).unwrap();
     assert!(replica.driver.is_resting(GROUP), "a non-member does not wake the group");
 }
 

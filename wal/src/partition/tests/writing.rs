@@ -272,8 +272,8 @@ fn deletion_renames_at_once_and_the_sweep_finishes_it() {
     let mut generator = EntryGenerator::new();
     rig.append(&generator.mixed(20));
     let point = rig.sync();
-    let unauthenticated = PartitionIdentity { topic: "gone".into(), ..identity() };
-    let mut other = PartitionLog::new(&rig.store, unauthenticated, LogStart::default(), LIMITS);
+    let other_identity = PartitionIdentity { topic: "gone".into(), ..identity() };
+    let mut other = PartitionLog::new(&rig.store, other_identity, LogStart::default(), LIMITS);
     let job = other.append(&EntryGenerator::new().mixed(3), POLICY, 0, &mut snapshot).unwrap();
     other.finished(job.run(&*rig.disk)).unwrap();
 

@@ -100,12 +100,12 @@ fn tls_mismatch_is_diagnosed() {
 
 #[test]
 fn certificate_errors_are_explained() {
-    let (node, unauthenticated) = (start(Protocol::Ssl), Authority::new("Other CA", 10).unwrap());
+    let (node, other_authority) = (start(Protocol::Ssl), Authority::new("Other CA", 10).unwrap());
     let ssl = |authority: &Authority| {
         let pem = authority.certificate_pem().replace('\n', "\\n");
         format!("security.protocol=SSL\nssl.truststore.certificates={pem}\n")
     };
-    let unknown = rejection(&node, &ssl(&unauthenticated));
+    let unknown = rejection(&node, &ssl(&other_authority));
     assert!(unknown.starts_with("the node's certificate is not trusted: ssl.truststore."), "{unknown}");
 
     let mut other = Node { address: node.address.replace("localhost", "127.0.0.1"), ..node };
@@ -128,7 +128,7 @@ fn certificate_errors_are_explained() {
         let [certificate, key] = [issued.certificate_pem, issued.key_pem].map(|pem| pem.replace('\n', "\\n"));
         format!("ssl.keystore.certificate.chain={certificate}\nssl.keystore.key={key}\n")
     };
-    let wrong = rejection(&other, &format!("{}{}", ssl(&other.authority), identity(&unauthenticated)));
+    let wrong = rejection(&other, &format!("{}{}", ssl(&other.authority), identity(&other_authority)));
     assert!(wrong.starts_with("the node rejected the client certificate"), "{wrong}");
     let right = format!("{}{}", ssl(&other.authority), identity(&other.authority));
     assert!(send(&mut client(&other, &right)).is_ok());

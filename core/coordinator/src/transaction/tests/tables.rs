@@ -75,12 +75,12 @@ fn end_txn_without_epoch_bump() {
             let (mut bench, producer) = in_state(state, 1);
             assert_eq!(end(&mut bench, producer, commits, 1), expected, "{state:?}, commits: {commits}");
             let (mut bench, known) = in_state(state, 1);
-            let strangers = [
+            let other_producers = [
                 (of(known.id + 1, known.epoch), ErrorCode::InvalidProducerIdMapping),
                 (of(known.id, known.epoch + 1), ErrorCode::ProducerFenced),
             ];
-            for (unauthenticated, error) in strangers {
-                assert_eq!(end(&mut bench, unauthenticated, commits, 1), rejected(error), "{state:?}");
+            for (other_producer, error) in other_producers {
+                assert_eq!(end(&mut bench, other_producer, commits, 1), rejected(error), "{state:?}");
             }
         }
     }

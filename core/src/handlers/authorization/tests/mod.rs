@@ -189,15 +189,15 @@ fn partly_authorized_request_continues_with_its_allowed_part() {
         };
         assert_eq!(request, (rule.build)(version, &["mine"]), "{}", rule.api.name());
         // Use the response for a client without permissions in place of the handler's response.
-        let nobody = client_with(&rule.needs[..rule.needs.len() - 1], &[]);
+        let unauthorized = client_with(&rule.needs[..rule.needs.len() - 1], &[]);
         let (AuthorizationResult::Denied(Some(response)) | AuthorizationResult::Partly(_, response)) =
-            send(&nobody, &["mine"])
+            send(&unauthorized, &["mine"])
         else {
             panic!("{}", rule.api.name());
         };
         let both = finish(&Access::to_everything(), response, Some(rejected));
         let (AuthorizationResult::Denied(Some(expected)) | AuthorizationResult::Partly(_, expected)) =
-            send(&nobody, &["mine", "theirs"])
+            send(&unauthorized, &["mine", "theirs"])
         else {
             panic!("{}", rule.api.name());
         };
