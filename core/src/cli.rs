@@ -3,12 +3,12 @@
 
 use std::ffi::OsString;
 
+use chronik_core_mirror::command::args::MirrorArgs;
 use clap::{Parser, Subcommand};
 
+use crate::commands::config::ConfigCommand;
 use crate::config::cli::{ClusterArgs, LogCommand, StartArgs, StoreArgs};
-use crate::config_command::ConfigCommand;
 use crate::console::args::{ConsumeArgs, GroupArgs, ProduceArgs, TopicArgs};
-use crate::mirror_command::args::MirrorArgs;
 use crate::security_command::args::{AclArgs, SecurityCommand, UserArgs};
 
 /// A Kafka-compatible broker.

@@ -2,10 +2,10 @@
 //! run outside the shards. Pure; used by the admin endpoint and by the report for consoles and commands.
 
 use chronik_core_health::{Conditions, Kind};
+use chronik_core_mirror::status::NodeStatus;
 
 use crate::metadata::mirror::Phase;
 use crate::metadata::snapshot::Snapshot;
-use crate::mirror::status::NodeStatus;
 use crate::shard::TieringFigures;
 use crate::shard::report::Totals;
 

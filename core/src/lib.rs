@@ -9,14 +9,14 @@
 //! core/src/runtime/pump.rs              one loop iteration: the shard receives the slice, then runs a step
 //! core/shard/src/lib.rs                 `handle`, `serve`
 //! core/shard/src/clients/produce.rs     checks capacity and that this replica is the leader
-//! core/shard/src/partition/append.rs    validates; writes sequence, offset and epoch into the batch
+//! core/shard/partition/src/append.rs    validates; writes sequence, offset and epoch into the batch
 //! raft/src/driver/propose.rs            proposes an entry to the partition's Raft group
 //! core/shard/src/clients/acks.rs        the request waits for the durability that `acks` requires
 //! core/shard/src/step.rs                adds the entry to the next WAL write
 //! core/src/runtime/wal_task.rs          one write and one fdatasync for the whole WAL write
 //! core/src/runtime/pump.rs              a later loop iteration, once the write is durable
 //! core/shard/src/step.rs                commits the entry
-//! core/shard/src/partition/apply.rs     advances the high watermark
+//! core/shard/partition/src/apply.rs     advances the high watermark
 //! core/shard/src/clients/acks.rs        completes the request that waited for exactly this (index, term)
 //! core/shard/src/clients/produce.rs     replies once all batches of the slice are complete
 //! core/src/runtime/router.rs            returns the reply to the connection's shard
@@ -27,30 +27,25 @@
 //! ```text
 //! core/src/handlers/data/fetch/mod.rs   splits the fetch session's partitions by owning shard; routed as above
 //! core/shard/src/clients/fetch/mod.rs   reads each partition; replies when there is enough data
-//! core/shard/src/partition/read.rs      returns the batches in memory, or their position in a segment file
+//! core/shard/partition/src/read.rs      returns the batches in memory, or their position in a segment file
 //! core/shard/src/step.rs                with too little data, reads again when a high watermark advances
 //! ```
 //! A helper thread reads data that is only in a file ([`shard::Job`]).
 //!
 //! # Modules, from top to bottom
 //! A module imports only from lower layers (`core/tests/layers.rs`).
-//! 1. [`cli`]: the command line. [`cluster_command`]: the `cluster` commands, including offline recovery.
-//!    [`store_command`]: the commands that read the object store. [`mirror_command`]: the `mirror` commands.
-//!    [`config_command`]: `config import`.
+//! 1. [`cli`]: the command line. [`commands`]: the commands that read a node's files or the object store.
 //! 2. [`node`]: startup, recovery, shutdown.
-//! 3. `web`: the web console.
-//! 4. `handlers`: Kafka's APIs, run on the connection's shard; every decoded request passes through
+//! 3. `handlers`: Kafka's APIs, run on the connection's shard; every decoded request passes through
 //!    `dispatch.rs`. `admin`: the HTTP endpoint for metrics and health. Both report the node's `conditions`.
-//! 5. [`security`]: authentication and authorization. `mirror`: the threads that copy topics from other clusters.
-//!    `http`: the server behind `web` and `admin`. `activity`: the samples behind the console's charts.
-//!    `client_metrics`: the metrics that clients push.
-//! 6. `runtime`: the I/O around a running shard.
+//! 4. `client_metrics`: the metrics that clients push.
+//! 5. `runtime`: the I/O around a running shard.
 //!
 //! # Re-exported crates
 //! - [`shard`]: the pure state machine of a shard, and its metrics.
 //! - [`metadata`]: the metadata log, its state, the controller, and the snapshot that every shard reads.
 //! - [`coordinator`]: groups, share partitions and transactions. [`config`]: node and topic configuration.
-//! - [`console`], [`security_command`]: commands that are plain Kafka clients.
+//! - [`security`]: authentication, authorization and quotas.
 //!
 //! # Invariants
 //! - A partition is changed only by the shard that owns it. State that several shards read is an immutable
@@ -64,29 +59,19 @@
 
 #![warn(unreachable_pub)]
 
-pub(crate) mod activity;
 #[doc(hidden)]
 pub mod admin;
 pub mod cli;
 pub(crate) mod client_metrics;
-pub mod cluster_command;
+pub mod commands;
 pub(crate) mod conditions;
-pub mod config_command;
 #[allow(missing_docs)]
 mod former;
 #[doc(hidden)]
 pub mod handlers;
-pub(crate) mod http;
-pub(crate) mod mirror;
-pub mod mirror_command;
 pub mod node;
 pub(crate) mod runtime;
-pub mod security;
-pub mod store_command;
-pub(crate) mod web;
 
-pub use chronik_core_cli::console;
-pub use chronik_core_cli::security_command;
 pub use chronik_core_coordinator as coordinator;
 
 /// The crate `chronik-core-config`.
@@ -103,6 +88,14 @@ pub mod metadata {
     pub use chronik_raft::membership;
 }
 
+/// The crate `chronik-core-security`.
+pub mod security {
+    pub use chronik_core_security::*;
+
+    #[doc(hidden)]
+    pub use crate::runtime::password_thread as passwords;
+}
+
 /// The crate `chronik-core-shard`.
 pub mod shard {
     pub use chronik_core_shard::*;
@@ -112,4 +105,7 @@ pub mod shard {
 }
 
 #[doc(hidden)]
-pub use {chronik_core_shard::metrics, cluster_command as cluster, former::partition};
+pub use chronik_core_shard::metrics;
+
+#[doc(hidden)]
+pub use crate::former::names::root::*;

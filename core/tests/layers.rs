@@ -7,15 +7,14 @@ use std::path::Path;
 const LAYERS: &[&[&str]] = &[
     &["bin"],
     &["cli"],
-    &["cluster_command"],
-    &["node", "store_command", "mirror_command", "config_command"],
-    &["web"],
+    &["commands"],
+    &["node"],
     &["handlers", "admin"],
     &["conditions"],
-    &["security", "mirror", "http", "activity", "client_metrics"],
+    &["client_metrics"],
     &["runtime"],
     // Re-exported crates, which cannot import this one.
-    &["console", "security_command", "shard", "metadata", "config", "coordinator", "metrics"],
+    &["security", "shard", "metadata", "config", "coordinator", "metrics"],
 ];
 
 /// The module that only re-exports items under their former paths, from every layer.
@@ -122,14 +121,23 @@ fn only_a_few_files_delete_data() {
         "src/runtime/io_scheduler/disk.rs",
         "shard/src/remote/deletions.rs",
         // `store check --delete-orphans`.
-        "src/store_command/check.rs",
+        "src/commands/store/check.rs",
         // A lock file and an empty marker.
         "wal/src/lock.rs",
         "src/node/outdated.rs",
     ];
-    let all = ["src", "shard/src", "../wal/src", "../raft/src"]
-        .map(|folder| sources(&Path::new(env!("CARGO_MANIFEST_DIR")).join(folder)))
-        .concat();
+    let all = [
+        "src",
+        "shard/src",
+        "shard/partition/src",
+        "mirror/src",
+        "web/src",
+        "security/src",
+        "../wal/src",
+        "../raft/src",
+    ]
+    .map(|folder| sources(&Path::new(env!("CARGO_MANIFEST_DIR")).join(folder)))
+    .concat();
     let deleting: Vec<_> = all
         .iter()
         .filter(|(_, source)| calls.iter().any(|call| source.contains(call)))

@@ -24,6 +24,7 @@
 
 pub mod acceptor;
 pub mod connection;
+mod former;
 pub mod frame_reader;
 pub mod peer;
 pub mod rt;

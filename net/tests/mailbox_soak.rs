@@ -13,10 +13,9 @@ use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use chronik_net::rt::clock;
 use chronik_net::rt::executor::{Runtime, ShardsConfig, run_shards};
 use chronik_net::rt::mailbox::{Full, Outbox, Receiver, Sender, Unbound, mailbox};
-use chronik_net::rt::safety;
+use chronik_net::rt::{clock, wakeup_timer};
 
 /// No wake-up may be later than this on an idle machine.
 const LATE_NS: u64 = 20_000_000;
@@ -100,7 +99,7 @@ fn soak(runtime: Runtime, trips: u64, window: u64) -> Report {
     let shards = run_shards(&config, seats, move |context, seat| {
         let (done, report) = (done_in.clone(), report_in.clone());
         async move {
-            let _outstanding = safety::outstanding();
+            let _outstanding = wakeup_timer::outstanding();
             let inbox = seat.inbox.bind().unwrap();
             if context.shard == 0 {
                 let measured = ping(inbox, seat.peer, trips, window, &done).await;
@@ -114,7 +113,7 @@ fn soak(runtime: Runtime, trips: u64, window: u64) -> Report {
             } else {
                 pong(inbox, seat.peer, trips).await;
             }
-            let stats = safety::stats();
+            let stats = wakeup_timer::stats();
             let mut report = report.lock().unwrap();
             report.rescues += stats.rescues;
             report.worst_tick_late_ns = report.worst_tick_late_ns.max(stats.worst_tick_late_ns);

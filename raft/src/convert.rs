@@ -11,7 +11,7 @@
 //! Payloads are `Bytes` on both sides, so batches are never copied.
 
 use bytes::Bytes;
-use chronik_wal::batch::removed;
+use chronik_wal::batch::empty;
 use chronik_wal::entry::{EntryKind, LogEntry};
 use chronik_wal::tiered::TieredEntry;
 use chronik_wal::types::{KafkaOffset, RaftIndex, Term};
@@ -86,7 +86,7 @@ pub(crate) fn from_raft(entry: Entry, next_offset: KafkaOffset) -> LogEntry {
     let kind = kind_of(&entry).expect("entries are checked before raft sees them");
     let (base_offset, data) = match kind {
         EntryKind::Batch if is_overlapping_empty_batch(&entry.data, next_offset) => {
-            (next_offset, removed::beginning_at(&entry.data, next_offset))
+            (next_offset, empty::beginning_at(&entry.data, next_offset))
         }
         EntryKind::Batch => (batch_base_offset(&entry.data), entry.data),
         _ => (next_offset, entry.data),
@@ -200,7 +200,7 @@ mod tests {
     #[test]
     fn empty_replacement_batch_is_trimmed_to_start_at_the_log_end() {
         let (base, next) = (KafkaOffset(4), KafkaOffset(9));
-        let data = removed::in_place_of(base, next, Term(2).leader_epoch());
+        let data = empty::in_place_of(base, next, Term(2).leader_epoch());
         let entry =
             LogEntry { index: RaftIndex(3), term: Term(2), kind: EntryKind::Batch, base_offset: base, data };
         assert!(

@@ -65,7 +65,7 @@ pub mod leadership;
 mod convert;
 mod group;
 mod guard;
-mod log;
+mod logger;
 pub mod membership;
 mod snapshot;
 mod storage;

@@ -191,7 +191,7 @@ mod tests {
             let store = raft::storage::MemStorage::new_with_conf_state(good);
             let mut config = raft::Config::new(1);
             config.max_size_per_msg = 1;
-            raft::RawNode::new(&config, store, &crate::log::raft_logger()).unwrap();
+            raft::RawNode::new(&config, store, &crate::logger::raft_logger()).unwrap();
         }
         for bad in [
             joint(&[], &[], &[1], &[], false),

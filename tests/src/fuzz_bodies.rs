@@ -17,13 +17,13 @@ use chronik_net::codec::{
 use chronik_raft::frames;
 use chronik_wal::batch::{self, ProduceLimits};
 use chronik_wal::compress::{Compression, DecompressCaps, decompress};
+use chronik_wal::direct_write::PlacedBehind;
 use chronik_wal::disk::{Disk, SimDisk};
 use chronik_wal::entry::{FlushPoint, LogStart};
 use chronik_wal::epochs::EpochTable;
 use chronik_wal::frame::WalIdentity;
 use chronik_wal::identity::{Identity, identity_path};
 use chronik_wal::partition::{FileCache, FileLimits, FileStore, PartitionIdentity, PartitionLog, dump_log};
-use chronik_wal::placing::PlacedBehind;
 use chronik_wal::producer_state::{ProducerLimits, ProducerTable};
 use chronik_wal::records::{Detail, Records};
 use chronik_wal::recovery::recover_image;

@@ -43,15 +43,16 @@
 
 #![warn(unreachable_pub)]
 
+pub mod direct_write;
 pub mod disk;
 pub mod entry;
 pub mod epochs;
+mod former;
 pub mod frame;
 pub mod identity;
 pub mod levels;
 pub mod lock;
 pub mod partition;
-pub mod placing;
 pub mod producer_state;
 pub mod recovery;
 pub mod reshard;
@@ -63,3 +64,6 @@ pub mod tiered;
 pub mod write_cache;
 
 pub use chronik_wal_format::{batch, compress, planted, records, store_settings, types};
+
+#[doc(hidden)]
+pub use crate::former::root::*;

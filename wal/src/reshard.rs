@@ -264,9 +264,8 @@ fn finish(disk: &dyn Disk, wal: &mut ShardWal, points: &[(RaftGroupId, FlushPoin
     wal.write_pending(disk)
 }
 
-// The former name, kept for existing callers.
 #[doc(hidden)]
-pub use self::RepairedGroup as Mended;
+pub use crate::former::reshard::*;
 
 #[cfg(test)]
 mod tests {

@@ -2,7 +2,7 @@
 
 use maud::Markup;
 
-use crate::report::figures::{figure, grouped, plain, short};
+use crate::report::format::{figure, grouped, plain, short};
 use crate::report::plot::{ACROSS, Axis, Plot, Series, Style, UPWARDS};
 use crate::report::scale::{
     Scale, logarithmic_domain, logarithmic_ticks, nines, nines_label, ticks_from_zero, time_label,

@@ -3,7 +3,7 @@
 pub mod charts;
 pub mod compare;
 pub mod csv;
-pub mod figures;
+pub mod format;
 pub mod json;
 pub mod page;
 mod plot;

@@ -3,7 +3,7 @@
 //! Invariants: a scale's domain is never empty. Coordinates are within the scale's range for any value. Ticks
 //! are ascending and within the domain.
 
-use crate::report::figures::plain;
+use crate::report::format::plain;
 
 /// Smallest measurable latency (one microsecond), in milliseconds. Lower bound of logarithmic axes.
 const LATENCY_MS_MIN: f64 = 0.001;

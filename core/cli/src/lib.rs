@@ -1,17 +1,27 @@
-//! The commands of `chronik-server` that are Kafka clients, one folder for each family.
+//! The commands of `chronik-server` that are Kafka clients, one module for each.
 //!
-//! - [`console`]: `topic`, `produce`, `consume` and `group`.
-//! - [`security_command`]: `security`, `user` and `acl`.
-//! - [`cluster_command`]: `cluster`, and the output and exit codes that all commands share.
+//! - [`topic`], [`produce`], [`consume`] and [`group`]: everyday operations. [`args`] defines their flags, and `text`
+//!   handles escape sequences, and bytes as JSON.
+//! - [`security`]: `security`, `user` and `acl`.
+//! - [`cluster`]: `cluster`, and the output and exit codes that all commands share.
 //! - [`store_view`]: what the nodes report about tiered storage.
 //!
 //! They run on the main thread and reach the cluster only through `chronik-net-client`, so they can do nothing
-//! that the user's ACLs do not allow. Only tests use the broker's code.
+//! that the user's ACLs do not allow. Data goes to standard output, and everything else to standard error.
 
 #![warn(unreachable_pub)]
 
-pub mod cluster_command;
-pub mod console;
+pub mod args;
+pub mod cluster;
+pub mod consume;
+mod former;
+pub mod group;
 pub mod ping;
-pub mod security_command;
+pub mod produce;
+pub mod security;
 pub mod store_view;
+mod text;
+pub mod topic;
+
+#[doc(hidden)]
+pub use crate::former::root::*;

@@ -5,10 +5,10 @@ use std::net::{SocketAddr, TcpStream};
 use std::process::ExitCode;
 use std::time::Duration;
 
-use chronik_net_client::signpost::local_listeners;
+use chronik_net_client::local_admin::local_listeners;
 use serde_json::Value;
 
-use crate::cluster_command::{Failure, Outcome, tell, waiting};
+use crate::cluster::{Failure, Outcome, tell, waiting};
 
 const TIMEOUT: Duration = Duration::from_secs(1);
 

@@ -14,7 +14,7 @@ use kafka_protocol::messages::{DescribeLogDirsRequest, DescribeLogDirsResponse};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::cluster_command::Failure;
+use crate::cluster::Failure;
 
 /// A node's description of its store.
 #[derive(Clone, Debug, Serialize, Deserialize)]

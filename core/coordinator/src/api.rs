@@ -1,5 +1,7 @@
 //! The input and output of a group coordinator: requests, responses, appends, settings.
 
+use std::sync::Arc;
+
 use chronik_net_codec::modern::{ModernRequest, ModernResponse};
 use chronik_net_codec::{ErrorCode, STRING_BYTES_MAX};
 use kafka_protocol::ResponseError;
@@ -21,10 +23,9 @@ use kafka_protocol::messages::{
     SyncGroupResponse, TxnOffsetCommitRequest, TxnOffsetCommitResponse,
 };
 use kafka_protocol::protocol::StrBytes;
-use std::sync::Arc;
 
-use super::modern::TopicVisibility;
-use super::offsets::{in_transaction, plain_commit};
+use super::group::modern::TopicVisibility;
+use super::group::offsets::{in_transaction, plain_commit};
 use super::records::Record;
 use super::share::ShareMessage;
 use super::transaction::{ProducerEpoch, WriteMarkerRequest};

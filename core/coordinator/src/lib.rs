@@ -7,11 +7,7 @@
 //! the current time, and its outputs are responses and records to append. It reads no clock, generates no
 //! random numbers and does no I/O.
 //!
-//! Files in reading order: [`api`] (requests, responses, actions), [`records`] (the record format), `store`
-//! (committed and pending state; `open_offsets` holds the offsets of open transactions), `member` and `group`
-//! (the state of one group), `timers`, `service` (the coordinator itself), `appends`, and then the request
-//! handling: `join`, `rebalance`, `session` (sync, heartbeat, leave), `offsets`, `topics` (the topics that
-//! offsets belong to), `expiry`, `group_listing`.
+//! Reading order: [`api`] (requests, responses, actions), [`records`] (the record format), then `group/`.
 //!
 //! # Lifecycle
 //! The owner calls [`new`](GroupCoordinator::new), then [`load`](GroupCoordinator::load) for every committed
@@ -40,26 +36,14 @@
 
 #[doc(hidden)]
 pub mod api;
-pub mod modern;
+mod former;
+mod group;
 pub mod records;
 pub mod report;
 pub mod share;
 
-mod appends;
-mod expiry;
-mod group;
-mod group_listing;
-mod join;
-mod member;
-mod offsets;
-mod rebalance;
-mod service;
-mod session;
-mod store;
 mod timers;
-mod topics;
 pub mod transaction;
-mod txn_offsets;
 mod wire;
 
 #[cfg(test)]
@@ -71,8 +55,9 @@ pub use api::{
     Action, AppendError, AppendToken, CallId, GroupConfig, GroupRequest, GroupResponse, RequestKind,
     partition_for_group,
 };
-pub use service::{GroupCoordinator, MemberIdSource};
-pub use topics::{KnownTopic, Topics};
+pub use group::modern;
+pub use group::offsets::topics::{KnownTopic, Topics};
+pub use group::service::{GroupCoordinator, MemberIdSource};
 pub use transaction::TransactionCoordinator;
 
 /// A name stored in coordinator state (group, member, topic, etc.).

@@ -3,9 +3,9 @@
 use std::ops::Bound;
 
 use super::Name;
-use super::group::Group;
-use super::group_listing::GROUP_TYPE;
-use super::service::GroupCoordinator;
+use super::group::classic::Group;
+use super::group::listing::GROUP_TYPE;
+use super::group::service::GroupCoordinator;
 
 /// A report on one group.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -457,9 +457,8 @@ pub fn decode(record: &[u8]) -> Result<Command, DecodeError> {
     Ok(record.command)
 }
 
-// The former name, kept for existing callers.
 #[doc(hidden)]
-pub use self::PartitionAssignment as PartitionPlacement;
+pub use crate::former::command::*;
 
 #[cfg(test)]
 mod tests {

@@ -27,24 +27,22 @@ pub mod chunk_map;
 pub mod client_metrics;
 pub mod command;
 pub mod controller;
-pub mod first_users;
+mod former;
 pub mod forward;
+pub mod freshness;
 pub(crate) mod groups;
 pub mod image;
+pub mod initial_users;
 pub mod mirror;
 pub mod names;
 #[doc(hidden)]
 pub mod placement;
 pub mod producer_ids;
-pub mod recency;
 pub mod requests;
 pub mod security;
 pub mod snapshot;
 pub mod state;
 pub mod store;
 
-// The former names, kept for existing callers.
 #[doc(hidden)]
-pub mod admin {
-    pub use crate::requests::{ControllerReply as AdminReply, ControllerRequest as AdminRequest, Reached};
-}
+pub use crate::former::root::*;

@@ -16,8 +16,7 @@ use chronik_raft::driver::{Driver, Proposal};
 use chronik_raft::eraftpb::MessageType;
 use chronik_raft::error::ProposeError;
 use chronik_raft::leadership::Leadership;
-use chronik_wal::entry::LogEntry;
-use chronik_wal::entry::{EntryKind, offset_payload};
+use chronik_wal::entry::{EntryKind, LogEntry, offset_payload};
 use chronik_wal::identity::shard_of;
 use chronik_wal::partition::FileStore;
 use chronik_wal::planted::{Bug, is_planted};
@@ -25,7 +24,7 @@ use chronik_wal::shard_wal::ShardWal;
 use chronik_wal::types::{KafkaOffset, NodeId, PeerId, RaftGroupId, RaftIndex, ShardId, Term};
 
 use super::disk_space::DiskSpace;
-use super::events::{Event, Job, JobId, JobOwner, Now, Outputs, ShardLimits, Timer};
+use super::events::{Event, Job, JobId, JobOwner, Outputs, ShardLimits, Timer};
 use super::fitness::ClusterFitness;
 use super::memory::MemoryUse;
 use super::message::{Call, LeaderEvent, LeaderHint, PeerMessage, PeerOut, ProduceOutcome, Reply};
@@ -36,6 +35,7 @@ use super::replication::replaced_replicas;
 use super::shutdown::Stopping;
 use super::storage::lost_files::LostFiles;
 use super::storage::repair::kept_copy::KeptCopyChecks;
+use crate::Now;
 use crate::metrics::ShardMetrics;
 use crate::metrics::limits::Limit;
 

@@ -26,16 +26,6 @@ use super::storage::integrity_job::{IntegrityDone, IntegrityJob};
 use super::storage::scrub::Verification;
 use super::tiering::{BlockJob, ReadBlock};
 
-/// The time of an event, on two clocks. Timers use the monotonic clock. The wall clock is used only for
-/// timestamps and retention (rule 22).
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Now {
-    /// Monotonic time in milliseconds.
-    pub mono_ms: u64,
-    /// Unix time in milliseconds.
-    pub wall_ms: i64,
-}
-
 /// An input to a shard.
 #[derive(Debug)]
 pub enum Event {

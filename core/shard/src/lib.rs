@@ -23,7 +23,7 @@
 //! 3. Only [`Shard`] calls components: in this file for each event, in `step.rs` in the fixed order of a
 //!    shard step, in `topics.rs` when partitions are created or deleted, and in `caching.rs` and `shutdown.rs`.
 //!
-//! `partition/` holds the state of one replica, between Raft and the partition's files. `remote/` reads from
+//! The crate [`partition`] holds the state of one replica, between Raft and the partition's files. `remote/` reads from
 //! the object store. `open/` recovers a shard at startup. `message.rs` defines the messages between shards,
 //! `report.rs` the reports for the admin endpoint, and `conditions.rs` the shard's health.
 //!
@@ -49,9 +49,9 @@ mod fitness;
 mod former;
 pub(crate) mod memory;
 pub mod message;
-pub mod metrics;
+pub use chronik_core_shard_metrics as metrics;
 pub mod open;
-pub mod partition;
+pub use chronik_core_shard_partition as partition;
 mod remote;
 pub mod replication;
 pub mod report;
@@ -80,12 +80,13 @@ use self::context::ShardContext;
 use self::controller::ControllerHost;
 use self::coordinators::{AllCoordinators, MetadataWait, Requester};
 use self::creation::PartitionCreation;
-pub use self::events::{Event, Job, JobDone, JobId, Now, Outputs, ShardLimits};
+pub use self::events::{Event, Job, JobDone, JobId, Outputs, ShardLimits};
 pub(crate) use self::events::{JobOwner, Timer};
 #[doc(hidden)]
 pub use self::former::*;
 use self::message::{Call, PeerMessage, Reply, Request, TransactionMessage};
 pub use self::partition::Partition;
+pub use self::partition::request::Now;
 use self::remote::StoreOwner;
 pub use self::remote::{StoreCounters, TieringLimits};
 use self::tiering::Tiering;

@@ -14,26 +14,19 @@ use chronik_core_coordinator::transaction::{ProducerEpoch, TransactionRequest, T
 use chronik_core_coordinator::{GroupRequest, GroupResponse};
 use chronik_net_codec::ErrorCode;
 use chronik_net_codec::modern::Delivery;
-use chronik_wal::batch::batches;
-use chronik_wal::producer_state::{AbortedTransaction, ProducerView};
+use chronik_wal::producer_state::ProducerView;
 use chronik_wal::records::Marker;
-use chronik_wal::types::{KafkaOffset, LeaderEpoch, NodeId, PeerId, RaftGroupId, ShardId, Term};
+use chronik_wal::types::{KafkaOffset, LeaderEpoch, NodeId, PeerId, RaftGroupId, Term};
 use uuid::Uuid;
 
 use super::Event;
-use super::clients::fetch::Marks;
 use super::controller::elections::Election;
 use super::controller::{ControllerReply, ControllerRequest};
 use super::shares::ShareRequest;
-
-/// The destination of a reply: the requesting shard and its id for the request.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Call {
-    /// The shard that waits for the reply.
-    pub origin: ShardId,
-    /// That shard's id for the request. Never reused.
-    pub id: u64,
-}
+pub use crate::partition::request::{
+    Call, FetchItem, FetchOutcome, HeaderTrust, Isolation, LeaderHint, ProduceOutcome,
+};
+use crate::partition::watchers::Marks;
 
 /// A message in a shard's mailbox, from a shard of this node.
 #[derive(Debug)]
@@ -436,75 +429,6 @@ pub struct ProduceTransaction {
     pub knows_abortable: bool,
 }
 
-/// Whether the maximum timestamp in a batch's header is known to match its records.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum HeaderTrust {
-    /// Unknown: the client may write a wrong value.
-    Claimed,
-    /// The client is known to write the correct value.
-    Known,
-    /// The batch has been decompressed and validated, and its header corrected.
-    Checked,
-    /// The batch comes from the source of a mirror topic, has its offset, and may be appended only in this term.
-    Mirrored(Term),
-}
-
-/// The result of a [`ProduceItem`].
-#[derive(Clone, Debug)]
-pub struct ProduceOutcome {
-    /// NONE when the batch is as durable as requested.
-    pub error: ErrorCode,
-    /// The first record's offset; −1 with an error.
-    pub base_offset: KafkaOffset,
-    /// The broker's timestamp where the topic uses it, else −1.
-    pub log_append_time_ms: i64,
-    /// The log start offset; −1 where not known.
-    pub log_start_offset: KafkaOffset,
-    /// Indexes of the rejected records, with the reason (INVALID_RECORD).
-    pub record_errors: Vec<(i32, String)>,
-    /// A human-readable reason for the rejection.
-    pub message: Option<String>,
-    /// With NOT_LEADER_OR_FOLLOWER: the leader, as far as this node knows (KIP-951).
-    pub leader: Option<LeaderHint>,
-    /// With NOT_LEADER_OR_FOLLOWER: whether this node has not known any leader for a while.
-    pub is_orphaned: bool,
-}
-
-impl ProduceOutcome {
-    /// Creates an outcome that rejects the batch with `error`.
-    #[must_use]
-    pub fn refused(error: ErrorCode) -> Self {
-        Self {
-            error,
-            base_offset: KafkaOffset(-1),
-            log_append_time_ms: -1,
-            log_start_offset: KafkaOffset(-1),
-            record_errors: Vec::new(),
-            message: None,
-            leader: None,
-            is_orphaned: false,
-        }
-    }
-}
-
-/// A partition's leader, as reported to a client.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct LeaderHint {
-    /// The leader's node; −1 for none.
-    pub node: NodeId,
-    /// The leader epoch; −1 if unknown.
-    pub epoch: LeaderEpoch,
-}
-
-/// Which records a reader may see.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Isolation {
-    /// Up to the high watermark.
-    ReadUncommitted,
-    /// Up to the last stable offset.
-    ReadCommitted,
-}
-
 /// The state that the parts of one fetch request share. With the total of the bytes that they have found, a
 /// request that spans several shards completes under the same condition as a request on one shard. The shard
 /// whose update makes the total reach `min_bytes` replies.
@@ -561,88 +485,6 @@ impl FetchSlice {
     /// Returns the marks that this part waits for, which it does if it has no partitions.
     pub(crate) fn awaited_marks(&self) -> Option<&Arc<Marks>> {
         self.marks().filter(|_| self.items.is_empty())
-    }
-}
-
-/// One partition of a fetch.
-#[derive(Clone, Copy, Debug)]
-pub struct FetchItem {
-    /// The partition's Raft group.
-    pub group: RaftGroupId,
-    /// The offset to read from.
-    pub offset: KafkaOffset,
-    /// Maximum bytes to return for this partition.
-    pub max_bytes: u32,
-    /// The leader epoch known to the client; −1 for none (KIP-320).
-    pub current_epoch: LeaderEpoch,
-    /// The epoch of the last record that the client has; −1 for none (KIP-595).
-    pub last_fetched_epoch: LeaderEpoch,
-}
-
-/// The result of fetching one partition.
-#[derive(Clone, Debug)]
-pub struct FetchOutcome {
-    /// NONE, or the reason that no records are returned.
-    pub error: ErrorCode,
-    /// The high watermark; −1 with an error.
-    pub high_watermark: KafkaOffset,
-    /// The last stable offset.
-    pub last_stable_offset: KafkaOffset,
-    /// The log start offset.
-    pub log_start_offset: KafkaOffset,
-    /// Whole batches, uncopied.
-    pub records: Vec<Bytes>,
-    /// For `read_committed` consumers: the aborted transactions that overlap the records.
-    pub aborted: Vec<AbortedTransaction>,
-    /// The point where the client's log diverges from this one (KIP-320): the epoch and its end offset in
-    /// this log.
-    pub diverging: Option<(LeaderEpoch, KafkaOffset)>,
-    /// With NOT_LEADER_OR_FOLLOWER or FENCED_LEADER_EPOCH: the leader, if known.
-    pub leader: Option<LeaderHint>,
-    /// With NOT_LEADER_OR_FOLLOWER: whether this node has not known any leader for a while.
-    pub is_orphaned: bool,
-    /// The preferred read replica for this client (KIP-392).
-    pub preferred: Option<NodeId>,
-}
-
-impl FetchOutcome {
-    /// Creates an outcome that rejects the fetch with `error`.
-    #[must_use]
-    pub fn refused(error: ErrorCode) -> Self {
-        let none = KafkaOffset(-1);
-        Self {
-            error,
-            high_watermark: none,
-            last_stable_offset: none,
-            log_start_offset: none,
-            records: Vec::new(),
-            aborted: Vec::new(),
-            diverging: None,
-            leader: None,
-            is_orphaned: false,
-            preferred: None,
-        }
-    }
-
-    /// Returns whether the client must act on this outcome, so that its fetch does not wait.
-    pub(crate) fn is_urgent(&self) -> bool {
-        self.error != ErrorCode::None || self.diverging.is_some() || self.preferred.is_some()
-    }
-
-    /// Returns the size of the records, in bytes.
-    #[must_use]
-    pub fn bytes(&self) -> usize {
-        self.records.iter().map(Bytes::len).sum()
-    }
-
-    /// Removes the aborted transactions that begin after the last returned record.
-    pub fn leave_later_aborted(&mut self) {
-        if self.aborted.is_empty() {
-            return;
-        }
-        let last = self.records.last().and_then(|records| batches(records).flatten().last());
-        let end = last.map(|(info, _)| info.next_offset());
-        self.aborted.retain(|aborted| end.is_some_and(|end| aborted.first_offset < end));
     }
 }
 
@@ -742,6 +584,5 @@ pub struct PartitionSize {
     pub segment_count: u32,
 }
 
-// The former names, kept for existing callers.
 #[doc(hidden)]
-pub use self::{SharedFetch as FoundElsewhere, SharedFetch as SharedFetchBytes};
+pub use crate::former::names::message::*;

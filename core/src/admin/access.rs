@@ -15,15 +15,16 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
+use chronik_core_web::Authenticator;
+use chronik_core_web::credentials::Credentials;
+use chronik_core_web::http::ClientInfo;
 use chronik_net::rt::clock;
 use chronik_security::acl::Operation;
 use chronik_security::sasl::{Exchange, Login, Mechanism, PasswordCheck, Refusal, Step};
 use chronik_security::tls::{LinkIdentity, MappingRules, ServerIdentity, expires_at_s, principal};
 
-use super::credentials::Credentials;
 use super::request::{Get, Response};
 use crate::conditions::STALE_ACLS;
-use crate::http::ClientInfo;
 use crate::metadata::security::SecurityState;
 use crate::security::NodeSecurity;
 use crate::security::access::Access;
@@ -80,20 +81,6 @@ impl Protection {
         (Self { console: identity, ..self }, console)
     }
 
-    /// Returns the TLS configuration for a new connection, or `None` for plain HTTP.
-    pub(crate) fn tls(&self) -> Option<Arc<rustls::ServerConfig>> {
-        self.identity.as_ref().map(|identity| identity.load().config.clone())
-    }
-
-    pub(crate) fn has_tls(&self) -> bool {
-        self.identity.is_some()
-    }
-
-    /// Whether the node can verify OAuth bearer tokens.
-    pub(crate) fn takes_tokens(&self) -> bool {
-        self.security.bearer.is_some()
-    }
-
     /// Whether authentication is on.
     pub(super) fn is_on(&self) -> bool {
         self.identity.is_some() || self.security.authorization.is_some()
@@ -117,22 +104,22 @@ impl Protection {
         if !self.is_on() {
             return Ok(());
         }
-        let known = match (get.credentials(), &client.certificates) {
+        let authenticated = match (get.credentials(), &client.certificates) {
             (Some(credentials), _) => {
                 let rejected = || Response::error(401, "invalid password or token, or unknown user");
-                Some(self.log_in(credentials, client.address, state).ok_or_else(rejected)?)
+                Some(self.authenticate(credentials, client.address, state).ok_or_else(rejected)?)
             }
             (None, Some(_)) => Self::certified(client),
             (None, None) => None,
         };
-        let is_anonymous = known.is_none();
+        let is_anonymous = authenticated.is_none();
         if is_anonymous && self.identity.is_some() {
             return Err(Response::error(
                 401,
                 "present a client certificate, or authenticate as a user of the cluster",
             ));
         }
-        let identity = known.unwrap_or_else(Identity::anonymous);
+        let identity = authenticated.unwrap_or_else(Identity::anonymous);
         let access = Access::new(&self.security, state, &identity, client.address, NAME);
         match access.may_on_cluster(Operation::Describe) {
             true => Ok(()),
@@ -160,40 +147,6 @@ impl Protection {
         Some(Identity::of_certificate(principal, None))
     }
 
-    /// Returns the identity of the client certificate, unless a Kafka listener would give that certificate another
-    /// name. The ACLs for that name would not apply to the certificate's subject.
-    pub(crate) fn certified_as_for_kafka(&self, client: &ClientInfo) -> Option<Arc<Identity>> {
-        let (identity, chain) = (Self::certified(client)?, client.certificates.as_deref());
-        let mut gates = self.security.gates.values().filter(|gate| !gate.protocol.has_sasl());
-        gates
-            .all(|gate| principal(chain, &gate.mapping).as_ref() == Some(&identity.principal))
-            .then_some(identity)
-    }
-
-    /// Verifies credentials. A failure is logged and delayed.
-    pub(crate) fn log_in(
-        &self,
-        credentials: &Credentials,
-        from: IpAddr,
-        state: &SecurityState,
-    ) -> Option<Arc<Identity>> {
-        let came = Instant::now();
-        let audit = &self.security.audit;
-        let (mechanism, found) = match credentials {
-            Credentials::Password(token) => (Mechanism::Plain, self.password(token, state)),
-            Credentials::Token(token) => (Mechanism::OauthBearer, self.token(token)),
-        };
-        audit.counts.http_logins.count(found.is_ok());
-        match found {
-            Ok(login) => Some(Identity::of_login(&login, mechanism, login.expires_at_ms)),
-            Err(reason) => {
-                audit.failed_login(from, self.name.unwrap_or(NAME), &reason);
-                thread::sleep(FAILURE_DELAY.saturating_sub(came.elapsed()));
-                None
-            }
-        }
-    }
-
     fn token(&self, token: &str) -> Result<Login, Refusal> {
         let keys = self.security.bearer.as_ref().ok_or(Refusal::NoTokens)?;
         Ok(keys.check(token, clock::wall_ms().unsigned_abs())?)
@@ -214,7 +167,48 @@ impl Protection {
             return Ok(login);
         }
         // The number of waiters is bounded by the endpoint's thread limit.
-        let _turn = self.check.lock().unwrap_or_else(PoisonError::into_inner);
+        let _guard = self.check.lock().unwrap_or_else(PoisonError::into_inner);
         check.run(passwords)
+    }
+}
+
+impl Authenticator for Protection {
+    fn tls(&self) -> Option<Arc<rustls::ServerConfig>> {
+        self.identity.as_ref().map(|identity| identity.load().config.clone())
+    }
+
+    fn accepts_tokens(&self) -> bool {
+        self.security.bearer.is_some()
+    }
+
+    fn certificate_identity(&self, client: &ClientInfo) -> Option<Arc<Identity>> {
+        let (identity, chain) = (Self::certified(client)?, client.certificates.as_deref());
+        let mut gates = self.security.gates.values().filter(|gate| !gate.protocol.has_sasl());
+        gates
+            .all(|gate| principal(chain, &gate.mapping).as_ref() == Some(&identity.principal))
+            .then_some(identity)
+    }
+
+    fn authenticate(
+        &self,
+        credentials: &Credentials,
+        from: IpAddr,
+        state: &SecurityState,
+    ) -> Option<Arc<Identity>> {
+        let received_at = Instant::now();
+        let audit = &self.security.audit;
+        let (mechanism, found) = match credentials {
+            Credentials::Password(token) => (Mechanism::Plain, self.password(token, state)),
+            Credentials::Token(token) => (Mechanism::OauthBearer, self.token(token)),
+        };
+        audit.counts.http_logins.count(found.is_ok());
+        match found {
+            Ok(login) => Some(Identity::of_login(&login, mechanism, login.expires_at_ms)),
+            Err(reason) => {
+                audit.failed_login(from, self.name.unwrap_or(NAME), &reason);
+                thread::sleep(FAILURE_DELAY.saturating_sub(received_at.elapsed()));
+                None
+            }
+        }
     }
 }

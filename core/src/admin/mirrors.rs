@@ -1,9 +1,10 @@
 //! The metrics of mirror topics. A node without mirrors has none.
 
+use chronik_core_mirror::status::{NodeStatus, PartitionStatus};
+
 use super::collector::Families;
 use super::prometheus::label;
 use crate::metadata::mirror::Phase;
-use crate::mirror::status::{NodeStatus, PartitionStatus};
 
 /// Maximum number of topics with series of their own. The topics with the highest lag come first.
 const TOPICS_MAX: usize = 1_000;

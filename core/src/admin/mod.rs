@@ -17,7 +17,7 @@
 //! It requests a shard's internal values through the shard's mailbox (inspect.rs) with a deadline, so a hung
 //! shard cannot hang the endpoint.
 //!
-//! Reading order: this file (routing; the server is `crate::http`), `request.rs`,
+//! Reading order: this file (routing; the server is `chronik_core_web::http`), `request.rs`,
 //! `access.rs`, `inspect.rs`, `lag.rs`, then one file per response. The `cluster` commands discover the
 //! endpoint through `signpost.rs`.
 //!
@@ -29,7 +29,6 @@ pub(crate) mod certificates;
 mod client_metrics;
 mod cluster;
 mod collector;
-mod credentials;
 mod health;
 mod inspect;
 mod lag;
@@ -51,6 +50,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use arc_swap::ArcSwap;
+use chronik_core_mirror::Mirrors;
+use chronik_core_web::http::{ClientInfo, Limits, Server, Site};
+use chronik_core_web::{Authenticator as _, http};
 use chronik_net::acceptor::{AcceptorStats, BoundListener};
 use chronik_net::rt::clock;
 use chronik_net::rt::mailbox::Sender;
@@ -58,13 +60,10 @@ use chronik_wal::types::NodeId;
 use rustls::ServerConfig;
 
 pub(crate) use self::access::Protection;
-pub(crate) use self::credentials::Credentials;
 use self::request::{Get, Response};
 use crate::client_metrics::ClientMetrics;
-use crate::http::{self, ClientInfo, Limits, Server, Site};
 use crate::metadata::snapshot::Snapshot;
 use crate::metrics::ShardMetrics;
-use crate::mirror::Mirrors;
 use crate::runtime::pump::MailboxItem;
 
 /// Maximum size of a request head (the request line and the headers), in bytes.

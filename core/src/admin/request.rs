@@ -1,11 +1,10 @@
 //! The requests and responses of the admin endpoint, which accepts only GET and HEAD. Pure.
 
+use chronik_core_web::credentials::Credentials;
+use chronik_core_web::http;
 use hyper::header::{ALLOW, CACHE_CONTROL, CONTENT_TYPE, HeaderValue, WWW_AUTHENTICATE};
 use hyper::{Method, StatusCode};
 use serde_json::{Value, json};
-
-use super::credentials::Credentials;
-use crate::http;
 
 /// The Prometheus text format, version 0.0.4, which every scraper reads.
 pub(super) const PROMETHEUS_TEXT: &str = "text/plain; version=0.0.4; charset=utf-8";

@@ -5,14 +5,13 @@ use std::io::{IsTerminal as _, Write as _};
 use std::process::ExitCode;
 
 use chronik_core::cli::{Cli, Command};
+use chronik_core::commands::{cluster, config, store};
 use chronik_core::config::cli::{CONFIG_VARIABLE, LogCommand, RepairArgs, StartArgs};
 use chronik_core::config::server::{self, LogFormat, ServerConfig};
 use chronik_core::node;
 use chronik_core::node::{dump, repair};
-use chronik_core::security_command::args::SecurityCommand;
-use chronik_core::{
-    cluster_command, config_command, console, mirror_command, security_command, store_command,
-};
+use chronik_core_cli::security::args::SecurityCommand;
+use chronik_core_cli::{consume, group, produce, security, topic};
 use chronik_net::rt::panics;
 use chronik_text::file::{self, Latin1};
 use chronik_text::path::expand_home;
@@ -28,17 +27,17 @@ fn main() -> ExitCode {
     let cli = Cli::read(std::env::args_os()).unwrap_or_else(|error| error.exit());
     let outcome = match cli.command.unwrap_or_else(|| Command::Start(Box::default())) {
         Command::Start(args) => start(&args),
-        Command::Cluster(args) => return cluster_command::run(&args),
-        Command::Store(args) => return store_command::run(&args),
-        Command::Mirror(args) => return mirror_command::run(&args),
-        Command::Config(command) => return config_command::run(&command),
-        Command::Topic(args) => return console::topic(&args),
-        Command::Produce(args) => return console::produce(&args),
-        Command::Consume(args) => return console::consume(&args),
-        Command::Group(args) => return console::group(&args),
-        Command::Security(SecurityCommand::Init(args)) => return security_command::init(&args),
-        Command::User(args) => return security_command::user(&args),
-        Command::Acl(args) => return security_command::acl(&args),
+        Command::Cluster(args) => return cluster::run(&args),
+        Command::Store(args) => return store::run(&args),
+        Command::Mirror(args) => return chronik_core_mirror::command::run(&args),
+        Command::Config(command) => return config::run(&command),
+        Command::Topic(args) => return topic::run(&args),
+        Command::Produce(args) => return produce::run(&args),
+        Command::Consume(args) => return consume::run(&args),
+        Command::Group(args) => return group::run(&args),
+        Command::Security(SecurityCommand::Init(args)) => return security::init(&args),
+        Command::User(args) => return security::user(&args),
+        Command::Acl(args) => return security::acl(&args),
         Command::Log(LogCommand::Dump { path, records }) => {
             let detail = if records { Detail::Records } else { Detail::Batches };
             dump::to_stdout(&path, detail)

@@ -9,6 +9,7 @@ use chronik_wal::types::ShardId;
 use crate::shard::message::{Call, Reply, Request};
 
 pub(crate) mod handlers;
+pub(crate) mod names;
 
 pub(crate) mod config {
     /// The flags of the command line.
@@ -21,7 +22,7 @@ pub(crate) mod config {
 }
 
 pub mod peers {
-    pub use crate::runtime::links::{PeerNetwork, Peers};
+    pub use crate::runtime::peers::{PeerNetwork, Peers};
 }
 
 pub(crate) mod shard {

@@ -390,6 +390,5 @@ pub fn frame(encoded: Result<ResponseFrame, EncodeError>) -> Outcome {
     }
 }
 
-// The former names, kept for existing callers.
 #[doc(hidden)]
-pub use self::frame_or_close as frame_or_leave;
+pub use crate::former::names::handlers_dispatch::*;

@@ -124,6 +124,5 @@ fn is_up(snapshot: &Snapshot, node: NodeId) -> bool {
 #[cfg(test)]
 mod tests;
 
-// The former names, kept for existing callers.
 #[doc(hidden)]
 pub use crate::former::handlers::*;

@@ -1,4 +1,4 @@
-//! Serves the Kafka requests of a console, which arrive without a socket (`runtime/links/relay.rs`).
+//! Serves the Kafka requests of a console, which arrive without a socket (`runtime/peers/relay.rs`).
 //!
 //! Runs on any shard. Each request gets a connection state of its own, and passes through [`dispatch`] like a
 //! client's request. ACLs, quotas and the audit log therefore apply without a second copy of their rules.
@@ -8,6 +8,7 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 
 use bytes::{Bytes, BytesMut};
+use chronik_core_web::relay::{RelayResponse, RelayResult, Relayed};
 use chronik_net::connection::ConnectionInfo;
 use chronik_net::rt::event::oneshot;
 use chronik_net::rt::executor::spawn;
@@ -15,7 +16,7 @@ use chronik_security::principal::Principal;
 
 use super::context::{Connection, HandlerContext};
 use super::dispatch::{Done, Outcome, Started, dispatch};
-use crate::runtime::links::relay::{RelayResponse, RelayResult, Relayed, Serve};
+use crate::runtime::peers::relay::Serve;
 use crate::security::identity::Identity;
 
 /// Maximum number of relayed requests that a shard serves at once.

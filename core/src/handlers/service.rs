@@ -178,6 +178,5 @@ impl From<Outcome> for connection::Outcome {
     }
 }
 
-// The former names, kept for existing callers.
 #[doc(hidden)]
-pub use super::context::{HandlerContext as Broker, resolve, resolve_key, resolve_name};
+pub use crate::former::names::handlers_service::*;

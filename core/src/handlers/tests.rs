@@ -35,7 +35,7 @@ mod quotas;
 mod rig;
 
 /// A client that may do everything.
-static ACCESS: LazyLock<Access> = LazyLock::new(Access::to_everything);
+static ACCESS: LazyLock<Access> = LazyLock::new(Access::default);
 
 pub(super) const LISTENER: &str = "PLAINTEXT";
 

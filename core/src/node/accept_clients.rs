@@ -16,6 +16,9 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
+use chronik_core_mirror::local::Local;
+use chronik_core_mirror::{Mirrors, Sources};
+use chronik_core_web::activity::{History, SAMPLE_EVERY, Sampler};
 use chronik_net::acceptor::{
     Accepted, Acceptor, AcceptorStats, ConnectionLimits, ConnectionRateLimiter, ReservedPort,
 };
@@ -29,17 +32,13 @@ use uuid::Uuid;
 
 use super::heap::Trimmer;
 use super::start::StartError;
-use crate::activity::{History, SAMPLE_EVERY, Sampler};
 use crate::config::server::ServerConfig;
 use crate::config::server::mirrors::reread;
-use crate::metadata::recency::Freshness;
+use crate::metadata::freshness::Freshness;
 use crate::metadata::snapshot::Snapshot;
 use crate::metrics::ShardMetrics;
-use crate::mirror::local::Local;
-use crate::mirror::{Mirrors, Sources};
-use crate::runtime::links::Notice;
-use crate::runtime::links::PeerNetwork;
-use crate::security::keepers::CertificateReloaders;
+use crate::runtime::peers::{Notice, PeerNetwork};
+use crate::security::reloaders::CertificateReloaders;
 
 /// Maximum time that a new node waits for its configured peers to register too, so that its first client sees
 /// all of them. The wait is bounded because a peer that helped form the cluster may go down immediately

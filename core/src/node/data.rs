@@ -23,7 +23,7 @@ use rand::rngs::SmallRng;
 use super::completeness::{self, IncompleteWal};
 use super::start::StartError;
 use crate::config::server::Peer;
-use crate::metadata::recency::Freshness;
+use crate::metadata::freshness::Freshness;
 use crate::metadata::security::PasswordChange;
 use crate::metadata::snapshot::{Snapshot, SnapshotBuilder};
 use crate::metadata::state::Broker;

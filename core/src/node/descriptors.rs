@@ -7,7 +7,7 @@
 //! enough for any number of partitions. Once client connections have used up their descriptors, further
 //! connections are rejected, so that disk I/O never waits for a descriptor.
 
-use crate::http;
+use chronik_core_web::http;
 
 /// Descriptors that a node needs apart from its shards: standard streams, lock, listeners, signals, and the
 /// admin endpoint with its least number of connections.

@@ -19,60 +19,39 @@ mod dsync;
 pub mod dump;
 mod file_access;
 mod heap;
+mod mailbox;
 mod memory;
 pub mod outdated;
 mod permissions;
 pub mod repair;
 #[doc(hidden)]
 pub mod shard_task;
+mod shards;
 #[doc(hidden)]
 pub mod start;
 pub mod version;
 mod wal_dir;
 mod watchdog;
 
-use std::net::SocketAddr;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::mpsc;
+use std::sync::{Arc, mpsc};
 
-use arc_swap::ArcSwap;
-use chronik_net::acceptor::{Accepted, AcceptorStats, ConnectionLimits, ReservedPort};
-use chronik_net::connection::{Moved, Ways};
+use chronik_core_mirror::local::Local;
+use chronik_net::acceptor::{AcceptorStats, ConnectionLimits, ReservedPort};
 use chronik_net::peer::listener::serve_port;
-use chronik_net::rt::executor::{ShardsConfig, ShardsError, run_shards};
-use chronik_net::rt::mailbox::{Sender, Unbound, mailbox};
+use chronik_net::rt::executor::ShardsError;
 use chronik_net::rt::signal;
-use chronik_wal::write_cache::remove_cache;
 
 use self::accept_clients::{ClientPorts, Notices};
-use self::shard_task::ShardTask;
+use self::mailbox::ShardMailbox;
+use self::shards::{RunningShards, SharedState};
 use self::start::{Opened, StartError};
 use self::watchdog::Watchdog;
-use crate::activity::History;
 use crate::admin::NodeView;
 use crate::config::server::ServerConfig;
-use crate::handlers::context::Connection;
-use crate::mirror::local::Local;
-use crate::mirror::{FetchBudget, Mirrors};
 #[doc(hidden)]
-pub use crate::runtime::links::Notice;
-use crate::runtime::pump::{MailboxItem, Remaining};
-use crate::security::arrivals::ArrivalRates;
-use crate::web::NodeHandle;
-
-/// Maximum number of cross-shard messages in a shard's mailbox. Senders queue any excess in order.
-const MAILBOX_CAPACITY: usize = 2_048;
-
-/// Maximum number of accepted sockets queued for a shard.
-const SOCKETS_CAPACITY: usize = 1_024;
-
-/// Maximum number of connections queued to move to a shard. If the queue is full, a connection stays on its
-/// current shard.
-const MOVED_CAPACITY: usize = 256;
-
-/// Receiver for the connections that move to a shard.
-type MovedInbox = Option<Unbound<Moved<Connection>>>;
+pub use crate::runtime::peers::Notice;
+use crate::security::connection_rate::ArrivalRates;
+use chronik_core_web::NodeHandle;
 
 /// Runs a node until it receives a stop signal.
 ///
@@ -83,218 +62,128 @@ pub fn run(config: &ServerConfig) -> Result<(), StartError> {
     serve(config, opened)
 }
 
-fn serve(config: &ServerConfig, opened: Opened) -> Result<(), StartError> {
-    let Opened {
-        identity,
-        runtime,
-        incarnation,
-        snapshot,
-        security,
-        reloaders,
-        shards,
-        listeners,
-        network,
-        admin,
-        console,
-        signposts,
-        disk,
-        scheduler,
-        store,
-        sources,
-        descriptors,
-        memory,
-        locks,
-        metrics,
-    } = opened;
-    let shard_count = shards.len();
-    let wal_directories: Vec<_> = shards.iter().map(|start| start.seed.wal.directory.clone()).collect();
-    let published = Arc::new(ArcSwap::new(snapshot.clone()));
-    let shards_left = || Arc::new(AtomicUsize::new(shard_count));
-    let remaining = Remaining { leading: shards_left(), serving: shards_left(), running: shards_left() };
-    let (ready_sender, ready) = mpsc::channel();
-    let mut messages = Vec::with_capacity(shard_count);
-    let mut sockets = Vec::with_capacity(shard_count);
-    let mut peer_sockets = Vec::with_capacity(shard_count);
-    let (raft_listener, network) = network.unzip();
-    let (notice_sender, notices) = mpsc::channel();
-    let mut inboxes = Vec::with_capacity(shard_count);
-    for _ in 0..shard_count {
-        let (mail_sender, mail_inbox) =
-            mailbox::<MailboxItem>(MAILBOX_CAPACITY).map_err(StartError::Mailbox)?;
-        let (socket_sender, socket_inbox) =
-            mailbox::<Accepted>(SOCKETS_CAPACITY).map_err(StartError::Mailbox)?;
-        messages.push(mail_sender);
-        sockets.push(socket_sender);
-        let mut peers = None;
-        if let Some(network) = &network {
-            let (sender, inbox) = mailbox::<Accepted>(SOCKETS_CAPACITY).map_err(StartError::Mailbox)?;
-            peer_sockets.push(sender);
-            peers = Some((network.clone(), inbox));
-        }
-        inboxes.push((mail_inbox, socket_inbox, peers));
-    }
-    let (channels, moved) = connection_channels(shard_count)?;
-    let (share_sessions, mirrors) = (Arc::default(), Arc::<Mirrors>::default());
-    let history = Arc::<History>::default();
-    let client_metrics = Arc::default();
-    let uses_dsync = wal_directories.first().is_some_and(|directory| dsync::is_faster(directory));
-    let tasks = shards.into_iter().zip(inboxes).zip(moved).map(
-        |((start, (mail_inbox, socket_inbox, network)), moved)| ShardTask {
-            load: scheduler.load(start.seed.shard.0),
-            start,
-            mail: mail_inbox,
-            sockets: socket_inbox,
-            moved,
-            ways: channels.clone(),
-            of_all: metrics.clone(),
-            share_sessions: Arc::clone(&share_sessions),
-            senders: messages.clone(),
-            snapshot: published.clone(),
-            security: security.clone(),
-            memory,
-            disk: disk.clone(),
-            store: store.clone(),
-            store_settings: config.store.as_ref().map(|store| store.settings.clone()),
-            mirrors: mirrors.clone(),
-            history: history.clone(),
-            client_metrics: Arc::clone(&client_metrics),
-            uses_dsync,
-            network,
-            notices: notice_sender.clone(),
-            remaining: remaining.clone(),
-            ready: ready_sender.clone(),
-        },
-    );
-    if let Some(warning) = cores::warning(&config.cores, shard_count) {
-        tracing::warn!("{warning}");
-    }
-    let pinning = cores::ShardCores::choose(&config.cores, shard_count, config.node_id);
-    let threads = ShardsConfig { runtime, cpus: pinning.cores.clone(), ..ShardsConfig::new(shard_count) };
-    let running = run_shards(&threads, tasks.collect(), |_, task| task.run())?;
-    for _ in 0..shard_count {
-        match ready.recv() {
-            Ok(Ok(())) => {}
-            Ok(Err(error)) => return Err(StartError::Shard(error)),
-            Err(_) => return Err(StartError::ShardEnded),
-        }
-    }
-    // `max.connections` and `max.connections.per.ip` are not set here, because the acceptor reads their
-    // current values for each new connection.
-    let (by_open_files, by_memory) = (descriptors.connections, memory.connections());
-    let limits = ConnectionLimits { by_open_files, by_memory, ..ConnectionLimits::default() };
-    let named = |listener: &ReservedPort| (listener.name().to_owned(), listener.address());
-    let bound: Vec<(String, SocketAddr)> = listeners.iter().map(named).collect();
-    let addresses: Vec<String> = bound.iter().map(|(name, address)| format!("{name}://{address}")).collect();
+fn serve(config: &ServerConfig, mut opened: Opened) -> Result<(), StartError> {
+    let (notice_sender, inbox) = mpsc::channel();
+    let shared = SharedState::new(opened.snapshot.clone());
+    let shards = RunningShards::start(config, &mut opened, &shared, &notice_sender)?;
     // ORDER: accept peer connections only after every shard is ready to receive their messages.
-    let raft_acceptor =
-        raft_listener.map(|listener| serve_port(listener, peer_sockets, descriptors.links)).transpose();
-    let raft_acceptor = raft_acceptor.map_err(StartError::Acceptor)?;
+    let (peer_port, network) = opened.network.take().unzip();
+    let peer_acceptor =
+        peer_port.map(|port| serve_port(port, shards.peer_sockets.clone(), opened.descriptors.links));
+    let peer_acceptor = peer_acceptor.transpose().map_err(StartError::Acceptor)?;
     let reloads = notice_sender.clone();
     // Send errors are ignored, because the receiver lives as long as this process serves clients.
     let on_stop = move |name| _ = notice_sender.send(Notice::Stop(name));
-    let signals = signal::listen(on_stop, move || _ = reloads.send(Notice::Reload));
-    let _signals = signals.map_err(StartError::Signals)?;
-    let cluster = published.clone();
-    let _watchdog = Watchdog::start(listeners.iter().map(ReservedPort::address).collect(), move || {
-        cluster.load().brokers.len() > 1
-    });
-    let stats = Arc::new(AcceptorStats::default());
-    admin.runs(NodeView {
-        node: config.node_id,
-        data_dir: config.data_dir.clone(),
-        wal_dir: identity.wal_dir.clone(),
-        listeners: bound,
-        shards: messages.clone(),
-        metrics: metrics.clone(),
-        snapshot: published.clone(),
-        acceptor: stats.clone(),
-        store_url: store.as_ref().map(|store| store.url().to_owned()),
-        mirrors: mirrors.clone(),
-        client_metrics,
-    });
-    let budget = FetchBudget::new(memory.mirror_bytes());
-    let local = Arc::new(Local { shards: messages.clone(), snapshot: published.clone(), budget });
-    mirrors.configure(sources, &local);
+    let _signals =
+        signal::listen(on_stop, move || _ = reloads.send(Notice::Reload)).map_err(StartError::Signals)?;
+    let snapshot = shared.snapshot.clone();
+    let _watchdog =
+        Watchdog::start(opened.listeners.iter().map(ReservedPort::address).collect(), move || {
+            snapshot.load().brokers.len() > 1
+        });
+    let view = node_view(config, &opened, &shared, &shards);
+    let addresses: Vec<_> =
+        view.listeners.iter().map(|(name, address)| format!("{name}://{address}")).collect();
+    let client_ports = client_ports(&mut opened, &shared, &shards, view.acceptor.clone());
+    let Opened { admin, console, signposts, locks, disk, metrics, .. } = opened;
+    admin.runs(view);
+    let senders =
+        shards.mailboxes.iter().map(|mailbox| Box::new(ShardMailbox(mailbox.clone())) as _).collect();
+    let local = Arc::new(Local::new(senders, shared.snapshot.clone(), opened.memory.mirror_bytes()));
+    shared.mirrors.configure(opened.sources, &local);
 
-    let freshness = security.recency.clone();
-    let arrivals = Box::new(ArrivalRates::new(published.clone(), security));
-    let doors =
-        ClientPorts { ports: listeners, sockets, limits, connection_rate: arrivals, stats, freshness };
     let mut notices = Notices {
-        identity,
+        identity: opened.identity,
         network: network.as_deref(),
         disk: &*disk,
         config,
-        reloaders,
-        mirrors: (&mirrors, local),
-        inbox: notices,
+        reloaders: opened.reloaders,
+        mirrors: (&shared.mirrors, local),
+        inbox,
     };
     let mut acceptor = None;
-    let ended = notices.until_registered(&published, incarnation).and_then(|requested_by| {
-        if let Some(requested_by) = requested_by {
-            return Ok(requested_by);
-        }
-        acceptor = Some(doors.open(&published)?);
-        admin.opens();
-        tracing::info!(node = config.node_id.0, shards = shard_count, listeners = ?addresses, "ready");
-        // The last shard takes the console's requests, because the first one also keeps the metadata.
-        if let (Some(console), Some(shard), Some(listener)) =
-            (&console, messages.last(), config.listeners.keys().next())
-        {
-            console.opens(NodeHandle {
-                shard: shard.clone(),
-                snapshot: published.clone(),
-                listener: listener.clone(),
-            });
-        }
-        notices.until_stop(&published, &metrics, &history)
-    });
+    let stop_signal =
+        notices.until_registered(&shared.snapshot, opened.incarnation).and_then(|stop_signal| {
+            if let Some(stop_signal) = stop_signal {
+                return Ok(stop_signal);
+            }
+            acceptor = Some(client_ports.open(&shared.snapshot)?);
+            admin.opens();
+            tracing::info!(node = config.node_id.0, shards = metrics.len(), listeners = ?addresses, "ready");
+            if let (Some(console), Some(node)) = (&console, console_handle(config, &shared, &shards)) {
+                console.opens(node);
+            }
+            notices.until_stop(&shared.snapshot, &metrics, &shared.history)
+        });
     tracing::info!(
-        signal = ended.as_ref().ok().copied(),
+        signal = stop_signal.as_ref().ok().copied(),
         "stopping: accepting no new connections and completing in-flight requests"
     );
-    mirrors.stop();
+    shared.mirrors.stop();
     admin.stops();
     drop((acceptor, console));
-    messages.iter().for_each(stop_shard);
-    running.join();
-    // The WALs hold everything at this point, so remove the write caches. A cache that was left behind would
-    // be reported as lost after a reboot.
-    for directory in wal_directories {
-        if let Err(error) = remove_cache(&*disk, &directory) {
-            tracing::warn!(path = %directory.display(), %error, "cannot remove the write cache");
-        }
-    }
-    debug_assert_eq!(
-        remaining.serving.load(Ordering::Acquire),
-        0,
-        "every shard must have drained its connections"
-    );
+    shards.stop(&*disk);
     // ORDER: close the peer port last, because other nodes take a refused connection to mean that this
     // process has exited.
-    drop(raft_acceptor);
+    drop(peer_acceptor);
     drop((signposts, admin));
     drop(locks);
     tracing::info!("stopped");
-    ended.map(|_| ())
+    stop_signal.map(|_| ())
 }
 
-/// Creates the channels over which connections move between shards, and each shard's receiver. A node with
-/// one shard has none.
-fn connection_channels(shard_count: usize) -> Result<(Ways<Connection>, Vec<MovedInbox>), StartError> {
-    if shard_count == 1 {
-        return Ok((Vec::new(), vec![None]));
+/// Returns what the admin endpoint needs to report on the running node.
+fn node_view(
+    config: &ServerConfig,
+    opened: &Opened,
+    shared: &SharedState,
+    shards: &RunningShards,
+) -> NodeView {
+    NodeView {
+        node: config.node_id,
+        data_dir: config.data_dir.clone(),
+        wal_dir: opened.identity.wal_dir.clone(),
+        listeners: opened.listeners.iter().map(|port| (port.name().to_owned(), port.address())).collect(),
+        shards: shards.mailboxes.clone(),
+        metrics: opened.metrics.clone(),
+        snapshot: shared.snapshot.clone(),
+        acceptor: Arc::default(),
+        store_url: opened.store.as_ref().map(|store| store.url().to_owned()),
+        mirrors: shared.mirrors.clone(),
+        client_metrics: shared.client_metrics.clone(),
     }
-    let mailboxes = (0..shard_count).map(|_| mailbox(MOVED_CAPACITY).map_err(StartError::Mailbox));
-    let mailboxes = mailboxes.collect::<Result<Vec<_>, _>>()?;
-    Ok(mailboxes.into_iter().map(|(sender, inbox)| (sender, Some(inbox))).unzip())
 }
 
-fn stop_shard(messages: &Sender<MailboxItem>) {
-    // A full mailbox drains within one or two shard steps.
-    while let Err(chronik_net::rt::mailbox::Full(_)) = messages.try_send(MailboxItem::Stop) {
-        std::thread::yield_now();
+/// Takes the Kafka ports out of `opened`, and adds their limits.
+fn client_ports(
+    opened: &mut Opened,
+    shared: &SharedState,
+    shards: &RunningShards,
+    stats: Arc<AcceptorStats>,
+) -> ClientPorts {
+    ClientPorts {
+        ports: std::mem::take(&mut opened.listeners),
+        sockets: shards.client_sockets.clone(),
+        // `max.connections` and `max.connections.per.ip` are not set here, because the acceptor reads their
+        // current values for each new connection.
+        limits: ConnectionLimits {
+            by_open_files: opened.descriptors.connections,
+            by_memory: opened.memory.connections(),
+            ..ConnectionLimits::default()
+        },
+        connection_rate: Box::new(ArrivalRates::new(shared.snapshot.clone(), opened.security.clone())),
+        stats,
+        freshness: opened.security.recency.clone(),
     }
+}
+
+/// The last shard takes the console's requests, because the first one also keeps the metadata.
+fn console_handle(config: &ServerConfig, shared: &SharedState, shards: &RunningShards) -> Option<NodeHandle> {
+    Some(NodeHandle {
+        shard: Box::new(ShardMailbox(shards.mailboxes.last()?.clone())),
+        snapshot: shared.snapshot.clone(),
+        listener: config.listeners.keys().next()?.clone(),
+    })
 }
 
 impl From<ShardsError> for StartError {
@@ -303,6 +192,5 @@ impl From<ShardsError> for StartError {
     }
 }
 
-// The former names, kept for existing callers.
 #[doc(hidden)]
 pub use crate::former::peers;

@@ -4,12 +4,13 @@
 use std::cell::RefCell;
 use std::path::Path;
 use std::rc::Rc;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::mpsc;
+use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
+use chronik_core_mirror::Mirrors;
+use chronik_core_web::activity::History;
 use chronik_net::acceptor::Accepted;
 use chronik_net::connection::{ConnectionConfig, Connections, Moved, ResponseBudget, Ways};
 use chronik_net::rt::event::Event as Wake;
@@ -26,7 +27,6 @@ use chronik_wal_remote::{Store, StoreSettings};
 use super::data::ShardStart;
 use super::memory::MemoryBudget;
 use super::outdated::{self, Outdated};
-use crate::activity::History;
 use crate::client_metrics::ClientMetrics;
 use crate::config::broker::BrokerConfig;
 use crate::handlers::context::{Connection, HandlerContext};
@@ -36,16 +36,13 @@ use crate::handlers::service::BrokerService;
 use crate::handlers::telemetry::Telemetry;
 use crate::metadata::snapshot::Snapshot;
 use crate::metrics::ShardMetrics;
-use crate::mirror::Mirrors;
 use crate::runtime::helpers::{JobQueues, start_threads};
 use crate::runtime::io_scheduler::SharedLoad;
-use crate::runtime::links::Notice;
-use crate::runtime::links::{PeerNetwork, Peers};
+use crate::runtime::password_thread::PasswordThread;
+use crate::runtime::peers::{Notice, PeerNetwork, Peers};
 use crate::runtime::pump::{MailboxItem, Pump, Remaining, run_mailbox};
-use crate::runtime::router::Router;
-use crate::runtime::router::flush_outgoing;
+use crate::runtime::router::{Router, flush_outgoing};
 use crate::security::NodeSecurity;
-use crate::security::passwords::PasswordThread;
 
 /// Maximum time that shutdown waits for in-flight responses before it closes connections. By then no request
 /// is waiting for records or for a consumer group, but a metadata change may still be waiting for the new

@@ -9,13 +9,15 @@ use std::net::{SocketAddr, ToSocketAddrs};
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use chronik_core_mirror::Sources;
+use chronik_core_web::Console;
 use chronik_net::acceptor::{self, BindError, BoundListener, ListenerConfig, ReservedPort};
 use chronik_net::peer::ClusterId;
 use chronik_net::peer::security::{LinkMode, LinkSecurity};
 use chronik_net::rt::clock;
 use chronik_net::rt::executor::{Runtime, SHARDS_MAX, ShardsError, usable_cpu_count};
 use chronik_net::rt::preflight::{self, PreflightError};
-use chronik_net_client::signpost::Signposts;
+use chronik_net_client::local_admin::Signposts;
 use chronik_security::tls::is_for_host;
 use chronik_text::file::{self, Latin1};
 use chronik_wal::disk::{Disk, OsDisk};
@@ -30,32 +32,30 @@ use chronik_wal::types::ShardId;
 use chronik_wal_remote::Store;
 use uuid::Uuid;
 
-use super::copy_on_write;
 use super::data::{self, DataSetup, ShardStart};
 use super::descriptors::{Descriptors, TooFewDescriptors};
 use super::disk::DescriptorRetryDisk;
-use super::disk_budget;
 use super::memory::MemoryBudget;
 use super::outdated::Outdated;
 use super::wal_dir::{self, WalLocationError};
+use super::{copy_on_write, disk_budget};
 use crate::admin::{AdminEndpoint, Protection};
 use crate::config::endpoint::Endpoint;
 use crate::config::server::security::{LinksMode, SecurityConfig};
 use crate::config::server::{Listener, ServerConfig};
-use crate::metadata::first_users;
-use crate::metadata::recency::Freshness;
+use crate::metadata::freshness::Freshness;
+use crate::metadata::initial_users;
 use crate::metadata::security::PasswordChange;
 use crate::metadata::snapshot::Snapshot;
 use crate::metadata::state::Broker;
 use crate::metrics::ShardMetrics;
-use crate::mirror::Sources;
 use crate::runtime::io_scheduler::{IoScheduler, ScheduledDisk};
-use crate::runtime::links::{self, PeerNetwork};
+use crate::runtime::peers;
+use crate::runtime::peers::PeerNetwork;
 use crate::security::NodeSecurity;
-use crate::security::keepers::{CertificateReloaders, SecurityError};
+use crate::security::reloaders::{CertificateReloaders, SecurityError};
 use crate::shard::open::OpenError;
 use crate::shard::{ShardLimits, TieringLimits};
-use crate::web::Console;
 
 /// Name of the peer port in messages.
 const RAFT_LISTENER: &str = "raft";
@@ -313,7 +313,7 @@ fn mark_store_use(
 fn first_users(config: &SecurityConfig) -> Result<Vec<PasswordChange>, StartError> {
     let Some(path) = &config.first_users else { return Ok(Vec::new()) };
     let text = file::read(path, Latin1::InComments).map_err(|error| error.to_string());
-    let users = text.and_then(|text| first_users::parse(&text));
+    let users = text.and_then(|text| initial_users::parse(&text));
     users.map_err(|reason| StartError::FirstUsers { path: path.clone(), why: reason })
 }
 
@@ -440,7 +440,7 @@ fn peer_network(
         incarnation: rand::random(),
         shard_count: identity.shards,
         cluster: identity.cluster_id.as_deref().and_then(ClusterId::new),
-        address: advertised.map(|endpoint| links::address(endpoint).into()),
+        address: advertised.map(|endpoint| peers::address(endpoint).into()),
     };
     let configured = config.peers.iter().map(|(node, peer)| (*node, peer.raft.clone())).collect();
     PeerNetwork::new(incarnation, &ours, configured, snapshot, security, config.timing)
@@ -468,9 +468,9 @@ fn open_console(config: &ServerConfig, protection: Protection) -> Result<Option<
     let Some(console) = &config.console else { return Ok(None) };
     let address = resolve(CONSOLE_LISTENER, &console.bind)?;
     match acceptor::bind(&ListenerConfig { name: CONSOLE_LISTENER.to_owned(), address }) {
-        Ok(listener) => {
-            Console::start(listener, console.clone(), protection).map(Some).map_err(StartError::Console)
-        }
+        Ok(listener) => Console::start(listener, console.clone(), Box::new(protection))
+            .map(Some)
+            .map_err(StartError::Console),
         Err(error) if console.is_default => {
             tracing::warn!(%error, "the console is off; choose another address for it with --console");
             Ok(None)

@@ -8,7 +8,8 @@
 pub(crate) mod helpers;
 pub(crate) mod io_scheduler;
 pub(crate) mod job_thread;
-pub(crate) mod links;
+pub mod password_thread;
+pub(crate) mod peers;
 pub(crate) mod pump;
 pub(crate) mod router;
 pub(crate) mod step_budget;

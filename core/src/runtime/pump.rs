@@ -15,13 +15,13 @@ use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
+use chronik_core_web::relay::RelayCall;
 use chronik_net::peer::listener::MovedLink;
-use chronik_net::rt::clock;
 use chronik_net::rt::event::{Event as Wake, LocalQueue};
 use chronik_net::rt::executor::{Task, sleep, spawn_task, yield_now};
 use chronik_net::rt::helper::HelperPool;
 use chronik_net::rt::mailbox::{Full, Receiver, Sender};
-use chronik_net::rt::safety;
+use chronik_net::rt::{clock, wakeup_timer};
 use chronik_wal::disk::Disk;
 use chronik_wal::shard_wal::TurnWrite;
 use chronik_wal::tiered::{StoreError, StoreResponse};
@@ -35,8 +35,7 @@ use super::step_budget::Pace;
 use super::wal_task;
 use crate::metadata::snapshot::Snapshot;
 use crate::metrics::pauses::{Cause, PAUSE_MS};
-use crate::runtime::links::Peers;
-use crate::runtime::links::relay::RelayCall;
+use crate::runtime::peers::Peers;
 use crate::shard::message::{Message, Reply, Request};
 use crate::shard::report::Inquiry;
 use crate::shard::{Event, JobDone, JobId, Now, Outputs, Shard};
@@ -133,7 +132,7 @@ pub struct Pump {
     pub(crate) queues: JobQueues,
     /// The shard's counters for the I/O scheduler.
     pub(crate) load: SharedLoad,
-    outstanding: Option<safety::Outstanding>,
+    outstanding: Option<wakeup_timer::Outstanding>,
     /// Time of the pump's next unconditional wake-up, and the timer task that triggers it.
     alarm: Option<(u64, Task)>,
 }
@@ -302,7 +301,7 @@ impl Pump {
     async fn wait(&mut self, flushed: bool) {
         let busy = self.shard.borrow().has_work_in_flight();
         self.outstanding =
-            if busy { self.outstanding.take().or_else(|| Some(safety::outstanding())) } else { None };
+            if busy { self.outstanding.take().or_else(|| Some(wakeup_timer::outstanding())) } else { None };
         let now_ms = now().mono_ms;
         let longest_ms = if self.shard.borrow().has_stopped() { STOPPED_WAIT_MS } else { IDLE_WAIT_MS };
         let latest_ms = now_ms + if flushed { longest_ms } else { 1 };
@@ -381,7 +380,7 @@ impl Pump {
         metrics.busy_us.set(clock::thread_cpu_ns() / 1_000);
         metrics.mail_out.set(self.router.posted_count());
         metrics.background_wait_us.set(self.load.waited_us());
-        let safety = safety::stats();
+        let safety = wakeup_timer::stats();
         metrics.safety_wakes.set(safety.rescues);
         metrics.safety_late_us.set(safety.worst_tick_late_ns / 1_000);
         let mut report = shard.report(&inquiry.scope);

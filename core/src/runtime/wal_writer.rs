@@ -11,8 +11,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use chronik_net::rt::disk::{Begun, DirectFile, NotDurable};
 use chronik_net::rt::executor::{sleep, spawn, yield_now};
+use chronik_wal::direct_write::{PlacedFile, PlacedWrite};
 use chronik_wal::disk::{AlignedBuffer, TurnDevice, still_named};
-use chronik_wal::placing::{PlacedFile, PlacedWrite};
 use chronik_wal::shard_wal::{OPENING, TurnWrite, WRITE, WalError, copy_in_steps};
 use chronik_wal::types::WalWriteNumber;
 

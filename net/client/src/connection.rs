@@ -15,7 +15,7 @@ use kafka_protocol::protocol::{Decodable, Encodable, Message, StrBytes};
 
 use crate::access::Access;
 use crate::transport::{Transport, Tunnel, host_of, is_closed};
-use crate::{login, probe};
+use crate::{probe, sasl};
 
 /// Timeout for establishing a TCP connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -97,9 +97,8 @@ impl Connection {
 
     fn log_in(&mut self) -> io::Result<()> {
         let Some(credentials) = self.access.current_login().map_err(io::Error::other)? else { return Ok(()) };
-        let lifetime = login::log_in(self, &credentials).inspect_err(|_| self.access.discard_token())?;
-        self.renew_at =
-            lifetime.and_then(|lifetime| Instant::now().checked_add(login::renew_after(lifetime)));
+        let lifetime = sasl::log_in(self, &credentials).inspect_err(|_| self.access.discard_token())?;
+        self.renew_at = lifetime.and_then(|lifetime| Instant::now().checked_add(sasl::renew_after(lifetime)));
         Ok(())
     }
 

@@ -25,19 +25,23 @@ pub mod access;
 pub mod brokers;
 pub mod client;
 pub mod connection;
+pub mod consumer;
 pub mod coordinator;
 pub mod error;
+mod former;
 pub mod group;
-mod login;
+pub mod local_admin;
 pub mod member;
 pub mod modern_group;
 pub mod offsets;
-pub mod place;
+pub mod position;
 mod probe;
-pub mod read;
+pub mod producer;
 pub mod requests;
-pub mod send;
-pub mod signpost;
+mod sasl;
 pub mod transport;
 
 pub use error::Error;
+
+#[doc(hidden)]
+pub use crate::former::root::*;

@@ -24,9 +24,9 @@ use kafka_protocol::protocol::{Decodable, Encodable, StrBytes};
 
 use crate::Error;
 use crate::brokers::{Brokers, PAUSE};
+use crate::consumer::Position;
 use crate::coordinator::Coordinator;
 use crate::error::said;
-use crate::read::Position;
 use crate::requests::topic_name;
 
 /// The protocol type of consumer groups.

@@ -14,7 +14,7 @@ use crate::Error;
 use crate::brokers::{Brokers, PAUSE};
 use crate::coordinator::TopicPartition;
 use crate::error::said;
-use crate::place::Place;
+use crate::position::Place;
 use crate::requests::topic_name;
 use crate::transport::is_denied;
 

@@ -9,7 +9,7 @@ use rustls::{ClientConfig, RootCertStore};
 
 use crate::access::Access;
 use crate::connection::{Connection, connect};
-use crate::login;
+use crate::sasl;
 use crate::transport::{Transport, denied, host_of, is_closed, is_denied};
 
 /// Explains an error that occurred at the very start of a connection.
@@ -35,7 +35,7 @@ pub(super) fn explain_rejection(address: &str, access: &Access, error: io::Error
         return error;
     }
     let requested = Connection::connect_and_negotiate(address, &access.without_login())
-        .and_then(|mut connection| login::mechanisms(&mut connection));
+        .and_then(|mut connection| sasl::mechanisms(&mut connection));
     match requested {
         Ok(Some(mechanisms)) => {
             let protocol = if access.tls.is_some() { "SASL_SSL" } else { "SASL_PLAINTEXT" };

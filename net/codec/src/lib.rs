@@ -31,6 +31,7 @@ mod error;
 mod fetch;
 mod fetch_response;
 mod flexible;
+mod former;
 mod frame;
 mod header;
 mod kafka_4_4;
@@ -93,6 +94,5 @@ pub use uuid::Uuid;
 /// The metadata log's own directory; never a topic.
 pub const CLUSTER_METADATA: &str = "__cluster_metadata";
 
-// The former name, kept for existing callers.
 #[doc(hidden)]
-pub use self::AUTHORIZED_OPERATIONS_OMITTED as OPERATIONS_NOT_ASKED;
+pub use crate::former::root::*;

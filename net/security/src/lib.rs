@@ -16,6 +16,7 @@
 
 pub mod acl;
 pub mod client;
+mod former;
 pub mod principal;
 pub mod quota;
 pub mod sasl;

@@ -11,13 +11,12 @@
 //! - The rate limit of one listener never delays another listener.
 
 use std::collections::HashMap;
-use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::os::fd::OwnedFd;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
-use std::thread;
 use std::time::Duration;
+use std::{io, thread};
 
 use rustix::event::{EventfdFlags, PollFd, PollFlags, Timespec, eventfd, poll};
 use socket2::{SockRef, Socket, TcpKeepalive};
@@ -424,9 +423,8 @@ fn is_shortage(error: &io::Error) -> bool {
     matches!(error.raw_os_error(), Some(libc::EMFILE | libc::ENFILE | libc::ENOBUFS | libc::ENOMEM))
 }
 
-// The former name, kept for existing callers.
-#[doc(hidden)]
-pub use self::ConnectionRateLimiter as Arrivals;
-
 #[cfg(test)]
 mod tests;
+
+#[doc(hidden)]
+pub use crate::former::acceptor::*;

@@ -10,10 +10,10 @@ use std::rc::Rc;
 use super::budget::Budget;
 use super::pipeline::{Pipeline, Response};
 use super::{CloseReason, ConnectionConfig, ConnectionInfo, Outcome, ResponseBudget};
-use crate::rt::clock;
 use crate::rt::event::Event;
-use crate::rt::safety::{self, Outstanding};
+use crate::rt::wakeup_timer::Outstanding;
 use crate::rt::writev::OutQueue;
+use crate::rt::{clock, wakeup_timer};
 
 /// How a connection is closed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -147,7 +147,7 @@ impl Shared {
         self.budget.start(self.info.id, request_bytes);
         let mut pipeline = self.pipeline.borrow_mut();
         if pipeline.waiting() == 0 {
-            *self.outstanding.borrow_mut() = Some(safety::outstanding());
+            *self.outstanding.borrow_mut() = Some(wakeup_timer::outstanding());
         }
         pipeline.open(request_bytes, pipelined)
     }

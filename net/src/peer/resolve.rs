@@ -8,7 +8,7 @@ use std::net::{SocketAddr, ToSocketAddrs};
 use std::thread;
 
 use crate::rt::mailbox::mailbox;
-use crate::rt::safety;
+use crate::rt::wakeup_timer;
 
 /// Maximum number of addresses tried per name. Each may take a full connect timeout.
 const ADDRESSES_MAX: usize = 8;
@@ -22,7 +22,7 @@ pub(super) async fn resolve(address: &str) -> Option<Vec<SocketAddr>> {
     if let Some(port) = address.strip_prefix("two-addresses.test:") {
         return ["127.0.0.2", "127.0.0.1"].iter().map(|host| format!("{host}:{port}").parse().ok()).collect();
     }
-    let _outstanding = safety::outstanding();
+    let _outstanding = wakeup_timer::outstanding();
     let (sender, unbound) = mailbox(1).ok()?;
     let mut response = unbound.bind().ok()?;
     let name = address.to_owned();

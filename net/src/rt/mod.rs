@@ -23,11 +23,11 @@ pub mod mailbox;
 pub mod panics;
 pub mod preflight;
 mod registered;
-pub mod safety;
 pub(crate) mod scratch;
 pub mod signal;
 pub(crate) mod socket;
 pub mod transport;
+pub mod wakeup_timer;
 pub mod writev;
 
 pub use chronik_text::rate_limit;
@@ -37,3 +37,6 @@ pub use chronik_text::rate_limit;
 pub mod seldom {
     pub use super::rate_limit::LogRateLimit as Seldom;
 }
+
+#[doc(hidden)]
+pub use crate::former::rt::*;

@@ -24,9 +24,8 @@ impl Drop for AbortOnPanic {
     }
 }
 
-// The former name, kept for existing callers.
 #[doc(hidden)]
-pub use self::abort_on_panic as end_the_process;
+pub use crate::former::rt_panics::*;
 
 #[cfg(test)]
 mod tests {

@@ -58,14 +58,13 @@ use chronik_wal::tail::{LogPosition, Tail};
 use chronik_wal::types::{KafkaOffset, RaftGroupId, RaftGroupMap, RaftIndex, Term, WalWriteNumber};
 use raft::eraftpb::ConfState;
 
+use crate::group::Group;
+use crate::leadership::Leadership;
 pub use load::{GroupInit, NewGroup};
 pub use members::{MemberChange, MemberProgress};
 pub use memory::{Room, entry_bytes};
 pub use output::{Committed, Compacted, DriverCounters, DriverOutput, EntryFetch, Installed, Outgoing};
 pub use propose::Proposal;
-
-use crate::group::Group;
-use crate::leadership::Leadership;
 
 /// Settings for the Raft groups of a shard. Apart from the seed, they are the same on every node.
 #[derive(Clone, Debug)]
@@ -178,7 +177,7 @@ impl Driver {
         let gate = election_limit::ElectionLimit::new(config.scaled(election_limit::PERMIT_MS));
         Self {
             config,
-            logger: crate::log::raft_logger(),
+            logger: crate::logger::raft_logger(),
             slots: Vec::new(),
             free_slots: Vec::new(),
             by_id: RaftGroupMap::default(),

@@ -8,11 +8,11 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
 use chronik_core::config::server::security::AuthorizationConfig;
-use chronik_core::metadata::recency::Freshness;
+use chronik_core::metadata::freshness::Freshness;
 use chronik_core::metadata::security::SecurityState;
 use chronik_core::security::access::Access;
+use chronik_core::security::authentication::{Admission, Client, Progress};
 use chronik_core::security::identity::Identity;
-use chronik_core::security::login::{Admission, Client, Progress};
 use chronik_core::security::verifiers::Known;
 use chronik_core::security::{Gate, NodeSecurity};
 use chronik_core::shard::Now;

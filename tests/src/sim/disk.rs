@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use chronik_wal::disk::{DirEntry, Disk, DiskFile, Mapping, OpenMode, SimDisk};
 
-use super::last_copy::{Destroyed, is_retired, is_segment};
+use super::checks::last_copy::{Destroyed, is_retired, is_segment};
 use super::setup::Planted;
 
 /// A [`SimDisk`] that skips certain syncs, depending on the planted bug.

@@ -8,9 +8,9 @@ use std::collections::BTreeMap;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 
-use super::caching::Caching;
-use super::incidents::Incident;
-use super::liveness::LastingFault;
+use super::checks::caching::Caching;
+use super::faults::incidents::Incident;
+use super::faults::liveness::LastingFault;
 use super::setup::RunPlan;
 use super::world::Report;
 

@@ -47,56 +47,24 @@
 //!
 //! `core/docs/safety.md` lists the tests that cover each safety rule.
 
-mod acls;
-mod admin;
 mod authentication;
-mod caching;
-mod churn;
-mod classic_members;
+mod checks;
 mod clients;
-mod compacted;
-mod consumers;
-mod dead_letters;
 mod disk;
 mod faults;
-mod finish;
-mod followers;
-mod groups;
-mod incidents;
-mod last_copy;
-mod liveness;
-mod members;
-mod mirrored_groups;
-mod mirrors;
-mod mistakes;
 mod mix;
-mod model;
 mod network;
 mod node;
-mod producers;
 mod queue;
-mod records;
-mod requests;
-mod responses;
-mod restore;
-mod segments;
 mod setup;
-mod share_consumers;
-mod source_log;
-mod steady;
 mod store;
-mod streams;
-mod tiered;
-mod transactions;
-mod txn_producers;
-mod watch;
-mod watching;
 mod world;
 
-pub use caching::Caching;
+pub use checks::caching::Caching;
 pub use chronik_wal::planted::Bug;
-pub use incidents::Incident;
-pub use liveness::LastingFault;
+
+pub use faults::incidents::Incident;
+pub use faults::liveness::LastingFault;
 pub use mix::Pairs;
 pub use setup::{Planted, RunPlan};
 pub use world::{Report, run};

@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use chronik_core::metadata::recency::Freshness;
+use chronik_core::metadata::freshness::Freshness;
 use chronik_core::metadata::snapshot::Snapshot;
 use chronik_core::metadata::state::{Broker, Change};
 use chronik_core::node::data::{DataSetup, fit_shards, open_shards};
@@ -30,15 +30,15 @@ use rand::rngs::SmallRng;
 use rand::{Rng, RngCore};
 use uuid::Uuid;
 
-use super::acls::UserRequest;
 use super::authentication::NodeAuth;
-use super::caching::WINDOW_MS;
-use super::consumers::renew;
+use super::checks::caching::WINDOW_MS;
+use super::checks::last_copy::Destroyed;
+use super::clients::acls::UserRequest;
+use super::clients::consumers::renew;
+use super::clients::idle_consumer::WatchingConsumer;
 use super::disk::NodeDisk;
-use super::last_copy::Destroyed;
 use super::queue::Queue;
 use super::setup::{DATA, Planted, RunPlan, WALL_START_MS, data_setup, endpoint, node_id, node_number};
-use super::watching::WatchingConsumer;
 
 /// Exit message of a node that cannot store the cluster ID.
 pub const CLUSTER_ID_STORE_FAILED: &str = "noting the cluster's id";
@@ -274,7 +274,7 @@ impl Node {
         self.auth = Some(NodeAuth::new(freshness.clone()));
         let setup = data_setup(self.number, nodes, &self.wal, &self.limits, shards, rng.next_u64(), wall_ms);
         let mut setup = DataSetup { recency: freshness, ..setup };
-        setup.configs.extend(super::share_consumers::configs().filter(|_| self.has_groups));
+        setup.configs.extend(super::clients::share_consumers::configs().filter(|_| self.has_groups));
         setup.configs.insert("auto.leader.rebalance.enable".to_owned(), self.balances.to_string());
         let scrub_rate = if self.scrubs { "3000000" } else { "0" };
         setup.configs.insert("log.scrub.bytes.per.second".to_owned(), scrub_rate.to_owned());

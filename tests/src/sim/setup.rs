@@ -10,16 +10,15 @@ use chronik_core::config::server::Peer;
 use chronik_core::node::data::DataSetup;
 use chronik_core::shard::ShardLimits;
 use chronik_wal::frame::WalIdentity;
-use chronik_wal::partition::FileCache;
-use chronik_wal::partition::PoolLimits;
+use chronik_wal::partition::{FileCache, PoolLimits};
 use chronik_wal::planted::Bug;
 use chronik_wal::shard_wal::WalConfig;
 use chronik_wal::types::{NodeId, ShardId};
 use rand::Rng;
 use rand::rngs::SmallRng;
 
-use super::caching::Caching;
-use super::incidents::Incident;
+use super::checks::caching::Caching;
+use super::faults::incidents::Incident;
 
 /// The data directory on the simulated disk.
 pub const DATA: &str = "/data";

@@ -17,26 +17,26 @@ use chronik_wal::types::RaftGroupId;
 use rand::rngs::SmallRng;
 use rand::{Rng, RngCore, SeedableRng};
 
-use super::acls::Permissions;
-use super::caching::Ledger;
+use super::checks::caching::Ledger;
+use super::checks::model::Model;
+use super::checks::replicas::Watch;
+use super::checks::steady::Steady;
+use super::checks::tiered::{TieredHistory, small_tiering_limits};
+use super::checks::transactions::Readers;
+use super::clients::acls::Permissions;
+use super::clients::consumers::Consumers;
+use super::clients::mirrors::Mirrors;
+use super::clients::records::TopicPartition;
+use super::clients::share_consumers::ShareConsumers;
+use super::clients::txn_producers::TxnProducers;
 use super::clients::{Clients, Pending};
-use super::consumers::Consumers;
 use super::faults::ActiveFaults;
-use super::incidents::{Incident, Progress, RESERVE_BYTES};
-use super::mirrors::Mirrors;
-use super::model::Model;
+use super::faults::incidents::{Incident, Progress, RESERVE_BYTES};
 use super::network::{NetEvent, Network};
 use super::node::{Node, NodeOutput, Step};
 use super::queue::Queue;
-use super::records::TopicPartition;
 use super::setup::{Planted, RunPlan, sizes, sizes_for_direct_writes, small_limits};
-use super::share_consumers::ShareConsumers;
-use super::steady::Steady;
 use super::store::{Store, StoreCall};
-use super::tiered::{TieredHistory, small_tiering_limits};
-use super::transactions::Readers;
-use super::txn_producers::TxnProducers;
-use super::watch::Watch;
 
 /// Maximum number of steps. A run that takes more fails.
 const STEPS_MAX: u64 = 4_000_000;
@@ -153,8 +153,8 @@ pub struct World {
     pub(super) clients: Clients,
     pub(super) active_faults: ActiveFaults,
     pub(super) incident: Progress,
-    pub(super) mistake: super::mistakes::Mistake,
-    pub(super) liveness: super::liveness::Liveness,
+    pub(super) mistake: super::faults::mistakes::Mistake,
+    pub(super) liveness: super::faults::liveness::Liveness,
     pub(super) ledger: Ledger,
     pub(super) txn_producers: TxnProducers,
     pub(super) readers: Readers,
@@ -164,7 +164,7 @@ pub struct World {
     pub(super) mirrors: Mirrors,
     pub(super) store: Store,
     pub(super) tiered: BTreeMap<Directory, TieredHistory>,
-    pub(super) deleted_topics: super::restore::DeletedTopics,
+    pub(super) deleted_topics: super::checks::restore::DeletedTopics,
     pub(super) tiering_limits: Option<TieringLimits>,
     /// The healthy period of each node.
     pub(super) steady: Vec<Steady>,

@@ -20,8 +20,7 @@ use chronik_tests::broker::{Broker, Options, server_binary};
 use chronik_tests::groups::{
     ACCEPT, FROM_START, ShareTestMember, about, init_share_group, joining, topic_id,
 };
-use chronik_tests::process::eventually;
-use chronik_tests::process::soon;
+use chronik_tests::process::{eventually, soon};
 use chronik_tests::program::run;
 use chronik_tests::reference::ReferenceKafka;
 use chronik_tests::toolchain::Toolchain;

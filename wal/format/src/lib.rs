@@ -15,6 +15,7 @@
 
 pub mod batch;
 pub mod compress;
+mod former;
 pub mod layout;
 pub mod planted;
 pub mod records;

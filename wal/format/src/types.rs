@@ -137,6 +137,5 @@ impl LeaderEpoch {
     }
 }
 
-// The former names, kept for existing callers.
 #[doc(hidden)]
-pub use self::{RaftGroupId as GroupId, WalWriteNumber as TurnNumber};
+pub use crate::former::types::*;

@@ -314,9 +314,8 @@ pub fn is_unreadable_data(error: &io::Error) -> bool {
     }
 }
 
-// The former names, kept for existing callers.
-#[doc(hidden)]
-pub use self::{RetryOnEmfile as Patient, sync_dir_and_parent as settle_names};
-
 #[cfg(test)]
 mod tests;
+
+#[doc(hidden)]
+pub use crate::former::disk::*;

@@ -36,8 +36,8 @@ use glommio::GlommioError;
 use glommio::io::{DmaBuffer, DmaFile, OpenOptions};
 
 use super::{TurnDevice, still_named};
+use crate::direct_write::PlacedWrite;
 use crate::frame::BLOCK;
-use crate::placing::PlacedWrite;
 use crate::shard_wal::{OPENING, TurnWrite, WRITE, WalError, copy_in_steps};
 use crate::types::WalWriteNumber;
 

@@ -5,8 +5,8 @@
 
 use bytes::Bytes;
 
+use crate::direct_write::Place;
 use crate::entry::{FlushPoint, GroupState, HardState, LogStart};
-use crate::placing::Place;
 use crate::types::{KafkaOffset, PeerId, RaftGroupId, RaftIndex, Term, WalSeq};
 
 /// A payload that cannot be parsed: either a corrupt frame that passed its checksum, or a bug.

@@ -4,8 +4,8 @@ use bytes::Bytes;
 use proptest::prelude::*;
 
 use super::*;
+use crate::direct_write::Place;
 use crate::entry::{EntryKind, FlushPoint, GroupState, HardState, LogStart};
-use crate::placing::Place;
 use crate::test_batch::batch;
 use crate::types::{KafkaOffset, PeerId, RaftGroupId, RaftIndex, Term};
 

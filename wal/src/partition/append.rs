@@ -19,9 +19,9 @@ use super::raft_log_file::{
 };
 use super::segment::SegmentSummary;
 use super::{FileLimits, RollPolicy};
-use crate::batch::{peek, removed};
+use crate::batch::{empty, peek};
+use crate::direct_write::PlacedBehind;
 use crate::entry::{EntryKind, LogEntry};
-use crate::placing::PlacedBehind;
 use crate::planted::{Bug, is_planted};
 use crate::types::{KafkaOffset, RaftGroupId, RaftIndex};
 
@@ -296,7 +296,7 @@ impl<'a> Plan<'a> {
         let entry_count = held.len() as u64 + 1;
         let data = match header.entry_count() == entry_count {
             true => entry.data.clone(),
-            false => removed::with_entry_count(&entry.data, entry_count),
+            false => empty::with_entry_count(&entry.data, entry_count),
         };
         let direct = self
             .direct_writes

@@ -13,9 +13,9 @@ use super::jobs::fatal;
 use super::names::{METADATA_FILE, Part, PartitionIdentity, SegmentFiles, topic_id_in, topic_id_text};
 use super::pool::end_mark;
 use crate::batch::LENGTH_PREFIX_BYTES;
+use crate::direct_write::zeros;
 use crate::disk::destroy::{self, Reason};
 use crate::disk::{Disk, DiskFile, OpenMode};
-use crate::placing::zeros;
 use crate::planted::{Bug, is_planted};
 use crate::types::KafkaOffset;
 

@@ -77,6 +77,10 @@ use std::collections::{BTreeSet, VecDeque};
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use crate::direct_write::PlacedBehind;
+use crate::entry::{FlushPoint, LogEntry, LogStart};
+use crate::epochs::EpochTable;
+use crate::types::{KafkaOffset, RaftIndex, Term};
 pub use append::ProducerSnapshot;
 pub use cache::FileCache;
 pub use compact::{
@@ -94,20 +98,14 @@ pub use open::Opened;
 pub use pool::PoolLimits;
 pub(crate) use pool::end_mark;
 pub(crate) use raft_log_file::COMPACTED as RAFT_FILE_VERSION;
+use raft_log_file::RaftFileHeader;
 pub use raft_log_file::TermRun;
 pub use read::{READ_BYTES_MAX, ReadBatches};
 pub use salvage::{SalvageTo, Salvaged};
+use segment::{Segment, SegmentSummary};
 pub use set_aside::SetAside;
 pub use write::APPEND_BYTES_MAX;
-
-use raft_log_file::RaftFileHeader;
-use segment::{Segment, SegmentSummary};
 use write::{Dirty, Pending};
-
-use crate::entry::{FlushPoint, LogEntry, LogStart};
-use crate::epochs::EpochTable;
-use crate::placing::PlacedBehind;
-use crate::types::{KafkaOffset, RaftIndex, Term};
 
 /// State shared by all partitions of a node. Cheap to clone.
 #[derive(Clone)]

@@ -33,10 +33,10 @@ use super::open_segment::{Opener, missing};
 use super::segment::Segment;
 use super::write::DirtySegment;
 use super::{FileLimits, FileStore, PartitionLog};
+use crate::direct_write::PlacedBehind;
 use crate::disk::destroy::Reason;
 use crate::disk::{self, Disk};
 use crate::entry::{FlushPoint, LogStart};
-use crate::placing::PlacedBehind;
 use crate::types::{KafkaOffset, RaftIndex};
 
 /// Maximum size of a producer snapshot to read. With the maximum number of producers and aborted

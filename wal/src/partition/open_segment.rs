@@ -12,11 +12,11 @@ use super::raft_log_file::{NonBatchEntry, RAFT_FILE_BYTES_MAX, RaftFile, RaftRec
 use super::scan::{Scan, rewind};
 use super::segment::{Segment, SegmentSummary};
 use super::view::LogView;
+use crate::direct_write::zeros;
 use crate::disk::destroy::{self, Reason};
 use crate::disk::{self, Disk, OpenMode};
 use crate::entry::FlushPoint;
 use crate::frame::BLOCK;
-use crate::placing::zeros;
 use crate::planted::{Bug, is_planted};
 use crate::types::{KafkaOffset, Term};
 

@@ -19,10 +19,10 @@ use super::FileStore;
 use super::error::FilesError;
 use super::jobs::{FileDone, FileJob, Work, fatal};
 use super::names::parse_name;
+use crate::direct_write::zeros;
 use crate::disk::destroy::{self, Reason};
 use crate::disk::{self, Disk, OpenMode};
 use crate::frame::BLOCK;
-use crate::placing::zeros;
 use crate::planted::{Bug, is_planted};
 
 /// Name of the pool's directory, next to the partition directories.

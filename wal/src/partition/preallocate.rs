@@ -16,8 +16,8 @@ use super::names::{Part, SegmentFiles};
 use super::segment::{NO_TIMESTAMP, Segment};
 use super::write::Pending;
 use super::{PartitionLog, RollPolicy};
+use crate::direct_write::{Ground, PlacedBehind, PlacedFile};
 use crate::disk::Disk;
-use crate::placing::{Ground, PlacedBehind, PlacedFile};
 
 impl PartitionLog {
     /// Records which batches beyond the end of the segment were written directly. The next append writes only

@@ -21,7 +21,7 @@
 //!   segment without a seal is the active one.
 //!
 //! Compacted topics use version 2, in which an empty batch may represent several entries
-//! ([`crate::batch::removed`]) that have no record in this file. All other segments use version 1.
+//! ([`crate::batch::empty`]) that have no record in this file. All other segments use version 1.
 
 use std::path::Path;
 

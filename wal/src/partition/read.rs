@@ -303,7 +303,7 @@ impl PartitionLog {
     }
 
     /// Like [`Self::read`], but omits the batches that compaction has emptied
-    /// ([`crate::batch::removed::is_hidden`]). Even if no batch remains, the result says where to continue.
+    /// ([`crate::batch::empty::is_hidden`]). Even if no batch remains, the result says where to continue.
     #[must_use]
     pub fn read_for_consumer(
         &self,

@@ -13,8 +13,8 @@ use super::jobs::{DropJob, FileJob, Work};
 use super::names::SegmentFiles;
 use super::segment::SegmentSummary;
 use super::write::Pending;
+use crate::direct_write::PlacedBehind;
 use crate::entry::LogStart;
-use crate::placing::PlacedBehind;
 use crate::types::KafkaOffset;
 
 impl PartitionLog {

@@ -10,8 +10,8 @@ use super::jobs::{FileDone, FileJob, SnapshotJob, SyncJob, Work};
 use super::names::{self, Part, SegmentFiles};
 use super::segment::{Segment, SegmentSummary};
 use super::{PartitionLog, RollPolicy};
+use crate::direct_write::PlacedBehind;
 use crate::entry::{FlushPoint, LogEntry, LogStart};
-use crate::placing::PlacedBehind;
 use crate::types::KafkaOffset;
 
 /// Maximum number of record bytes per append job: large enough to use the disk's full speed, and small enough

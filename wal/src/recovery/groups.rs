@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use super::scan::ScannedFrame;
 use super::{CorruptGroups, EntryLocation, LiveSegment, RecoveredGroup};
+use crate::direct_write::Place;
 use crate::entry::{FlushPoint, GroupState, LogStart};
 use crate::frame::{FrameKind, PlacedBatch, decode_checkpoint, decode_state};
-use crate::placing::Place;
 use crate::shard_wal::live_data::Ledger;
 use crate::types::{RaftGroupId, RaftIndex, WalWriteNumber};
 

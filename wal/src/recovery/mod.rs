@@ -31,10 +31,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
+use crate::direct_write::{Place, Placed};
 use crate::disk::{Disk, DiskFile, OpenMode, sync_dir_and_parent};
 use crate::entry::{EntryKind, FlushPoint, GroupState};
 use crate::frame::{BLOCK, HeaderFault, SegmentHeader, SegmentInfo, WalIdentity};
-use crate::placing::{Place, Placed};
 use crate::shard_wal::live_data::Ledger;
 use crate::shard_wal::{WalConfig, WalError, slot_of_name, slot_path};
 use crate::types::{KafkaOffset, RaftGroupId, RaftIndex, Term, WalSeq, WalWriteNumber};
@@ -323,9 +323,8 @@ pub fn recover_image(image: &[u8], identity: WalIdentity) -> Result<Recovered, W
     recover(&disk, &config)
 }
 
-// The former name, kept for existing callers.
-#[doc(hidden)]
-pub use self::CorruptGroups as DamagedGroups;
-
 #[cfg(test)]
 mod tests;
+
+#[doc(hidden)]
+pub use crate::former::recovery::*;

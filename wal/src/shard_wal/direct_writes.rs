@@ -3,9 +3,9 @@
 
 use super::wal_write::Frame;
 use super::{ShardWal, entry_info, frame_len};
+use crate::direct_write::{Ground, Placed, PlacedBehind, PlacedWrite, PlannedDirectWrite, zeros};
 use crate::entry::LogEntry;
 use crate::frame::{FrameInfo, FrameKind, PlacedBatch};
-use crate::placing::{Ground, Placed, PlacedBehind, PlacedWrite, PlannedDirectWrite, zeros};
 use crate::recovery::EntryFrame;
 use crate::types::{RaftGroupId, RaftIndex, WalSeq};
 

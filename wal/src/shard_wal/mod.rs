@@ -31,12 +31,12 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 
+use crate::direct_write::{DirectWriteTracker, PlacedWrite};
 use crate::entry::{EntryKind, FlushPoint, GroupState, LogEntry, LogSink};
 use crate::frame::{
     BATCH_HEADER, BLOCK, FIRST_TURN, FRAME_HEADER, FrameInfo, FrameKind, encode_checkpoint, encode_state,
     padded_turn_len,
 };
-use crate::placing::{DirectWriteTracker, PlacedWrite};
 use crate::types::{RaftGroupId, RaftIndex, WalSeq, WalWriteNumber};
 use crate::write_cache::WriteCache;
 

@@ -10,12 +10,12 @@ use super::segments::{FreeSlot, Segment, Segments};
 use super::sizing::Demand;
 use super::wal_write::{Frame, TurnWrite};
 use super::{OPENING, OpenWrite, ShardWal, WRITE, WalConfig, WalError, frame_len, slot_path};
+use crate::direct_write::{DirectWriteTracker, PlacedFile};
 use crate::disk::{Disk, DiskFile, OpenMode, create_dirs_durably};
 use crate::frame::{
     FIRST_TURN, FRAME_HEADER, FrameInfo, FrameKind, HeaderFault, OpenedSegment, encode_opened,
     padded_turn_len,
 };
-use crate::placing::{DirectWriteTracker, PlacedFile};
 use crate::planted::{Bug, is_planted};
 use crate::recovery::{LiveSegment, Recovered, Slot};
 use crate::types::{WalSeq, WalWriteNumber};

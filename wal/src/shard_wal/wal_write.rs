@@ -9,10 +9,10 @@ use std::task::{Context, Waker};
 use bytes::Bytes;
 use zerocopy::IntoBytes;
 
+use crate::direct_write::PlacedWrite;
 use crate::frame::{
     FRAME_HEADER, FrameHeader, FrameInfo, TURN_HEADER, TurnHeader, TurnInfo, WalIdentity, padded_turn_len,
 };
-use crate::placing::PlacedWrite;
 use crate::types::{WalSeq, WalWriteNumber};
 
 /// Number of bytes copied between pauses. Faulting in 100 MiB of fresh memory can take longer than an

@@ -10,7 +10,8 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
-use crate::batch::{self, BatchError, BatchInfo, batches, removed};
+use crate::batch;
+use crate::batch::{BatchError, BatchInfo, batches, empty};
 use crate::compress::DecompressCaps;
 use crate::producer_state::AbortedTransaction;
 use crate::records::{BatchBuilder, Records};
@@ -62,7 +63,7 @@ impl Log {
     fn skip_to(&mut self, offset: KafkaOffset) {
         while self.next < offset {
             let end = offset.min(self.next.plus(i32::MAX.into()));
-            self.batches.push(removed::in_place_of(self.next, end, self.epoch));
+            self.batches.push(empty::in_place_of(self.next, end, self.epoch));
             self.next = end;
         }
     }

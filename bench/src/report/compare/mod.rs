@@ -17,9 +17,8 @@ use serde_json::{Map, Value};
 
 use self::row::rows;
 pub use self::row::{Change, Row};
-
 use crate::cli::Options;
-use crate::report::figures::bytes;
+use crate::report::format::bytes;
 use crate::report::{Named, Report};
 use crate::scenario;
 

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::{Recorded, mode_of};
 use crate::report::Latency;
-use crate::report::figures::{bytes, figure};
+use crate::report::format::{bytes, figure};
 
 /// A ratio that differs from 1 by no more than this counts as noise and is not highlighted.
 const RATIO_NOISE: f64 = 0.05;

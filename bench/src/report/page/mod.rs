@@ -12,7 +12,7 @@ use serde_json::Value;
 
 use crate::cli::Options;
 use crate::report::compare::{Change, Comparison, age, flag_of, host_label, shown};
-use crate::report::figures::{bytes, figure, grouped};
+use crate::report::format::{bytes, figure, grouped};
 use crate::report::{Latency, Named, Report, Secondary, charts, table};
 
 const STYLE: &str = include_str!("../assets/page.css");

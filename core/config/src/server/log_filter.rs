@@ -6,14 +6,19 @@ use crate::suggest::nearest;
 
 const LEVELS: [&str; 6] = ["off", "error", "warn", "info", "debug", "trace"];
 /// The crates that log, and the audit log's target.
-const CRATES: [&str; 21] = [
+const CRATES: [&str; 26] = [
     "audit",
     "chronik_core",
     "chronik_core_cli",
     "chronik_core_config",
     "chronik_core_coordinator",
     "chronik_core_metadata",
+    "chronik_core_mirror",
+    "chronik_core_security",
     "chronik_core_shard",
+    "chronik_core_shard_metrics",
+    "chronik_core_shard_partition",
+    "chronik_core_web",
     "chronik_net",
     "chronik_net_client",
     "chronik_net_codec",
@@ -31,7 +36,7 @@ const CRATES: [&str; 21] = [
 ];
 
 /// Module paths that filters may name, and the log target of each one's code.
-const ALIASES: [(&str, &str); 11] = [
+const ALIASES: [(&str, &str); 15] = [
     ("chronik_core::admin::signpost", "chronik_net_client::signpost"),
     ("chronik_core::config", "chronik_core_config"),
     ("chronik_core::coordinator", "chronik_core_coordinator"),
@@ -39,19 +44,30 @@ const ALIASES: [(&str, &str); 11] = [
     ("chronik_core::handlers::metadata_changes", "chronik_core::handlers::cluster::metadata_changes"),
     ("chronik_core::handlers::rights", "chronik_core::handlers::authorization"),
     ("chronik_core::handlers::transaction_admin", "chronik_core::handlers::transactions::transaction_admin"),
+    ("chronik_core::http", "chronik_core_web::http"),
     ("chronik_core::metadata", "chronik_core_metadata"),
     ("chronik_core::metrics", "chronik_core_shard::metrics"),
+    ("chronik_core::mirror", "chronik_core_mirror"),
+    ("chronik_core::security", "chronik_core_security"),
     ("chronik_core::shard", "chronik_core_shard"),
+    ("chronik_core::web", "chronik_core_web"),
     ("chronik_net::codec", "chronik_net_codec"),
 ];
 
 /// Former log targets, and the current target of each one's code.
-const RENAMED: [(&str, &str); 6] = [
+const RENAMED: [(&str, &str); 13] = [
     ("chronik_core::node::opening", "chronik_core::node::accept_clients"),
     ("chronik_core::node::sparing_disk", "chronik_core::node::disk"),
+    ("chronik_core::runtime::links", "chronik_core::runtime::peers"),
+    ("chronik_core_coordinator::modern", "chronik_core_coordinator::group::modern"),
+    ("chronik_core_security::keepers", "chronik_core_security::reloaders"),
+    ("chronik_core_shard::metrics", "chronik_core_shard_metrics"),
+    ("chronik_core_shard::partition", "chronik_core_shard_partition"),
     ("chronik_core_shard::space", "chronik_core_shard::disk_space"),
     ("chronik_core_shard::stop", "chronik_core_shard::shutdown"),
     ("chronik_core_shard::turn", "chronik_core_shard::step"),
+    ("chronik_net_client::signpost", "chronik_net_client::local_admin"),
+    ("chronik_raft::log", "chronik_raft::logger"),
     ("chronik_security::sasl::keeper", "chronik_security::sasl::jwks_refresh"),
 ];
 
@@ -124,6 +140,12 @@ mod tests {
             log_filter("chronik_core::shard::turn=debug,chronik_core_shard::stop=off"),
             "chronik_core_shard::step=debug,chronik_core_shard::shutdown=off"
         );
+        assert_eq!(
+            log_filter(
+                "chronik_core::security::keepers=debug,chronik_core::mirror::fetcher,chronik_core::http"
+            ),
+            "chronik_core_security::reloaders=debug,chronik_core_mirror::fetcher,chronik_core_web::http"
+        );
     }
 
     #[test]
@@ -167,7 +189,7 @@ mod tests {
             log_filter(
                 "info,chronik_core::shard=debug,chronik_core::metadata::state,chronik_core::metrics[x]=off"
             ),
-            "info,chronik_core_shard=debug,chronik_core_metadata::state,chronik_core_shard::metrics[x]=off"
+            "info,chronik_core_shard=debug,chronik_core_metadata::state,chronik_core_shard_metrics[x]=off"
         );
         for same in ["chronik_core=debug", "chronik_core::handlers=trace", "chronik_core::sharding=off", ""] {
             assert_eq!(log_filter(same), same);

@@ -22,6 +22,7 @@ mod address_check;
 mod all_errors;
 pub mod console;
 mod cores;
+mod env;
 mod file;
 pub mod import;
 mod items;
@@ -32,7 +33,6 @@ pub mod mirrors;
 pub mod security;
 mod settings;
 pub mod store;
-mod variables;
 
 pub use log_filter::log_filter;
 use security::SecurityConfig;
@@ -185,13 +185,13 @@ pub fn resolve_all(
 ) -> Result<ServerConfig, Vec<ServerConfigError>> {
     let mut settings = Settings { has_file: file.is_some(), ..Settings::default() };
     let read = file.map_or(Ok(()), |(path, text)| file::read(path, text, &mut settings));
-    read.and_then(|()| variables::check(variables))
+    read.and_then(|()| env::check(variables))
         .and_then(|()| settings.read_variables(variables))
         .and_then(|()| settings.read_flags(flags))
         .map_err(|error| vec![error])?;
     let mut config =
         ServerConfig { node_file: file.map(|(path, _)| path.into()), ..settings.build_or_list()? };
-    config.security.warnings.extend(variables::ignored_warning(variables));
+    config.security.warnings.extend(env::ignored_warning(variables));
     Ok(config)
 }
 

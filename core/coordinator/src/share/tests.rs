@@ -10,7 +10,7 @@ use chronik_wal_format::records::{BatchBuilder, Records};
 use super::dead_letters::{DeadRun, LetterJob};
 use super::window::{Acquisition, Holder, RENEW, Window};
 use super::*;
-use crate::modern::Settings;
+use crate::group::modern::Settings;
 use crate::tests::table;
 use crate::{Action, CallId};
 

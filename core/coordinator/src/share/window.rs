@@ -20,7 +20,7 @@ use chronik_wal_format::planted::{Bug, is_planted};
 use super::dead_letters::DeadRun;
 use super::{ShareState, StoredRun};
 use crate::Name;
-use crate::modern::ShareSettings;
+use crate::group::modern::ShareSettings;
 
 /// Number of records by which a fetch may exceed the record lock limit in order to acquire a whole batch.
 const OVERHANG_MAX: i64 = 10_000;
@@ -424,6 +424,5 @@ pub fn not_acquired() -> Fault {
     )
 }
 
-// The former name, kept for existing callers.
 #[doc(hidden)]
-pub use self::Acquisition as Taking;
+pub use crate::former::share_window::*;

@@ -47,14 +47,14 @@ pub(super) const PARTITION_COUNT: usize = 20_000;
 
 /// The existing topics by name, and the settings of all groups.
 #[derive(Clone)]
-pub(super) struct Table(BTreeMap<String, KnownTopic>, Arc<super::modern::Settings>);
+pub(super) struct Table(BTreeMap<String, KnownTopic>, Arc<super::group::modern::Settings>);
 
 impl Topics for Table {
     fn names(&self) -> Vec<&Name> {
         self.0.values().map(|topic| &topic.name).collect()
     }
 
-    fn settings(&self, _: &str) -> Arc<super::modern::Settings> {
+    fn settings(&self, _: &str) -> Arc<super::group::modern::Settings> {
         self.1.clone()
     }
 

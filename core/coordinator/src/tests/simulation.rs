@@ -7,9 +7,9 @@ use proptest::prelude::*;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 
-use super::super::group::{Group, State};
 use super::super::timers::TimerKey;
 use super::*;
+use crate::group::classic::{Group, State};
 
 const GROUP: &str = "g";
 const CLIENT_COUNT: usize = 5;

@@ -40,9 +40,5 @@ pub use listing::TransactionStats;
 pub use service::TransactionCoordinator;
 pub use state::State;
 
-// The former names, kept for existing callers.
 #[doc(hidden)]
-pub use self::{
-    TransactionOperation as TransactionQuestion, TransactionResponse as TransactionAnswer,
-    TransactionStats as TransactionFigures, WriteMarkerRequest as MarkerOrder,
-};
+pub use crate::former::transaction::*;

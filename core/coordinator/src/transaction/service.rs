@@ -11,9 +11,9 @@ use super::listing::TransactionStats;
 use super::markers::Missing;
 use super::records::{decode_key, encode_key};
 use super::state::{BUMPS_FROM, State, TransactionValue};
+use crate::group::offsets::topics::Topics;
 use crate::records::{Record, RecordError};
 use crate::timers::Timers;
-use crate::topics::Topics;
 use crate::{Action, AppendError, AppendToken, CallId, Name};
 
 /// Maximum number of transactional ids per partition; further ids are rejected. Each uses a few hundred bytes

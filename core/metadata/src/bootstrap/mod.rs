@@ -290,6 +290,5 @@ fn list(peers: &[NodeId]) -> String {
 #[cfg(test)]
 mod tests;
 
-// The former names, kept for existing callers.
 #[doc(hidden)]
-pub use self::BootstrapStatus as Standing;
+pub use crate::former::bootstrap::*;

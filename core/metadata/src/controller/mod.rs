@@ -28,7 +28,7 @@ use kafka_protocol::messages::{
 use kafka_protocol::protocol::StrBytes;
 use uuid::Uuid;
 
-use self::mutations::MutationQuota;
+use self::mutation_quota::MutationQuota;
 use super::command::{Command, RequestId};
 use super::names::is_internal;
 use super::placement::Load;
@@ -43,7 +43,7 @@ mod deletion;
 mod features;
 pub mod members;
 pub mod mirrors;
-pub mod mutations;
+pub mod mutation_quota;
 pub mod partitions;
 mod placer;
 pub mod reassign;
@@ -330,3 +330,6 @@ pub fn uuid_base64(id: &Uuid) -> String {
 
 #[cfg(test)]
 mod tests;
+
+#[doc(hidden)]
+pub use crate::former::controller::*;

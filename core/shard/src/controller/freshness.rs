@@ -1,6 +1,6 @@
 //! Checks metadata freshness: whether this node may have missed changes to ACLs or users. Shard 0 asks the
 //! members of the metadata quorum where their logs end (a "survey"). From the responses, it tells all shards
-//! until when they may rely on the published metadata (`core/metadata/src/recency.rs`).
+//! until when they may rely on the published metadata (`core/metadata/src/freshness.rs`).
 //!
 //! Shard 0 only, and only if authorization is enabled. Invariant: only published metadata is confirmed as
 //! fresh.
@@ -8,7 +8,7 @@
 use std::sync::Arc;
 
 use chronik_core_metadata::forward::{Answer, Ask, encode_ask};
-use chronik_core_metadata::recency::{Freshness, Survey};
+use chronik_core_metadata::freshness::{Freshness, Survey};
 use chronik_net_codec::peer_protocol::SECURITY_FROM;
 use chronik_wal::types::{NodeId, PeerId, RaftGroupId, RaftIndex};
 

@@ -44,24 +44,19 @@ mod store;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
+use chronik_core_metadata::bootstrap::Bootstrap;
+use chronik_core_metadata::controller::Controller;
+use chronik_core_metadata::freshness::{Freshness, Survey};
+use chronik_core_metadata::producer_ids::ProducerIds;
+pub use chronik_core_metadata::requests::{ControllerReply, ControllerRequest};
+use chronik_core_metadata::security::PasswordChange;
+use chronik_core_metadata::snapshot::{Snapshot, SnapshotBuilder};
+use chronik_core_metadata::state::{Broker, Change, MetadataState};
 use chronik_security::quota::Buckets;
 use chronik_wal::types::{NodeId, RaftIndex, WalWriteNumber};
 use rand::RngCore;
 use rand::rngs::SmallRng;
 use uuid::Uuid;
-
-pub use chronik_core_metadata::requests::{ControllerReply, ControllerRequest};
-pub use state::{apply_batch, try_apply_batch};
-
-pub(crate) use crate::controller::proposals::PlanRequester;
-
-use chronik_core_metadata::bootstrap::Bootstrap;
-use chronik_core_metadata::controller::Controller;
-use chronik_core_metadata::producer_ids::ProducerIds;
-use chronik_core_metadata::recency::{Freshness, Survey};
-use chronik_core_metadata::security::PasswordChange;
-use chronik_core_metadata::snapshot::{Snapshot, SnapshotBuilder};
-use chronik_core_metadata::state::{Broker, Change, MetadataState};
 
 use self::elections::Elections;
 use self::forward::Forwards;
@@ -70,6 +65,8 @@ use self::registration::Registration;
 use self::response_cache::ResponseCache;
 use super::message::Call;
 use crate::controller::proposals::PendingPlan;
+pub(crate) use crate::controller::proposals::PlanRequester;
+pub use state::{apply_batch, try_apply_batch};
 
 /// Minimum interval between log messages about why this node cannot join its cluster.
 const COMPLAIN_EVERY_MS: u64 = 5_000;
@@ -256,6 +253,5 @@ fn random_uuid(random: &mut SmallRng) -> Uuid {
     uuid::Builder::from_random_bytes(bytes).into_uuid()
 }
 
-// The former names, kept for existing callers.
 #[doc(hidden)]
-pub use self::{ControllerReply as AdminReply, ControllerRequest as AdminRequest};
+pub use crate::former::names::controller::*;

@@ -1,7 +1,7 @@
 //! Turns a request to the active controller into a plan.
 
 use chronik_core_metadata::command::RequestId;
-use chronik_core_metadata::controller::mutations::MutationQuota;
+use chronik_core_metadata::controller::mutation_quota::MutationQuota;
 use chronik_core_metadata::controller::{Plan, PlanContext};
 use chronik_core_metadata::state::Broker;
 use chronik_net_codec::messages::UpdateFeaturesResponse;

@@ -1,12 +1,12 @@
 //! Opens a Raft group's partition files and reads its WAL entries at startup. Blocks, and does all I/O
 //! through [`Disk`].
 
+use chronik_wal::direct_write::{Placed, PlacedBehind};
 use chronik_wal::disk::{Disk, is_unreadable_data};
 use chronik_wal::entry::{EntryKind, FlushPoint, GroupState, LogEntry};
 use chronik_wal::partition::{
     FileLimits, FileStore, FilesError, Opened, PartitionIdentity, PartitionLog, RollPolicy,
 };
-use chronik_wal::placing::{Placed, PlacedBehind};
 use chronik_wal::recovery::{EntryFrame, EntryReader, RecoveredGroup};
 use chronik_wal::shard_wal::WalError;
 use chronik_wal::types::RaftGroupId;

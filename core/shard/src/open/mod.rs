@@ -310,6 +310,5 @@ impl Shard {
     }
 }
 
-// The former names, kept for existing callers.
 #[doc(hidden)]
-pub use self::ShardParams as ShardSeed;
+pub use crate::former::names::open::*;

@@ -1,6 +1,6 @@
 //! Sends and receives the Raft messages exchanged with other nodes.
 //!
-//! Runs on every shard. The runtime (`runtime/links/`) transports [`PeerOut`]s. It does not retry a lost
+//! Runs on every shard. The runtime (`runtime/peers/`) transports [`PeerOut`]s. It does not retry a lost
 //! message; Raft sends another. A peer id is mapped to a node through the partition's members: the assigned
 //! replicas, plus those that have sent messages to this replica.
 //!

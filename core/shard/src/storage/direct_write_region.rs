@@ -10,9 +10,9 @@
 
 use std::collections::BTreeMap;
 
+use chronik_wal::direct_write::PlacedBehind;
 use chronik_wal::entry::{FlushPoint, LogEntry};
 use chronik_wal::partition::FileJob;
-use chronik_wal::placing::PlacedBehind;
 use chronik_wal::types::{RaftGroupId, RaftIndex, WalWriteNumber};
 
 use super::Storage;

@@ -334,7 +334,7 @@ fn blocked_reason(cluster: &Cluster, node: i32) -> String {
 }
 
 /// A node that was down during its removal learns of it from the other nodes, over the peer connection
-/// (`runtime/links/`).
+/// (`runtime/peers/`).
 #[test]
 fn removed_node_reports_its_removal_and_cannot_rejoin() {
     for was_down in [false, true] {

@@ -1,7 +1,7 @@
 //! Tests of how long the nodes of a cluster authorize clients with the metadata they have
 //! (core/docs/safety.md, rule 30).
 
-use chronik_core_metadata::recency::{Freshness, STALENESS_MAX_MS, SURVEY_EVERY_MS};
+use chronik_core_metadata::freshness::{Freshness, STALENESS_MAX_MS, SURVEY_EVERY_MS};
 use chronik_wal::types::RaftGroupId;
 
 use super::*;

@@ -21,7 +21,7 @@ use rustls::{ClientConfig, ClientConnection, StreamOwned};
 
 use super::*;
 use crate::config::server::security::AuthorizationConfig;
-use crate::metadata::recency::Freshness;
+use crate::metadata::freshness::Freshness;
 use crate::metadata::security::UserKey;
 use crate::security::{Gate, NodeSecurity};
 
@@ -256,7 +256,7 @@ fn the_console_accepts_no_certificate_that_a_listener_would_rename() {
         let mapping = chronik_security::tls::MappingRules::parse(rules).unwrap();
         let gate = Arc::new(Gate { protocol: Protocol::Ssl, mapping, ..Gate::default() });
         let security = NodeSecurity::new(BTreeMap::from([("TLS".to_owned(), gate)]), None, None);
-        let identity = Protection::new(Arc::new(security), None, None).certified_as_for_kafka(&client);
+        let identity = Protection::new(Arc::new(security), None, None).certificate_identity(&client);
         identity.map(|identity| identity.principal.to_string())
     };
     assert_eq!(principal("DEFAULT").as_deref(), Some("User:CN=alice"));

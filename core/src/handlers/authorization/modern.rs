@@ -21,12 +21,6 @@ pub(crate) struct RemainingChecks {
     denied: Vec<(Name, Vec<i32>)>,
 }
 
-impl TopicVisibility for Access {
-    fn sees(&self, topic: &str) -> bool {
-        Access::sees(self, Operation::Describe, ResourceType::Topic, topic)
-    }
-}
-
 pub(crate) fn check_group(access: &Access, operation: Operation, group: &str) -> Result<(), Fault> {
     match access.may(operation, ResourceType::Group, group) {
         true => Ok(()),

@@ -91,8 +91,7 @@ pub async fn answer(
         }
         Request::ElectLeaders(request) => elections::elect(&context, request).await,
         Request::UpdateFeatures(request) if request.unknown_tagged_fields.contains_key(&tags::MIRROR_JOB) => {
-            let job = serde_json::from_slice(&request.unknown_tagged_fields[&tags::MIRROR_JOB]).ok()?;
-            let state = serde_json::to_vec(&context.mirrors.poll(job)).ok()?;
+            let state = context.mirrors.poll_job(&request.unknown_tagged_fields[&tags::MIRROR_JOB])?;
             Response::UpdateFeatures(
                 UpdateFeaturesResponse::default().with_unknown_tagged_field(tags::MIRROR_JOB, state.into()),
             )

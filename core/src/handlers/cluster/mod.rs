@@ -119,8 +119,5 @@ fn ongoing(view: &TopicView, wanted: impl Fn(i32) -> bool) -> Option<OngoingTopi
 #[cfg(test)]
 mod tests;
 
-// The former names, kept for existing callers.
 #[doc(hidden)]
-pub use crate::shard::controller::quorum::{
-    QuorumMember, QuorumView, describe as describe_quorum, for_version as quorum_for_version,
-};
+pub use crate::former::names::handlers_cluster::*;

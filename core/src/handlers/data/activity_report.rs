@@ -4,12 +4,12 @@
 
 use std::cmp::Reverse;
 
+use chronik_core_web::activity::{BusyPartition, NodeActivity};
 use chronik_net::codec::messages::DescribeLogDirsResponse;
 use chronik_net::codec::tags;
 use chronik_net::rt::clock;
 use chronik_security::acl::{Operation, ResourceType};
 
-use crate::activity::{BusyPartition, NodeActivity};
 use crate::conditions::NodeState;
 use crate::handlers::context::HandlerContext;
 use crate::security::access::Access;

@@ -222,7 +222,7 @@ fn authorized_operations_match_the_acls() {
         .with_endpoint_type(1)
         .with_include_cluster_authorized_operations(true);
     let send = |access: &Access| describe_cluster(&rig.world.snapshot(), &request, LISTENER, access);
-    let (access, everything) = (rig.access(), Access::to_everything());
+    let (access, everything) = (rig.access(), Access::default());
     assert_eq!(send(&access).cluster_authorized_operations, bits(&[Create, Describe]));
     assert_eq!(send(&everything).cluster_authorized_operations, 8096);
     rig.forbid(Describe, Cluster, "");

@@ -12,8 +12,9 @@ use bytes::{Bytes, BytesMut};
 use chronik_net::codec::{ApiKey, EncodeError, ErrorCode, FrameReader, RequestHeader, ResponseFrame};
 use chronik_net::connection::ConnectionInfo;
 use chronik_net::rt::mailbox::mailbox;
-use chronik_security::acl::{AuthorizerRules, Binding, EVERY_NAME, Operation, PatternType, Permission};
-use chronik_security::acl::{CLUSTER_NAME, ResourceType};
+use chronik_security::acl::{
+    AuthorizerRules, Binding, CLUSTER_NAME, EVERY_NAME, Operation, PatternType, Permission, ResourceType,
+};
 use chronik_wal::types::{KafkaOffset, NodeId, ShardId};
 use futures_lite::future::{block_on, poll_once};
 
@@ -24,7 +25,7 @@ use crate::handlers::data::fetch_session::SessionCache;
 use crate::handlers::dispatch::{Done, Outcome, Started, dispatch};
 use crate::metadata::command::Command;
 use crate::metadata::snapshot::Snapshot;
-use crate::runtime::links::NodeProbe;
+use crate::runtime::peers::NodeProbe;
 use crate::runtime::pump::MailboxItem;
 use crate::runtime::router::{Inbound, Router};
 use crate::security::NodeSecurity;

@@ -21,7 +21,7 @@ use kafka_protocol::protocol::StrBytes;
 use crate::handlers::context::{Connection, HandlerContext};
 use crate::handlers::dispatch::{Outcome, Started, frame};
 use crate::metadata::security::SecurityState;
-use crate::security::login::{Admission, Pending, Progress};
+use crate::security::authentication::{Admission, Pending, Progress};
 use crate::security::verifiers::Known;
 
 /// `connection.failed.authentication.delay.ms`: the time from receiving an invalid token to sending the error

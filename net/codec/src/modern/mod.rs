@@ -8,11 +8,10 @@ mod consumer;
 mod share;
 mod streams;
 
+use super::{AUTHORIZED_OPERATIONS_OMITTED, ApiKey, Fault, Reader, Wire, WireError, Writer};
 pub use consumer::*;
 pub use share::*;
 pub use streams::*;
-
-use super::{AUTHORIZED_OPERATIONS_OMITTED, ApiKey, Fault, Reader, Wire, WireError, Writer};
 
 /// The name of a group, member or topic.
 pub type Name = std::sync::Arc<str>;
@@ -215,10 +214,5 @@ impl<G> FromIterator<G> for Described<G> {
     }
 }
 
-// The former names, kept for existing callers.
 #[doc(hidden)]
-pub use self::{
-    DescribeShareOffsetsGroup as AskedStarts, GroupHeartbeatResponse as HeartbeatAnswer,
-    ShareAcknowledgeResponse as ShareAcknowledgeAnswer, ShareFetchResponse as ShareFetchAnswer,
-    StreamsHeartbeatResponse as StreamsAnswer,
-};
+pub use crate::former::modern::*;

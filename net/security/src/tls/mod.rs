@@ -31,15 +31,15 @@ pub mod files;
 #[cfg(test)]
 mod golden;
 mod identity;
-pub mod keeper;
+pub mod issue;
 pub mod links;
-pub mod mint;
 pub mod names;
 mod path;
 pub(crate) mod pem;
 #[cfg(test)]
 mod recipes;
 mod rejection;
+pub mod reloader;
 mod revocation;
 pub mod rules;
 pub mod server;
@@ -53,10 +53,13 @@ mod verifier;
 pub use client::{ClientSettings, client, client_of};
 pub use error::TlsError;
 pub use files::{ClientAuth, Files, TlsSettings, TlsVersion};
-pub use keeper::{Keeper, Reloaded};
+pub use issue::{Authority, Issued};
 pub use links::{LinkIdentity, is_for_host, links};
-pub use mint::{Authority, Issued};
 pub use names::{expires_at_s, principal, subject_name};
+pub use reloader::{Keeper, Reloaded};
 pub use rules::MappingRules;
 pub use server::{ServerIdentity, server};
 pub use stores::Passwords;
+
+#[doc(hidden)]
+pub use crate::former::tls::*;

@@ -404,9 +404,8 @@ pub fn judge(
     }
 }
 
-// The former name, kept for existing callers.
-#[doc(hidden)]
-pub use self::HandshakeMessage as Greeting;
-
 #[cfg(test)]
 mod tests;
+
+#[doc(hidden)]
+pub use crate::former::peer_handshake::*;

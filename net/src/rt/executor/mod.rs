@@ -9,15 +9,14 @@
 //! profile, because a broken invariant must stop the node rather than leave a shard partly running.
 
 use std::future::Future;
-use std::io;
 use std::sync::{OnceLock, mpsc};
-use std::thread;
 use std::time::Duration;
+use std::{io, thread};
 
 use glommio::{LocalExecutor, LocalExecutorBuilder, Placement, PoolPlacement};
 
 use super::panics::AbortOnPanic;
-use super::{event_loop, registered, safety};
+use super::{event_loop, registered, wakeup_timer};
 
 /// Number of operations that one ring accepts per submission. Many more operations can be in flight, enough
 /// for thousands of sockets.
@@ -289,7 +288,7 @@ fn run_shard<Fut>(
     match executor {
         Executor::EventLoop(prepared) => prepared.run(body),
         Executor::Glommio(executor) => executor.run(async move {
-            safety::start();
+            wakeup_timer::start();
             body().await;
         }),
     }
@@ -418,6 +417,5 @@ async fn until_reactor_has_run() {
 #[cfg(test)]
 mod tests;
 
-// The former names, kept for existing callers.
 #[doc(hidden)]
-pub use self::yield_now as breathe;
+pub use crate::former::rt_executor::*;

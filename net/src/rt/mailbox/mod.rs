@@ -44,10 +44,9 @@ use glommio::io::BufferedFile;
 use rustix::event::{EventfdFlags, eventfd};
 use rustix::fs::OFlags;
 
-use super::clock;
 use super::event_loop::ready::{Direction, Readiness};
 use super::executor::Runtime;
-use super::safety;
+use super::{clock, wakeup_timer};
 
 /// The mailbox was full. Contains the rejected message.
 #[derive(Debug, PartialEq, Eq)]
@@ -325,7 +324,7 @@ impl<T: Send> Receiver<T> {
         let late_ns = now_ns.saturating_sub(signalled_ns);
         self.stats.wakes.set(self.stats.wakes.get() + 1);
         self.stats.worst_wake_ns.set(self.stats.worst_wake_ns.get().max(late_ns));
-        safety::note_wake(signalled_ns, now_ns);
+        wakeup_timer::note_wake(signalled_ns, now_ns);
     }
 }
 

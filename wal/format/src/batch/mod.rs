@@ -18,25 +18,24 @@
 //! a length field. [`peek`] reads any batch, and [`validate_produced`] validates a batch from a client.
 //! [`assign`] and [`stamp_log_append_time`] are the only changes that a leader makes to a client's bytes.
 
+pub mod empty;
 mod error;
 pub mod mirrored;
 mod produce;
-pub mod removed;
 #[cfg(test)]
 pub(crate) mod tests;
 
 use zerocopy::byteorder::big_endian::{I16, I32, I64, U32};
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
 
+use crate::compress::Compression;
+use crate::types::{KafkaOffset, LeaderEpoch};
 pub use error::{BatchError, RecordError};
 pub use produce::{
     ProduceLimits, RECORD_ERRORS_MAX, assign, check_crc, must_open, remove_producer, stamp_log_append_time,
     store_max_timestamp, validate_produced, validate_trusting_header,
 };
 pub use produce::{leave_transaction, store_crc};
-
-use crate::compress::Compression;
-use crate::types::{KafkaOffset, LeaderEpoch};
 
 /// Bytes of a batch header; the records begin here.
 pub const HEADER_BYTES: usize = 61;
@@ -342,6 +341,5 @@ impl<'a> Iterator for Batches<'a> {
     }
 }
 
-// The former name, kept for existing callers.
 #[doc(hidden)]
-pub use self::validate_trusting_header as validate_closed;
+pub use crate::former::batch::*;

@@ -25,6 +25,9 @@ mod varint;
 
 use std::borrow::Cow;
 
+use crate::batch::{BatchError, BatchInfo, HEADER_BYTES, TimestampType, peek};
+use crate::compress::{Compression, DecompressCaps, decompress};
+use crate::types::KafkaOffset;
 pub use builder::BatchBuilder;
 pub use dump::{Detail, write_records};
 pub use marker::Marker;
@@ -32,10 +35,6 @@ pub use partitioner::partition_of_key;
 pub use recompress::recompress;
 pub use retain::{Retained, retain};
 pub use stream::{RecordSummary, STREAMED_BYTES_MAX, find_timestamp, scan_records};
-
-use crate::batch::{BatchError, BatchInfo, HEADER_BYTES, TimestampType, peek};
-use crate::compress::{Compression, DecompressCaps, decompress};
-use crate::types::KafkaOffset;
 use varint::Reader;
 
 /// Minimum size of a record: its length, attributes, two deltas, two null lengths and a header count of 0.
@@ -267,6 +266,5 @@ fn read_header<'a>(reader: &mut Reader<'a>) -> Option<(&'a [u8], Option<&'a [u8]
     Some((key, reader.nullable_bytes()?))
 }
 
-// The former names, kept for existing callers.
 #[doc(hidden)]
-pub use self::{RecordSummary as Glimpse, scan_records as glance};
+pub use crate::former::records::*;

@@ -14,7 +14,7 @@
 //!   segment to which the WAL's durable checkpoint refers. Compaction therefore never changes data that
 //!   startup verifies or truncates.
 //! - Offsets, Raft indexes, terms and non-batch entries are preserved. An empty batch replaces removed
-//!   batches ([`crate::batch::removed`]).
+//!   batches ([`crate::batch::empty`]).
 //! - A tombstone is removed only when it has expired and is below [`CompactionPolicy::tombstones_end`].
 //! - Records of aborted transactions are removed, and do not supersede other records. The remaining records
 //!   lose their transactional flag, because all their transactions ended below the last stable offset. The
@@ -29,17 +29,16 @@ mod round;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-pub use rebuild::{SegmentBounds, SegmentRebuild};
-pub use replace::Replacement;
-pub(super) use replace::{Discard, FinalizeJob, ReplaceJob, finish_replacements};
-pub use round::{Compaction, CompactionStep};
-
 use super::PartitionLog;
 use super::jobs::{FileJob, Work};
 use super::segment::{Segment, SegmentSummary};
 use super::write::Pending;
 use crate::batch::BatchInfo;
 use crate::types::KafkaOffset;
+pub use rebuild::{SegmentBounds, SegmentRebuild};
+pub use replace::Replacement;
+pub(super) use replace::{Discard, FinalizeJob, ReplaceJob, finish_replacements};
+pub use round::{Compaction, CompactionStep};
 
 /// Limits on which segments a round may compact.
 #[derive(Clone, Copy, Debug)]

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::replace::{Discard, Replacement};
-use crate::batch::{check_crc, peek, removed};
+use crate::batch::{check_crc, empty, peek};
 use crate::disk::Disk;
 use crate::entry::{EntryKind, LogEntry};
 use crate::partition::append::Plan;
@@ -197,13 +197,13 @@ impl SegmentRebuild {
                     data,
                 });
             }
-            data = removed::in_place_of(start, end, term.leader_epoch());
+            data = empty::in_place_of(start, end, term.leader_epoch());
         }
         let info =
             peek(&data).ok().filter(|info| info.size_bytes == data.len() && check_crc(&data).is_ok())?;
         let mut base_offset = info.base_offset;
         if info.is_without_records() && base_offset < start && start < info.next_offset() {
-            (data, base_offset) = (removed::beginning_at(&data, start), start);
+            (data, base_offset) = (empty::beginning_at(&data, start), start);
         }
         let fits = info.leader_epoch.term() == Some(term)
             && (base_offset == start || may_skip && base_offset > start)

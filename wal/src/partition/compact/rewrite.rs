@@ -5,7 +5,7 @@ use bytes::{Bytes, BytesMut};
 
 use super::CompactionPolicy;
 use super::keys::KeyMap;
-use crate::batch::{BatchError, leave_transaction, peek, removed};
+use crate::batch::{BatchError, empty, leave_transaction, peek};
 use crate::compress::{CompressError, DecompressCaps};
 use crate::entry::{EntryKind, LogEntry};
 use crate::records::{Marker, Record, Records, Retained, retain};
@@ -147,7 +147,7 @@ impl Rewriter {
             return Ok(Some(batch.clone()));
         }
         if policy.is_aborted(&info) {
-            return Ok(holds_state.then(|| removed::without_records(batch)));
+            return Ok(holds_state.then(|| empty::without_records(batch)));
         }
         let horizon_ms = policy.wall_ms.saturating_add(policy.delete_retention_ms);
         let is_due = info.has_delete_horizon() && info.base_timestamp <= policy.wall_ms;
@@ -174,7 +174,7 @@ impl Rewriter {
                 }
                 Some(rest.freeze())
             }
-            Retained::None => holds_state.then(|| removed::without_records(batch)),
+            Retained::None => holds_state.then(|| empty::without_records(batch)),
         })
     }
 
@@ -190,7 +190,7 @@ impl Rewriter {
             data: Bytes::new(),
         };
         (run.first_index.0..run.last_index.0).for_each(|index| out(&empty(index, run.base_offset)));
-        let data = removed::in_place_of(run.base_offset, run.next_offset, run.term.leader_epoch());
+        let data = empty::in_place_of(run.base_offset, run.next_offset, run.term.leader_epoch());
         out(&LogEntry { kind: EntryKind::Batch, data, ..empty(run.last_index.0, run.base_offset) });
         let after = run.last_index.0 + 1..=run.last_index.0 + run.empty_after;
         after.for_each(|index| out(&empty(index, run.next_offset)));

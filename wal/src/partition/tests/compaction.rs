@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use proptest::prelude::*;
 
 use super::*;
-use crate::batch::{BatchInfo, batches, peek, removed};
+use crate::batch::{BatchInfo, batches, empty, peek};
 use crate::compress::DecompressCaps;
 use crate::disk::sim::Survival;
 use crate::records::Records;
@@ -175,7 +175,7 @@ fn received(entry: &LogEntry, end: KafkaOffset) -> LogEntry {
         peek(&entry.data).unwrap().is_without_records(),
         "only an empty batch overlaps the follower's log"
     );
-    LogEntry { base_offset: end, data: removed::beginning_at(&entry.data, end), ..entry.clone() }
+    LogEntry { base_offset: end, data: empty::beginning_at(&entry.data, end), ..entry.clone() }
 }
 
 #[derive(Clone, Debug)]

@@ -4,10 +4,10 @@
 //! All batches have the same length, so each stale header is exactly where a new one is expected.
 
 use super::*;
+use crate::direct_write::{Place, Placed};
 use crate::disk::OsDisk;
 use crate::disk::sim::{SimFaults, Survival};
 use crate::frame::BLOCK;
-use crate::placing::{Place, Placed};
 use crate::planted::{Bug, plant};
 
 const POOL: PoolLimits = PoolLimits { bytes_max: 1 << 20, file_bytes_min: 8 << 10, keep_ms: 1_000 };

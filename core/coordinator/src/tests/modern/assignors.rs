@@ -2,7 +2,7 @@
 //! thousands more cases with Kafka's own classes.
 
 use super::*;
-use crate::modern::assignors::{Assignor, Slot, Subscriber};
+use crate::group::modern::assignors::{Assignor, Slot, Subscriber};
 
 /// Runs an assignor for members given as (subscribed topics, previous partitions).
 fn assign(assignor: Assignor, counts: &[usize], members: &[(&[usize], &[Slot])]) -> Vec<Vec<Slot>> {

@@ -107,7 +107,7 @@ fn a_static_member_rejoins_without_a_rebalance_and_duplicates_are_fenced() {
 fn an_expression_matches_whole_names_that_its_member_may_see() {
     #[derive(Debug)]
     struct Blind;
-    impl crate::modern::TopicVisibility for Blind {
+    impl crate::group::modern::TopicVisibility for Blind {
         fn sees(&self, topic: &str) -> bool {
             topic != "topic-1"
         }

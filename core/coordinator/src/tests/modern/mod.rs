@@ -12,7 +12,7 @@ mod streams;
 use chronik_net_codec::modern::*;
 
 use super::*;
-use crate::modern::Settings;
+use crate::group::modern::Settings;
 
 const ALL: [i32; 6] = [0, 1, 2, 3, 4, 5];
 

@@ -28,7 +28,6 @@ use self::available_bytes::FollowingRange;
 use self::remote::read_remote;
 use self::skipping::{MARKER_BYTES, gap_batch, gets_marker, hide_empty, skip_to};
 pub use self::watch::FetchWatch;
-pub(crate) use self::watch::{Marks, Watchers};
 use crate::clients::ClientRequests;
 use crate::context::ShardContext;
 use crate::message::{Call, FetchItem, FetchOutcome, FetchSlice, LeaderHint, Reply, Request};

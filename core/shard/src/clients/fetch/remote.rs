@@ -4,7 +4,7 @@
 //! unaffected by the store.
 
 use chronik_net_codec::ErrorCode;
-use chronik_wal::batch::removed;
+use chronik_wal::batch::empty;
 use chronik_wal::planted::{Bug, is_planted};
 use chronik_wal::types::KafkaOffset;
 
@@ -43,7 +43,7 @@ pub(super) fn read_remote(
 ) -> Option<KafkaOffset> {
     match context.read_remote(item.group, item.offset, below, reading.max_bytes, reading.at_least_one) {
         Ok(RemoteBatches { data, next, aborted }) => {
-            let data = removed::visible(data, item.offset);
+            let data = empty::visible(data, item.offset);
             if data.is_empty() {
                 return Some(next).filter(|next| *next > item.offset);
             }

@@ -11,7 +11,7 @@
 //! Invariant: a response contains an empty batch only as the [`gap_batch`] of a fetch that found no record.
 
 use bytes::Bytes;
-use chronik_wal::batch::{NO_PRODUCER_ID, NO_TIMESTAMP, assign, peek, removed};
+use chronik_wal::batch::{NO_PRODUCER_ID, NO_TIMESTAMP, assign, empty, peek};
 use chronik_wal::records::Marker;
 use chronik_wal::types::{KafkaOffset, LeaderEpoch};
 
@@ -23,7 +23,7 @@ use crate::partition::Partition;
 pub(super) fn hide_empty(batches: &mut Vec<Bytes>, from: KafkaOffset) -> Option<KafkaOffset> {
     let mut next = None;
     batches.retain(|batch| {
-        let hidden = peek(batch).ok().filter(|info| removed::is_hidden(info, batch, from));
+        let hidden = peek(batch).ok().filter(|info| empty::is_hidden(info, batch, from));
         next = hidden.map(|info| info.next_offset());
         hidden.is_none()
     });
@@ -68,7 +68,7 @@ pub(super) fn gap_batch(partition: &Partition, end: KafkaOffset, is_marker: bool
     let last = end.plus(-1);
     let epoch = partition.epochs.epoch_at(last)?;
     if !is_marker {
-        return Some(removed::in_place_of(last, end, epoch));
+        return Some(empty::in_place_of(last, end, epoch));
     }
     let mut marker = Marker { commits: true, coordinator_epoch: 0 }.batch(NO_PRODUCER_ID, -1, NO_TIMESTAMP);
     assign(&mut marker, last, epoch);

@@ -14,84 +14,13 @@
 //!   one mark, which bounds the queue.
 //! - A partition is marked before any client can learn of its change, even from an early acknowledgement.
 
-use std::collections::BTreeSet;
-use std::sync::atomic::{Ordering, fence};
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 
 use chronik_net_codec::ErrorCode;
 use chronik_wal::types::{KafkaOffset, LeaderEpoch, RaftGroupId, RaftGroupMap};
-use crossbeam::queue::{ArrayQueue, SegQueue};
 
-use crate::message::{Call, FetchItem, FetchOutcome, Isolation, SharedFetch};
-
-/// The partitions of one consumer that have changed. Any shard may add to them.
-#[derive(Debug)]
-pub(crate) struct Marks {
-    changed: SegQueue<RaftGroupId>,
-    /// The part of a fetch that the next mark completes.
-    waiter: ArrayQueue<Call>,
-}
-
-impl Marks {
-    /// Lets the next mark complete `call`. Returns false if there is a mark already.
-    pub(super) fn wait(&self, call: Call) -> bool {
-        self.waiter.force_push(call);
-        // ORDER: with the fence in `Watchers::mark`, either this side sees the mark or that side sees the waiter.
-        fence(Ordering::SeqCst);
-        self.changed.is_empty()
-    }
-
-    pub(super) fn stop_waiting(&self) {
-        self.waiter.pop();
-    }
-}
-
-/// Number of watchers that are found by a scan, which needs no allocation.
-const SCANNED_MAX: usize = 32;
-
-/// The consumers that have read a partition since it last changed.
-#[derive(Debug, Default)]
-pub(crate) struct Watchers {
-    list: Vec<Weak<Marks>>,
-    /// The addresses of the watchers after the first [`SCANNED_MAX`]. Never iterated, because they differ between runs.
-    indexed: BTreeSet<usize>,
-}
-
-impl Watchers {
-    pub(crate) fn is_empty(&self) -> bool {
-        self.list.is_empty()
-    }
-
-    pub(super) fn register(&mut self, marks: &Arc<Marks>) {
-        let address = Arc::as_ptr(marks).addr();
-        let address_of = |known: &Weak<Marks>| known.as_ptr().addr();
-        if self.list.iter().take(SCANNED_MAX).any(|known| address_of(known) == address)
-            || self.indexed.contains(&address)
-        {
-            return;
-        }
-        // A consumer leaves without notice, so departed ones are dropped before the list grows.
-        if self.list.len() == self.list.capacity() {
-            self.list.retain(|known| known.strong_count() > 0);
-            self.list.reserve(self.list.len());
-            self.indexed = self.list.iter().skip(SCANNED_MAX).map(address_of).collect();
-        }
-        if self.list.len() >= SCANNED_MAX {
-            self.indexed.insert(address);
-        }
-        self.list.push(Arc::downgrade(marks));
-    }
-
-    /// Marks and unregisters all watchers, and adds the fetches that wait for a mark to `woken`.
-    pub(super) fn mark(&mut self, group: RaftGroupId, woken: &mut Vec<Call>) {
-        self.indexed.clear();
-        for marks in self.list.drain(..).filter_map(|marks| marks.upgrade()) {
-            marks.changed.push(group);
-            fence(Ordering::SeqCst);
-            woken.extend(marks.waiter.pop());
-        }
-    }
-}
+use crate::message::{FetchItem, FetchOutcome, Isolation, SharedFetch};
+use crate::partition::watchers::Marks;
 
 /// What a response reports about a partition without new records.
 #[derive(Debug)]
@@ -113,17 +42,10 @@ enum State {
 }
 
 /// One consumer's summaries of the partitions that it has read.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct FetchWatch {
     marks: Arc<Marks>,
     partitions: RaftGroupMap<State>,
-}
-
-impl Default for FetchWatch {
-    fn default() -> Self {
-        let marks = Marks { changed: SegQueue::new(), waiter: ArrayQueue::new(1) };
-        Self { marks: Arc::new(marks), partitions: RaftGroupMap::default() }
-    }
 }
 
 impl FetchWatch {
@@ -143,7 +65,7 @@ impl FetchWatch {
     /// fetch must begin with this.
     pub fn take_changed(&mut self) -> Vec<u64> {
         let mut tags = Vec::new();
-        while let Some(group) = self.marks.changed.pop() {
+        while let Some(group) = self.marks.take_changed() {
             if let Some(State::Known(summary)) = self.partitions.insert(group, State::Unknown) {
                 tags.extend(summary.tag);
             }
@@ -201,6 +123,7 @@ impl FetchWatch {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::partition::watchers::Watchers;
 
     const GROUP: RaftGroupId = RaftGroupId(7);
 
@@ -252,33 +175,6 @@ mod tests {
             watch.end_read(item(9), &outcome());
             watch.take_changed();
             assert!(watch.idle(&item(9), Isolation::ReadUncommitted, 0).is_none());
-        }
-    }
-
-    #[test]
-    fn an_idle_partition_keeps_no_departed_or_repeated_watchers() {
-        let (staying, mut watchers) = (FetchWatch::default(), Watchers::default());
-        for _ in 0..1_000 {
-            watchers.register(&staying.marks);
-            watchers.register(&FetchWatch::default().marks);
-        }
-        assert!(watchers.list.len() <= 4);
-        watchers.mark(GROUP, &mut Vec::new());
-        assert_eq!(staying.marks.changed.len(), 1);
-    }
-
-    #[test]
-    fn each_of_many_watchers_gets_one_mark_while_others_come_and_go() {
-        let mut watchers = Watchers::default();
-        let staying: Vec<_> = (0..200).map(|_| FetchWatch::default().marks).collect();
-        for round in 1..=2 {
-            for marks in staying.iter().cycle().take(5_000) {
-                watchers.register(&FetchWatch::default().marks);
-                watchers.register(marks);
-            }
-            assert!(watchers.list.len() <= 4 * staying.len());
-            watchers.mark(RaftGroupId(1), &mut Vec::new());
-            assert!(staying.iter().all(|marks| marks.changed.len() == round));
         }
     }
 }

@@ -195,7 +195,7 @@ fn partly_authorized_request_continues_with_its_allowed_part() {
         else {
             panic!("{}", rule.api.name());
         };
-        let both = finish(&Access::to_everything(), response, Some(rejected));
+        let both = finish(&Access::default(), response, Some(rejected));
         let (AuthorizationResult::Denied(Some(expected)) | AuthorizationResult::Partly(_, expected)) =
             send(&unauthorized, &["mine", "theirs"])
         else {
@@ -209,7 +209,7 @@ fn partly_authorized_request_continues_with_its_allowed_part() {
 #[test]
 fn everything_is_allowed_unless_acls_are_enforced() {
     let world = world();
-    for access in [Access::to_everything(), client_where(false, &[])] {
+    for access in [Access::default(), client_where(false, &[])] {
         for_each_rule(|rule, version| {
             let request = (rule.build)(version, &["mine", "theirs"]);
             let validated = authorize_request(&access, world.builder.current(), version, request.clone());

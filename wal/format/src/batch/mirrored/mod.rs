@@ -12,8 +12,9 @@ use std::collections::BTreeSet;
 
 use bytes::BytesMut;
 
-use super::{BatchError, BatchInfo, HEADER_BYTES, LENGTH_PREFIX_BYTES};
-use super::{batches, check_crc, remove_producer, removed};
+use super::{
+    BatchError, BatchInfo, HEADER_BYTES, LENGTH_PREFIX_BYTES, batches, check_crc, empty, remove_producer,
+};
 use crate::compress::DecompressCaps;
 use crate::planted::{Bug, is_planted};
 use crate::records::{Record, Records};
@@ -247,7 +248,7 @@ impl Cursor {
         }
         while self.end < offset {
             let next = offset.min(self.end.plus(EMPTY_OFFSETS_MAX));
-            out.push(removed::in_place_of(self.end, next, LeaderEpoch::UNKNOWN).into());
+            out.push(empty::in_place_of(self.end, next, LeaderEpoch::UNKNOWN).into());
             self.end = next;
         }
         Ok(())

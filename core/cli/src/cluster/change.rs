@@ -1,0 +1,478 @@
+//! Executes plans: sends requests to the cluster and waits until the changes are complete.
+//!
+//! The cluster completes every started reassignment on its own. A command that is interrupted or times out
+//! loses nothing, and resumes when it is run again. Progress goes to standard error, the outcome to standard
+//! output.
+
+use std::collections::BTreeMap;
+use std::io::{self, Write};
+use std::time::Duration;
+
+use chronik_net_client::client::{Client, Deadline};
+use chronik_net_client::error::{error_name, said};
+use chronik_net_client::requests::topic_name;
+use chronik_net_codec::{ApiKey, tags};
+use chronik_text::terminal::printable;
+use kafka_protocol::error::ResponseError;
+use kafka_protocol::messages::alter_partition_reassignments_request::{
+    ReassignablePartition, ReassignableTopic,
+};
+use kafka_protocol::messages::elect_leaders_request::TopicPartitions;
+use kafka_protocol::messages::{
+    AddRaftVoterRequest, AddRaftVoterResponse, AlterPartitionReassignmentsRequest,
+    AlterPartitionReassignmentsResponse, BrokerId, ElectLeadersRequest, ElectLeadersResponse,
+    UnregisterBrokerRequest, UnregisterBrokerResponse,
+};
+use kafka_protocol::protocol::StrBytes;
+use serde_json::json;
+
+use super::layout::Layout;
+use super::plan::{self, Move};
+use super::view::{Partition, View};
+use super::{Failure, Outcome};
+
+/// Number of partitions reassigned concurrently: enough to keep the disks busy without starving clients.
+const MOVES_AT_ONCE: usize = 50;
+/// Replication factor of internal topics, once the cluster has that many nodes.
+const INTERNAL_REPLICAS: usize = 3;
+/// Timeout of a single change request, in milliseconds.
+const REQUEST_TIMEOUT_MS: i32 = 30_000;
+/// Maximum number of moves listed individually.
+const SHOWN_MAX: usize = 100;
+
+/// Executes one command that changes the cluster.
+pub(crate) struct Change {
+    client: Client,
+    deadline: Deadline,
+}
+
+impl Change {
+    /// Creates a change that uses `client` and times out after `timeout_secs`.
+    pub(crate) fn new(client: Client, timeout_secs: u64) -> Self {
+        Self { client, deadline: Deadline::after(Duration::from_secs(timeout_secs)) }
+    }
+
+    /// Sets the replication factor of every partition of a topic. Returns the number of partitions changed.
+    pub(crate) fn replicate(&mut self, topic: &str, replicas: usize) -> Result<usize, Failure> {
+        let view = self.view()?;
+        let up = view.eligible().len();
+        if replicas > up {
+            return Err(Failure::Refused(format!(
+                "a replication factor of {replicas} needs as many nodes, but only {up} are up and not \
+                 drained: add nodes first (cluster add)"
+            )));
+        }
+        let moves = plan::replicate(&view, topic, replicas);
+        self.execute(&moves)?;
+        Ok(moves.len())
+    }
+
+    /// `cluster drain`.
+    pub(super) fn drain(&mut self, node: i32, shrink: bool) -> Result<Outcome, Failure> {
+        let mut count = 0;
+        // Repeat until the plan is empty, because topics that are created during the drain may still get
+        // replicas on the node.
+        loop {
+            let moves = self.drain_plan(node, shrink)?;
+            self.mark_draining(node, true)?;
+            if moves.is_empty() {
+                break;
+            }
+            count += moves.len();
+            self.execute(&moves)?;
+        }
+        let text = format!(
+            "node {node} is drained ({count} replicas moved); remove it with: cluster remove {node}\n"
+        );
+        Ok(Outcome::done(text, json!({ "node": node, "moved": count })))
+    }
+
+    fn drain_plan(&mut self, node: i32, shrink: bool) -> Result<Vec<Move>, Failure> {
+        let view = self.view()?;
+        known(&view, node)?;
+        let drain = plan::drain(&view, node, shrink);
+        if !drain.stuck.is_empty() {
+            let (count, some) = (drain.stuck.len(), drain.stuck[..drain.stuck.len().min(5)].join(", "));
+            return Err(Failure::Refused(format!(
+                "no other node can take this node's replicas of {count} partition(s) ({some}): add a node \
+                 first (cluster add), or lower their replication factor (--shrink; not possible for a \
+                 partition with a single replica)"
+            )));
+        }
+        Ok(drain.moves)
+    }
+
+    /// Marks a node as draining, or clears the mark. Once a marked node has no replicas left, no new
+    /// partitions are assigned to it.
+    fn mark_draining(&mut self, node: i32, draining: bool) -> Result<(), Failure> {
+        let mark = tags::encode_drain_mark(node, draining);
+        let request = AlterPartitionReassignmentsRequest::default().with_timeout_ms(REQUEST_TIMEOUT_MS);
+        self.send_reassignment(&request.with_unknown_tagged_field(tags::DRAINING, mark))
+    }
+
+    fn rebalance_plan(&self, view: &View) -> Vec<Move> {
+        plan::rebalance_shards(view, &Layout::read(view, self.client.access()))
+    }
+
+    /// `cluster rebalance`.
+    pub(super) fn rebalance(&mut self, dry_run: bool) -> Result<Outcome, Failure> {
+        let view = self.view()?;
+        let moves = self.rebalance_plan(&view);
+        if dry_run {
+            return Ok(shown(&view, &moves));
+        }
+        let elected = self.spread(&moves)?;
+        let text = format!("balanced: {} partition(s) moved, {elected} leader(s) changed\n", moves.len());
+        Ok(Outcome::done(text, json!({ "moved": moves.len(), "leaders_changed": elected })))
+    }
+
+    /// `cluster move-leader`: the node becomes the preferred leader, and then the leader.
+    pub(super) fn move_leader(&mut self, topic: &str, index: i32, node: i32) -> Result<Outcome, Failure> {
+        let view = self.view()?;
+        known(&view, node)?;
+        let Some(partition) = view.partition(topic, index) else {
+            return Err(Failure::Refused(format!("there is no partition {topic}-{index}")));
+        };
+        let Some(preferred) = plan::preferred_first(partition, node) else {
+            return Err(Failure::Refused(format!(
+                "node {node} has no replica of {topic}-{index} (the replicas are on nodes {:?}): reassign a \
+                 replica to that node first",
+                partition.target()
+            )));
+        };
+        if partition.target() != preferred.replicas {
+            self.execute(std::slice::from_ref(&preferred))?;
+        }
+        self.elect(std::slice::from_ref(&preferred))?;
+        let text = format!("{topic}-{index} is led by node {node}\n");
+        Ok(Outcome::done(text, json!({ "topic": topic, "partition": index, "leader": node })))
+    }
+
+    /// `cluster add`: waits for a newly started node, makes it a voter, and assigns it replicas of the
+    /// internal topics.
+    pub(super) fn add(&mut self, node: i32, rebalance: bool) -> Result<Outcome, Failure> {
+        let view = self.view()?;
+        if !view.nodes.get(&node).is_some_and(|node| node.is_up) {
+            how_to_start(&view, node, self.client.is_secured()).lines().for_each(progress);
+        }
+        let what = format!(
+            "node {node} has not been started or was rejected by the cluster (its server log gives the \
+             reason)"
+        );
+        self.wait_until(&what, |view| view.nodes.get(&node).is_some_and(|node| node.is_up))?;
+        progress(&format!("node {node} is registered"));
+        self.make_voter(node)?;
+        progress(&format!("node {node} is a voter in the metadata quorum"));
+        if view.nodes.get(&node).is_some_and(|node| node.is_draining) {
+            self.mark_draining(node, false)?;
+            let what = format!(
+                "node {node} is still marked as drained: the active controller runs an older version"
+            );
+            self.wait_until(&what, |view| !view.is_drained(node))?;
+        }
+        let view = self.view()?;
+        let grown = plan::grow_internal(&view, INTERNAL_REPLICAS);
+        self.execute(&grown)?;
+        let mut moved = grown.len();
+        if rebalance {
+            let view = self.view()?;
+            let moves = self.rebalance_plan(&view);
+            self.spread(&moves)?;
+            moved += moves.len();
+        }
+        let hint = if rebalance { "" } else { "; move partitions to it with: cluster rebalance" };
+        let text = format!("node {node} is a member ({moved} partition(s) moved){hint}\n");
+        Ok(Outcome::done(text, json!({ "node": node, "moved": moved })))
+    }
+
+    /// `cluster remove`: unregisters a node that has no replicas.
+    pub(super) fn remove(&mut self, node: i32) -> Result<Outcome, Failure> {
+        let view = self.view()?;
+        known(&view, node)?;
+        let holds = view.partitions.iter().filter(|partition| partition.replicas.contains(&node)).count();
+        if holds > 0 {
+            return Err(Failure::Refused(format!(
+                "node {node} holds replicas of {holds} partition(s): move them away first (cluster drain {node})"
+            )));
+        }
+        let request = UnregisterBrokerRequest::default().with_broker_id(BrokerId(node));
+        loop {
+            let response: UnregisterBrokerResponse = self.client.ask(ApiKey::UnregisterBroker, &request)?;
+            let gone = response.error_code == ResponseError::BrokerIdNotRegistered.code();
+            if response.error_code == 0 || gone {
+                break;
+            }
+            self.again(response.error_code, response.error_message.as_ref())?;
+        }
+        let what = format!("node {node} is still a member of the metadata quorum");
+        self.wait_until(&what, |view| !view.nodes.contains_key(&node))?;
+        let text = format!(
+            "node {node} is removed from the cluster: stop it, and empty its data directory before reusing \
+             it\n"
+        );
+        Ok(Outcome::done(text, json!({ "node": node })))
+    }
+
+    fn view(&mut self) -> Result<View, Failure> {
+        View::read(&mut self.client)
+    }
+
+    fn wait_until(&mut self, what: &str, is_so: impl Fn(&View) -> bool) -> Result<View, Failure> {
+        loop {
+            let view = self.view()?;
+            if is_so(&view) {
+                return Ok(view);
+            }
+            if !self.deadline.pause() {
+                return Err(Failure::NotInTime(format!(
+                    "{what}; timed out (--timeout), run the command again to continue"
+                )));
+            }
+        }
+    }
+
+    /// Waits until the node is a voter in the metadata quorum. A newly registered node joins the quorum on
+    /// its own. If the node was removed from the quorum, this function adds it again.
+    fn make_voter(&mut self, node: i32) -> Result<(), Failure> {
+        let view = self.view()?;
+        if view.quorum_error.is_none() && view.nodes.get(&node).is_some_and(|node| node.member.is_none()) {
+            let request = AddRaftVoterRequest::default()
+                .with_cluster_id(Some(StrBytes::from_string(view.cluster_id)))
+                .with_timeout_ms(REQUEST_TIMEOUT_MS)
+                .with_voter_id(node);
+            loop {
+                let response: AddRaftVoterResponse = self.client.ask(ApiKey::AddRaftVoter, &request)?;
+                let is_one = response.error_code == ResponseError::DuplicateVoter.code();
+                if response.error_code == 0 || is_one {
+                    break;
+                }
+                self.again(response.error_code, response.error_message.as_ref())?;
+            }
+        }
+        let is_voter = |view: &View| {
+            let member = view.nodes.get(&node).and_then(|node| node.member.as_ref());
+            member.is_some_and(|member| member.is_voter)
+        };
+        self.wait_until(&format!("node {node} is not yet a voter in the metadata quorum"), is_voter)?;
+        Ok(())
+    }
+
+    /// Moves replicas, then elects the preferred leaders. Returns the number of leaders changed.
+    fn spread(&mut self, moves: &[Move]) -> Result<usize, Failure> {
+        self.execute(moves)?;
+        let view = self.view()?;
+        let elsewhere = |partition: &&Partition| {
+            let first = partition.replicas.first().copied();
+            partition.leader.is_some() && partition.leader != first
+        };
+        let wanted: Vec<Move> = view
+            .partitions
+            .iter()
+            .filter(elsewhere)
+            .map(|partition| Move {
+                topic: partition.topic.clone(),
+                index: partition.index,
+                replicas: partition.replicas.clone(),
+            })
+            .collect();
+        self.elect(&wanted)?;
+        Ok(wanted.len())
+    }
+
+    /// Moves replicas in batches, and waits for each batch to complete.
+    fn execute(&mut self, moves: &[Move]) -> Result<(), Failure> {
+        let mut done = 0;
+        for some in moves.chunks(MOVES_AT_ONCE) {
+            self.reassign(some)?;
+            let mut printed_count = usize::MAX;
+            loop {
+                let view = self.view()?;
+                let arrived = some.iter().filter(|one| has_arrived(&view, one)).count();
+                if arrived != printed_count {
+                    progress(&format!("{} of {} partition(s) moved", done + arrived, moves.len()));
+                    printed_count = arrived;
+                }
+                if arrived == some.len() {
+                    break;
+                }
+                if !self.deadline.pause() {
+                    return Err(Failure::NotInTime(format!(
+                        "{} of {} partition(s) moved, {} in progress; timed out (--timeout), run the \
+                         command again to continue",
+                        done + arrived,
+                        moves.len(),
+                        some.len() - arrived
+                    )));
+                }
+            }
+            done += some.len();
+        }
+        Ok(())
+    }
+
+    fn reassign(&mut self, moves: &[Move]) -> Result<(), Failure> {
+        let mut topics: BTreeMap<&str, Vec<ReassignablePartition>> = BTreeMap::new();
+        for one in moves {
+            let replicas = one.replicas.iter().copied().map(BrokerId).collect();
+            let row = ReassignablePartition::default()
+                .with_partition_index(one.index)
+                .with_replicas(Some(replicas));
+            topics.entry(&one.topic).or_default().push(row);
+        }
+        let topics = topics.into_iter().map(|(topic, partitions)| {
+            ReassignableTopic::default().with_name(topic_name(topic)).with_partitions(partitions)
+        });
+        let request = AlterPartitionReassignmentsRequest::default()
+            .with_timeout_ms(REQUEST_TIMEOUT_MS)
+            .with_topics(topics.collect());
+        self.send_reassignment(&request)
+    }
+
+    fn send_reassignment(&mut self, request: &AlterPartitionReassignmentsRequest) -> Result<(), Failure> {
+        loop {
+            let response: AlterPartitionReassignmentsResponse =
+                self.client.ask(ApiKey::AlterPartitionReassignments, request)?;
+            if response.error_code != 0 {
+                self.again(response.error_code, response.error_message.as_ref())?;
+                continue;
+            }
+            let rows = response.responses.iter().flat_map(|topic| {
+                topic.partitions.iter().map(move |partition| (topic.name.to_string(), partition))
+            });
+            // A topic that has been deleted meanwhile has nothing left to move.
+            let gone = ResponseError::UnknownTopicOrPartition.code();
+            let failed = rows.filter(|(_, row)| row.error_code != 0 && row.error_code != gone);
+            let failed: Vec<String> = failed
+                .map(|(topic, row)| {
+                    let reason = said(row.error_code, row.error_message.as_ref());
+                    format!("{topic}-{}: {reason}", row.partition_index)
+                })
+                .collect();
+            return match failed.first() {
+                None => Ok(()),
+                Some(first) => Err(Failure::Refused(format!(
+                    "reassignment of {} partition(s) was rejected: {first}",
+                    failed.len()
+                ))),
+            };
+        }
+    }
+
+    /// Elects the preferred leaders, and waits until the cluster's metadata shows them.
+    fn elect(&mut self, moves: &[Move]) -> Result<(), Failure> {
+        let mut left: Vec<&Move> = moves.iter().collect();
+        loop {
+            let view = self.view()?;
+            left.retain(|one| {
+                let partition = view.partition(&one.topic, one.index);
+                partition.is_some_and(|partition| partition.leader != one.replicas.first().copied())
+            });
+            let Some(first) = left.first() else { return Ok(()) };
+            let name = format!("{}-{}", first.topic, first.index);
+            let reason = self.request_elections(&left)?;
+            if !self.deadline.pause() {
+                return Err(Failure::NotInTime(format!(
+                    "{} leader(s) have not changed, including {name}{}; timed out (--timeout)",
+                    left.len(),
+                    reason.map(|reason| format!(" ({reason})")).unwrap_or_default()
+                )));
+            }
+        }
+    }
+
+    /// Requests preferred leader elections. Returns the reason if one of them cannot be held at present.
+    fn request_elections(&mut self, moves: &[&Move]) -> Result<Option<String>, Failure> {
+        let mut topics: BTreeMap<&str, Vec<i32>> = BTreeMap::new();
+        moves.iter().for_each(|one| topics.entry(&one.topic).or_default().push(one.index));
+        let topics = topics.into_iter().map(|(topic, partitions)| {
+            TopicPartitions::default().with_topic(topic_name(topic)).with_partitions(partitions)
+        });
+        let request = ElectLeadersRequest::default()
+            .with_timeout_ms(REQUEST_TIMEOUT_MS)
+            .with_topic_partitions(Some(topics.collect()));
+        let response: ElectLeadersResponse = self.client.ask(ApiKey::ElectLeaders, &request)?;
+        if response.error_code == ResponseError::ClusterAuthorizationFailed.code() {
+            return Err(Failure::Refused(format!(
+                "no leader was changed: {}",
+                said(response.error_code, None)
+            )));
+        }
+        if response.error_code != 0 {
+            return Ok(Some(error_name(response.error_code)));
+        }
+        let not_needed = ResponseError::ElectionNotNeeded.code();
+        let rows = response.replica_election_results.iter().flat_map(|topic| &topic.partition_result);
+        let failed = rows.filter(|row| row.error_code != 0 && row.error_code != not_needed);
+        Ok(failed.map(|row| said(row.error_code, row.error_message.as_ref())).next())
+    }
+
+    /// Pauses and returns `Ok` if the error is retriable and the deadline has not passed; otherwise returns
+    /// the error.
+    fn again(&self, code: i16, message: Option<&StrBytes>) -> Result<(), Failure> {
+        let passes = ResponseError::try_from_code(code).is_some_and(|error| error.is_retriable());
+        match passes && self.deadline.pause() {
+            true => Ok(()),
+            false => Err(Failure::Refused(said(code, message))),
+        }
+    }
+}
+
+fn known(view: &View, node: i32) -> Result<(), Failure> {
+    match view.nodes.contains_key(&node) {
+        true => Ok(()),
+        false => Err(Failure::Refused(format!(
+            "there is no node {node}; the nodes are {:?}",
+            view.nodes.keys().collect::<Vec<_>>()
+        ))),
+    }
+}
+
+fn has_arrived(view: &View, wanted: &Move) -> bool {
+    let partition = view.partition(&wanted.topic, wanted.index);
+    partition.is_none_or(|partition| !partition.is_moving() && partition.replicas == wanted.replicas)
+}
+
+fn shown(view: &View, moves: &[Move]) -> Outcome {
+    let before =
+        |one: &Move| view.partition(&one.topic, one.index).map(Partition::target).unwrap_or_default();
+    let line = |one: &Move| format!("{}-{}: {:?} -> {:?}\n", one.topic, one.index, before(one), one.replicas);
+    let mut text: String = moves.iter().take(SHOWN_MAX).map(line).collect();
+    if moves.len() > SHOWN_MAX {
+        text.push_str(&format!("and {} more\n", moves.len() - SHOWN_MAX));
+    }
+    if moves.is_empty() {
+        text.push_str("balanced: nothing to move\n");
+    }
+    let rows = moves.iter().map(
+        |one| json!({ "topic": one.topic, "partition": one.index, "from": before(one), "to": one.replicas }),
+    );
+    Outcome::done(text, json!({ "moves": rows.collect::<Vec<_>>() }))
+}
+
+fn how_to_start(view: &View, node: i32, is_secured: bool) -> String {
+    if is_secured {
+        return format!(
+            "node {node} is not running yet: generate its files in the directory that contains the \
+             cluster's ca.key, then start it:\n  chronik-server security init --dir DIR --node \
+             {node}=KAFKA-ADDRESS,RAFT-ADDRESS\nwaiting for the node to start"
+        );
+    }
+    let mut text = format!(
+        "node {node} is not running yet: start it with an empty data directory, and list all nodes of this \
+         cluster, including itself, as peers:\n  chronik-server start --node-id {node} --data-dir DIR \
+         --kafka HOST:PORT --raft HOST:PORT --advertise HOST:PORT --advertise-raft HOST:PORT \\\n"
+    );
+    for (id, other) in view.nodes.iter().filter(|(id, _)| **id != node) {
+        let raft = other.member.as_ref().and_then(|member| member.raft.clone());
+        let raft = raft.unwrap_or_else(|| "RAFT-ADDRESS".to_owned());
+        text.push_str(&format!("    --peer {id}={},{raft} \\\n", other.address));
+    }
+    text.push_str(&format!("    --peer {node}=KAFKA-ADDRESS,RAFT-ADDRESS\nwaiting for the node to start"));
+    text
+}
+
+/// Prints a line about the progress of a command to standard error.
+pub fn progress(line: &str) {
+    // A closed standard error is not a failure.
+    let _ = writeln!(io::stderr(), "{}", printable(line));
+}

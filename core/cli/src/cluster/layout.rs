@@ -1,0 +1,105 @@
+//! The shards of each node and the partitions on them, from DescribeLogDirs with chronik's tagged fields.
+//!
+//! A node that is down, runs an older version or denies the request is left out.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use chronik_net_client::access::Access;
+use chronik_net_client::client::Client;
+use chronik_net_codec::{ApiKey, tags};
+use chronik_wal_format::layout::shard_of;
+use chronik_wal_format::types::RaftGroupId;
+use kafka_protocol::messages::{DescribeLogDirsRequest, DescribeLogDirsResponse};
+
+use super::view::{Partition, View};
+
+/// The distribution of partitions over the shards of each node.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Layout {
+    pub(super) shard_counts: BTreeMap<i32, u16>,
+    /// Raft groups by topic and partition.
+    pub(super) groups: BTreeMap<String, BTreeMap<i32, u64>>,
+    /// Size of the replicas by node and shard.
+    bytes: BTreeMap<(i32, u16), u64>,
+}
+
+/// The partitions of one shard.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct ShardUse {
+    pub(super) leaders: usize,
+    pub(super) replicas: usize,
+    pub(super) bytes: u64,
+}
+
+impl Layout {
+    /// Queries every node that is up.
+    pub(super) fn read(view: &View, access: &Access) -> Self {
+        let request = DescribeLogDirsRequest::default()
+            .with_topics(None)
+            .with_unknown_tagged_field(tags::SHARDS, Bytes::new());
+        let mut layout = Self::default();
+        for (id, node) in view.nodes.iter().filter(|(_, node)| node.is_up) {
+            if let Ok(Some(response)) =
+                Client::send_to_node(&node.address, access, ApiKey::DescribeLogDirs, &request)
+            {
+                layout.add(*id, &response);
+            }
+        }
+        layout
+    }
+
+    fn add(&mut self, node: i32, response: &DescribeLogDirsResponse) {
+        for directory in &response.results {
+            let Some(count) = tagged(&directory.unknown_tagged_fields).map(u16::from_be_bytes) else {
+                continue;
+            };
+            self.shard_counts.insert(node, count);
+            for topic in &directory.topics {
+                let groups = self.groups.entry(topic.name.to_string()).or_default();
+                for row in &topic.partitions {
+                    let Some(group) = tagged(&row.unknown_tagged_fields).map(u64::from_be_bytes) else {
+                        continue;
+                    };
+                    groups.insert(row.partition_index, group);
+                    let bytes = self.bytes.entry((node, shard_of(RaftGroupId(group), count).0)).or_default();
+                    *bytes = bytes.saturating_add(u64::try_from(row.partition_size).unwrap_or(0));
+                }
+            }
+        }
+    }
+
+    /// The number of shards of a node; 0 if it is unknown.
+    pub(super) fn shard_count(&self, node: i32) -> u16 {
+        self.shard_counts.get(&node).copied().unwrap_or(0)
+    }
+
+    pub(super) fn group(&self, partition: &Partition) -> Option<u64> {
+        self.groups.get(&partition.topic)?.get(&partition.index).copied()
+    }
+
+    /// Returns the shard that hosts, or would host, a Raft group on a node.
+    pub(super) fn shard(&self, node: i32, group: u64) -> Option<u16> {
+        self.shard_counts.get(&node).map(|count| shard_of(RaftGroupId(group), *count).0)
+    }
+
+    /// Returns the usage of each shard of a node.
+    pub(super) fn shards_of(&self, view: &View, node: i32) -> Vec<ShardUse> {
+        let bytes = |shard| self.bytes.get(&(node, shard)).copied().unwrap_or(0);
+        let mut shards: Vec<_> = (0..self.shard_count(node))
+            .map(|shard| ShardUse { bytes: bytes(shard), ..ShardUse::default() })
+            .collect();
+        for partition in view.partitions.iter().filter(|partition| partition.replicas.contains(&node)) {
+            let shard = self.group(partition).and_then(|group| self.shard(node, group));
+            if let Some(shard) = shard.and_then(|shard| shards.get_mut(usize::from(shard))) {
+                shard.replicas += 1;
+                shard.leaders += usize::from(partition.leader == Some(node));
+            }
+        }
+        shards
+    }
+}
+
+fn tagged<const N: usize>(fields: &BTreeMap<i32, Bytes>) -> Option<[u8; N]> {
+    fields.get(&tags::SHARDS)?[..].try_into().ok()
+}

@@ -1,0 +1,74 @@
+//! Adds the health conditions that the nodes report to the result of `cluster health`.
+
+use chronik_core_health::{Condition, Conditions, Kind, Severity};
+use chronik_net_client::access::Access;
+use chronik_net_client::client::Client;
+use chronik_net_codec::{ApiKey, tags};
+use kafka_protocol::messages::{DescribeLogDirsRequest, DescribeLogDirsResponse};
+use serde::Deserialize;
+
+use super::Responses;
+use crate::cluster::view::View;
+
+/// The part of a node's report that is needed here. An older node leaves it out.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Report {
+    conditions: Conditions,
+}
+
+/// The conditions of each node that responds to Metadata requests, or the reason why it did not report them.
+pub(in crate::cluster) type Reported = Vec<(i32, Result<Conditions, String>)>;
+
+pub(in crate::cluster) fn read(view: &View, responses: &Responses, access: &Access) -> Reported {
+    let request = DescribeLogDirsRequest::default()
+        .with_topics(Some(Vec::new()))
+        .with_unknown_tagged_field(tags::ACTIVITY, bytes::Bytes::new());
+    let query = |address: &str| {
+        let response: Option<DescribeLogDirsResponse> =
+            Client::send_to_node(address, access, ApiKey::DescribeLogDirs, &request)
+                .map_err(|error| error.to_string())?;
+        let Some(json) =
+            response.and_then(|mut response| response.unknown_tagged_fields.remove(&tags::ACTIVITY))
+        else {
+            return Ok(Conditions::default());
+        };
+        serde_json::from_slice(&json)
+            .map(|report: Report| report.conditions)
+            .map_err(|error| error.to_string())
+    };
+    let responding =
+        view.nodes.iter().filter(|(id, _)| !view.is_denied && responses.get(id).is_some_and(Result::is_ok));
+    responding.map(|(id, node)| (*id, query(&node.address))).collect()
+}
+
+/// Returns whether a majority of the nodes has reported its conditions, without `no_controller`.
+pub(super) fn majority_has_controller(view: &View, reported: &Reported) -> bool {
+    let has_controller = |conditions: &&Conditions| !conditions.iter().any(|one| one.is(Kind::NoController));
+    2 * reported.iter().flat_map(|(_, conditions)| conditions).filter(has_controller).count()
+        > view.nodes.len()
+}
+
+/// Returns a line for each fault that the cluster's metadata does not already show.
+pub(super) fn problems(view: &View, reported: &Reported) -> Vec<String> {
+    let is_shown = |condition: &Condition| {
+        condition.is(Kind::NoController) && view.quorum_error.is_some()
+            || condition.is(Kind::PartitionsOffline) && view.offline().next().is_some()
+            || condition.is(Kind::UnderReplicated)
+                && view.under_replicated().chain(view.moving()).next().is_some()
+            || condition.is(Kind::NodeUnreachable)
+                && view.nodes.get(&condition.node).is_none_or(|node| !node.is_up)
+    };
+    let mut problems = Vec::new();
+    for (node, conditions) in reported {
+        match conditions {
+            Ok(conditions) => {
+                let faults =
+                    conditions.iter().filter(|one| one.severity > Severity::Warning && !is_shown(one));
+                problems.extend(faults.map(|condition| format!("node {node} reports: {condition}")));
+            }
+            Err(error) => problems.push(format!("node {node} did not report its health conditions: {error}")),
+        }
+    }
+    problems
+}

@@ -1,0 +1,225 @@
+//! A fake node on loopback, with one thread per connection. It uses the TLS library and the authentication
+//! state machine of real nodes; the test supplies all other responses.
+
+use std::io::{Read, Write};
+use std::net::{TcpListener, TcpStream};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::thread;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use bytes::{Bytes, BytesMut};
+use chronik_core_metadata::security::{SecurityState, UserKey};
+use chronik_core_security::Gate;
+use chronik_core_security::authentication::{Admission, Client, Progress};
+use chronik_net_codec::{ApiKey, ApiVersionRange, SUPPORTED};
+use chronik_security::client::Protocol;
+use chronik_security::sasl::{Credential, Mechanism, Verifiers, bearer};
+use chronik_security::tls::{Authority, ClientAuth, Files, TlsSettings, server};
+use kafka_protocol::messages::api_versions_response::ApiVersion;
+use kafka_protocol::messages::{
+    ApiVersionsResponse, RequestHeader, ResponseHeader, SaslAuthenticateRequest, SaslAuthenticateResponse,
+    SaslHandshakeRequest, SaslHandshakeResponse,
+};
+use kafka_protocol::protocol::{Decodable, Encodable, StrBytes};
+use rustls::{ServerConfig, ServerConnection, StreamOwned};
+
+/// The name that the node's certificate is for.
+pub(crate) const HOST: &str = "localhost";
+/// Name and password of the only user.
+pub(crate) const USER: (&str, &str) = ("admin", "hunter2");
+
+/// Produces the response to a request of this API and version.
+pub(crate) type Responder = fn(ApiKey, i16, &mut Bytes) -> BytesMut;
+
+/// The node's security requirements for clients.
+pub(crate) struct SecurityRequirements {
+    pub(crate) protocol: Protocol,
+    pub(crate) mechanism: Mechanism,
+    pub(crate) client_auth: ClientAuth,
+    pub(crate) reauthenticate_ms: u64,
+}
+
+impl SecurityRequirements {
+    pub(crate) fn new(protocol: Protocol) -> Self {
+        let mechanism = Mechanism::ScramSha512;
+        Self { protocol, mechanism, client_auth: ClientAuth::None, reauthenticate_ms: 0 }
+    }
+}
+
+/// A running node. Its threads end with the process.
+pub(crate) struct Node {
+    /// `HOST:PORT`.
+    pub(crate) address: String,
+    /// The CA that signed the node's certificate.
+    pub(crate) authority: Authority,
+    /// Number of connections accepted.
+    pub(crate) connections: Arc<AtomicUsize>,
+}
+
+struct Serving {
+    tls: Option<Arc<ServerConfig>>,
+    gate: Arc<Gate>,
+    users: SecurityState,
+    responder: Responder,
+}
+
+impl Node {
+    pub(crate) fn start(demands: SecurityRequirements, response: Responder) -> Self {
+        let authority = Authority::new("Test CA", 10).unwrap();
+        let tls = demands.protocol.has_tls().then(|| configuration(&authority, demands.client_auth));
+        let mut users = SecurityState::default();
+        let key = UserKey { user: USER.0.to_owned(), mechanism: demands.mechanism };
+        users.set_credential(&key, Some(&Credential::of_password(demands.mechanism, USER.1, 4096)));
+        let gate = Arc::new(Gate {
+            protocol: demands.protocol,
+            mechanisms: vec![demands.mechanism],
+            reauthenticate_ms: demands.reauthenticate_ms,
+            ..Gate::default()
+        });
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let address = format!("{HOST}:{}", listener.local_addr().unwrap().port());
+        let connections = Arc::new(AtomicUsize::new(0));
+        let (count, serving) =
+            (connections.clone(), Arc::new(Serving { tls, gate, users, responder: response }));
+        thread::spawn(move || {
+            for stream in listener.incoming() {
+                count.fetch_add(1, Ordering::Relaxed);
+                let (serving, stream) = (serving.clone(), stream.unwrap());
+                thread::spawn(move || serving.accept(stream));
+            }
+        });
+        Self { address, authority, connections }
+    }
+
+    /// The certificate to trust, as a line of a properties file.
+    pub(crate) fn trust(&self) -> String {
+        format!("ssl.truststore.certificates={}\n", self.authority.certificate_pem().replace('\n', "\\n"))
+    }
+}
+
+fn configuration(authority: &Authority, client_auth: ClientAuth) -> Arc<ServerConfig> {
+    use std::os::unix::fs::PermissionsExt as _;
+    let folder = tempfile::tempdir().unwrap();
+    let issued = authority.node(&[HOST.to_owned()], 5).unwrap();
+    let write = |name: &str, text: &str| {
+        let path = folder.path().join(name);
+        std::fs::write(&path, text).unwrap();
+        std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o600)).unwrap();
+        path
+    };
+    let files = Files {
+        certificate: write("node.pem", &issued.certificate_pem),
+        key: write("node.key", &issued.key_pem),
+        trusted: Some(write("ca.pem", &authority.certificate_pem())),
+        revoked: None,
+        by_name: Vec::new(),
+    };
+    server(&TlsSettings { files, client_auth, ..TlsSettings::default() }).unwrap().config
+}
+
+impl Verifiers for Serving {
+    fn credential(&self, mechanism: Mechanism, user: &str) -> Option<Credential> {
+        self.users.credential(user, mechanism).cloned()
+    }
+
+    fn bearer(&self) -> Option<&bearer::Keys> {
+        None
+    }
+}
+
+impl Serving {
+    /// Serves one connection. Like a real node, silently disconnects a plaintext client if TLS is required.
+    fn accept(&self, stream: TcpStream) {
+        let Some(tls) = &self.tls else { return self.serve(stream) };
+        let mut first = [0];
+        if stream.peek(&mut first).is_ok_and(|count| count == 1) && first[0] == 0x16 {
+            self.serve(StreamOwned::new(ServerConnection::new(tls.clone()).unwrap(), stream));
+        }
+    }
+
+    /// Serves requests until the client disconnects or violates the protocol.
+    fn serve(&self, mut stream: impl Read + Write) {
+        let mut client = Client::new(Some(self.gate.clone()));
+        if !self.gate.protocol.has_sasl() {
+            client.certified(chronik_core_security::identity::Identity::anonymous());
+        }
+        loop {
+            let mut length = [0; 4];
+            if stream.read_exact(&mut length).is_err() {
+                return;
+            }
+            let length = u32::from_be_bytes(length) as usize;
+            let mut frame = vec![0; length.min(1 << 20)];
+            if length > frame.len() || stream.read_exact(&mut frame).is_err() {
+                return;
+            }
+            let Some(response) = self.take(&mut client, frame.into()) else { return };
+            let length = u32::try_from(response.len()).unwrap().to_be_bytes();
+            if stream.write_all(&[&length[..], &response].concat()).and_then(|()| stream.flush()).is_err() {
+                return;
+            }
+        }
+    }
+
+    fn take(&self, client: &mut Client, mut frame: Bytes) -> Option<BytesMut> {
+        let now_ms = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_millis() as u64;
+        let key = i16::from_be_bytes(*frame.first_chunk().unwrap());
+        let version = i16::from_be_bytes([frame[2], frame[3]]);
+        let api = ApiKey::from_key(key).unwrap();
+        let verification = client.admit(Some(key), &self.users, now_ms);
+        let header = RequestHeader::decode(&mut frame, api.request_header_version(version)).unwrap();
+        let mut reply = BytesMut::new();
+        ResponseHeader::default()
+            .with_correlation_id(header.correlation_id)
+            .encode(&mut reply, api.response_header_version(version))
+            .unwrap();
+        let body = match verification {
+            Admission::Close(_) | Admission::Token => return None,
+            _ if api == ApiKey::ApiVersions => {
+                client.told_versions();
+                versions()
+            }
+            Admission::Handshake => {
+                let request = SaslHandshakeRequest::decode(&mut frame, version).unwrap();
+                let (error, names) = client.choose(&request.mechanism, version, now_ms);
+                let names = names.into_iter().map(StrBytes::from_static_str).collect();
+                let response =
+                    SaslHandshakeResponse::default().with_error_code(error.code()).with_mechanisms(names);
+                encoded(&response, version)
+            }
+            Admission::Authenticate => {
+                let request = SaslAuthenticateRequest::decode(&mut frame, version).unwrap();
+                let response = SaslAuthenticateResponse::default();
+                let response = match client.take_token(&request.auth_bytes, self, &self.users, now_ms) {
+                    Some(Progress::More(token)) => response.with_auth_bytes(token.into()),
+                    Some(Progress::Known(token, lifetime_ms)) => response
+                        .with_auth_bytes(token.into())
+                        .with_session_lifetime_ms(i64::try_from(lifetime_ms).unwrap()),
+                    _ => response.with_error_code(58),
+                };
+                encoded(&response, version)
+            }
+            _ => (self.responder)(api, version, &mut frame),
+        };
+        reply.extend_from_slice(&body);
+        Some(reply)
+    }
+}
+
+fn versions() -> BytesMut {
+    let range = |range: &ApiVersionRange| {
+        ApiVersion::default()
+            .with_api_key(range.api.key())
+            .with_min_version(range.served_min)
+            .with_max_version(range.max)
+    };
+    encoded(&ApiVersionsResponse::default().with_api_keys(SUPPORTED.iter().map(range).collect()), 0)
+}
+
+/// A response without its header.
+pub(crate) fn encoded(response: &impl Encodable, version: i16) -> BytesMut {
+    let mut bytes = BytesMut::new();
+    response.encode(&mut bytes, version).unwrap();
+    bytes
+}

@@ -1,0 +1,170 @@
+//! `group`: lists, describes and deletes consumer groups, and resets their offsets.
+
+pub(crate) mod view;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::process::ExitCode;
+use std::time::Duration;
+
+use chronik_net_client::brokers::Brokers;
+use chronik_net_client::coordinator::{Coordinator, TopicPartition};
+use chronik_net_client::error::said;
+use chronik_net_client::offsets::{extents_within, resolve_topics};
+use chronik_net_client::position::Place;
+use chronik_net_codec::ApiKey;
+use chronik_text::terminal::printable;
+use kafka_protocol::error::ResponseError;
+use kafka_protocol::messages::{ListGroupsRequest, ListGroupsResponse};
+use serde_json::{Value, json};
+
+use self::view::{described, listed};
+use crate::args::{GroupArgs, GroupCommand};
+use crate::cluster::change::progress;
+use crate::cluster::{Failure, Outcome, access, table, tell};
+
+/// Runs one command.
+#[must_use]
+pub fn run(args: &GroupArgs) -> ExitCode {
+    tell(args.client.json, execute(args))
+}
+
+fn execute(args: &GroupArgs) -> Result<Outcome, Failure> {
+    let mut brokers = Brokers::new(access::of(&args.client)?);
+    match &args.command {
+        GroupCommand::List => list(&mut brokers),
+        GroupCommand::Describe { group } => describe(&mut brokers, group),
+        GroupCommand::Reset { group, topic, to, dry_run } => reset(&mut brokers, group, topic, *to, *dry_run),
+        GroupCommand::Delete { group } => delete(&mut brokers, group),
+    }
+}
+
+/// Lists the groups. Each node reports the groups that it coordinates.
+fn list(brokers: &mut Brokers) -> Result<Outcome, Failure> {
+    let mut groups = BTreeMap::new();
+    let mut silent = Vec::new();
+    for node in brokers.nodes()? {
+        let response =
+            brokers.ask::<_, ListGroupsResponse>(node, ApiKey::ListGroups, &ListGroupsRequest::default());
+        match response {
+            Ok(response) if response.error_code == 0 => {
+                groups.extend(response.groups.into_iter().map(|group| (group.group_id.to_string(), group)));
+            }
+            Ok(response) => silent.push(format!("node {node}: {}", said(response.error_code, None))),
+            Err(error) => silent.push(format!("node {node}: {error}")),
+        }
+    }
+    silent.iter().for_each(|reason| progress(&format!("groups may be missing; {reason}")));
+    let groups: Vec<_> = groups.into_values().collect();
+    if groups.is_empty() && silent.is_empty() {
+        progress("there is no group yet; consumers create them");
+    }
+    Ok(Outcome { is_ok: silent.is_empty(), ..listed(&groups) })
+}
+
+fn describe(brokers: &mut Brokers, groups: &[String]) -> Result<Outcome, Failure> {
+    let mut text = String::new();
+    let mut json = Vec::new();
+    for name in groups {
+        let group = Coordinator::new(name).describe(brokers)?;
+        if !group.exists() {
+            return Err(unknown(name));
+        }
+        let mut ends = BTreeMap::new();
+        for (topic, partitions) in by_topic(&group.offsets) {
+            // The end offsets are unknown if the topic has been deleted in the meantime, or if its partitions
+            // have no leader.
+            let extents = match extents_within(brokers, &topic, &partitions, Duration::ZERO) {
+                Err(chronik_net_client::Error::Refused(_)) => continue,
+                other => other?,
+            };
+            ends.extend(extents.into_iter().map(|(index, extent)| ((topic.clone(), index), extent.end)));
+        }
+        if !text.is_empty() {
+            text.push('\n');
+        }
+        let (output, value) = described(name, &group, &ends);
+        text.push_str(&output);
+        json.push(value);
+    }
+    Ok(Outcome::done(text, json!({ "groups": json })))
+}
+
+fn unknown(group: &str) -> Failure {
+    Failure::Refused(format!("there is no group '{group}'; list the groups with: chronik-server group list"))
+}
+
+fn by_topic(offsets: &[(TopicPartition, i64)]) -> BTreeMap<String, Vec<i32>> {
+    let mut topics: BTreeMap<String, Vec<i32>> = BTreeMap::new();
+    for ((topic, index), _) in offsets {
+        topics.entry(topic.clone()).or_default().push(*index);
+    }
+    topics
+}
+
+fn reset(
+    brokers: &mut Brokers,
+    name: &str,
+    topics: &[String],
+    to: Place,
+    dry_run: bool,
+) -> Result<Outcome, Failure> {
+    let mut coordinator = Coordinator::new(name);
+    let group = coordinator.describe(brokers)?;
+    if group.is_active() {
+        return Err(Failure::Refused(format!(
+            "group '{name}' has {} active member(s): stop them before resetting its offsets",
+            group.description.members.len()
+        )));
+    }
+    let known = by_topic(&group.offsets);
+    let topics: BTreeSet<&String> =
+        if topics.is_empty() { known.keys().collect() } else { topics.iter().collect() };
+    if topics.is_empty() {
+        return Err(match group.exists() {
+            false => unknown(name),
+            true => Failure::Refused(format!(
+                "group '{name}' has no committed offsets: specify a topic with --topic"
+            )),
+        });
+    }
+    let committed: BTreeMap<TopicPartition, i64> = group.offsets.iter().cloned().collect();
+    let offsets = resolve_topics(brokers, topics.into_iter().map(String::as_str), to)?;
+    let mut rows = Vec::new();
+    let mut json = Vec::new();
+    for (partition @ (topic, index), offset) in &offsets {
+        let before = committed.get(partition);
+        let output = before.map_or_else(|| "-".to_owned(), ToString::to_string);
+        rows.push(vec![topic.clone(), index.to_string(), output, offset.to_string()]);
+        json.push(json!({ "topic": topic, "partition": index, "from": before, "to": offset }));
+    }
+    if !dry_run {
+        coordinator.reset(brokers, &group, &offsets)?;
+    }
+    let verb = if dry_run { "would be reset" } else { "was reset" };
+    let text = format!(
+        "{}group {} {verb} to these offsets\n",
+        table(&["TOPIC", "PARTITION", "FROM", "TO"], &rows),
+        printable(name)
+    );
+    Ok(Outcome::done(text, json!({ "group": name, "offsets": json, "done": !dry_run })))
+}
+
+fn delete(brokers: &mut Brokers, groups: &[String]) -> Result<Outcome, Failure> {
+    let (mut deleted, mut rejected) = (Vec::new(), Vec::<Value>::new());
+    for name in groups {
+        let reason = match ResponseError::try_from_code(Coordinator::new(name).delete(brokers)?) {
+            None => {
+                deleted.push(name);
+                continue;
+            }
+            Some(ResponseError::GroupIdNotFound) => "there is no such group".to_owned(),
+            Some(ResponseError::NonEmptyGroup) => "it has members: stop them first".to_owned(),
+            Some(error) => said(error.code(), None),
+        };
+        progress(&format!("cannot delete group '{name}': {reason}"));
+        rejected.push(json!({ "group": name, "reason": reason }));
+    }
+    let text = deleted.iter().map(|name| format!("group {} is deleted\n", printable(name))).collect();
+    let is_ok = rejected.is_empty();
+    Ok(Outcome { text, json: json!({ "deleted": deleted, "refused": rejected }), is_ok })
+}

@@ -1,0 +1,164 @@
+//! `acl`: adds, lists and deletes ACLs, with the flags of `kafka-acls.sh`.
+
+mod messages;
+mod rules;
+
+use std::collections::BTreeSet;
+use std::process::ExitCode;
+
+use chronik_net_client::client::Client;
+use chronik_net_client::error::said;
+use chronik_net_codec::ApiKey;
+use chronik_security::acl::{Binding, Filter, PatternFilter};
+use kafka_protocol::error::ResponseError;
+use kafka_protocol::messages::{
+    CreateAclsRequest, CreateAclsResponse, DeleteAclsRequest, DeleteAclsResponse, DescribeAclsResponse,
+};
+use kafka_protocol::protocol::StrBytes;
+use serde_json::json;
+
+use super::args::{AclArgs, AclCommand};
+use crate::cluster::change::progress;
+use crate::cluster::{Failure, Outcome, access, table, tell};
+
+/// Runs one command.
+#[must_use]
+pub fn run(args: &AclArgs) -> ExitCode {
+    tell(args.client.json, execute(args))
+}
+
+pub(super) fn execute(args: &AclArgs) -> Result<Outcome, Failure> {
+    match &args.command {
+        AclCommand::Add(rule) => {
+            let bindings = rules::bindings(rule).map_err(Failure::Refused)?;
+            add(&mut Client::new(&access::of(&args.client)?), &bindings)
+        }
+        AclCommand::List { principal, resources } => {
+            let filters = rules::listing(principal, resources);
+            let bindings = find(&mut Client::new(&access::of(&args.client)?), &filters)?;
+            if bindings.is_empty() {
+                progress("there is no matching ACL");
+            }
+            let text = if bindings.is_empty() { String::new() } else { shown(&bindings) };
+            Ok(Outcome::done(text, json!({ "acls": bindings })))
+        }
+        AclCommand::Delete { principal, rule } => {
+            let filters = rules::filters(principal, rule).map_err(Failure::Refused)?;
+            delete(&mut Client::new(&access::of(&args.client)?), &filters)
+        }
+    }
+}
+
+fn add(client: &mut Client, bindings: &[Binding]) -> Result<Outcome, Failure> {
+    let request =
+        CreateAclsRequest::default().with_creations(bindings.iter().map(messages::creation).collect());
+    let response: CreateAclsResponse = client.ask(ApiKey::CreateAcls, &request)?;
+    let (mut added, mut rejected) = (Vec::new(), Vec::new());
+    for (binding, row) in bindings.iter().zip(&response.results) {
+        match row.error_code {
+            0 => added.push(binding.clone()),
+            code => {
+                let reason = explain(code, row.error_message.as_ref());
+                progress(&format!("not added: {binding}: {reason}"));
+                rejected.push(json!({ "acl": binding, "reason": reason }));
+            }
+        }
+    }
+    let text = if added.is_empty() { String::new() } else { shown(&added) };
+    let is_ok = added.len() == bindings.len();
+    Ok(Outcome { text, json: json!({ "added": added, "refused": rejected }), is_ok })
+}
+
+/// Returns the bindings that match any of the filters, without duplicates.
+fn find(client: &mut Client, filters: &[Filter]) -> Result<Vec<Binding>, Failure> {
+    let mut found = BTreeSet::new();
+    for filter in filters {
+        let response: DescribeAclsResponse =
+            client.ask(ApiKey::DescribeAcls, &messages::description(filter))?;
+        if response.error_code != 0 {
+            let reason = explain(response.error_code, response.error_message.as_ref());
+            return Err(Failure::Refused(format!("cannot list ACLs: {reason}")));
+        }
+        found.extend(messages::described(&response).ok_or_else(newer)?);
+    }
+    Ok(found.into_iter().collect())
+}
+
+/// Returns the number of ACLs for this principal, or 0 if they cannot be listed.
+pub(super) fn count_of(client: &mut Client, principal: &str) -> usize {
+    let filter = Filter {
+        resource: None,
+        pattern: PatternFilter::Any,
+        name: None,
+        principal: Some(principal.to_owned()),
+        host: None,
+        operation: None,
+        permission: None,
+    };
+    find(client, &[filter]).map_or(0, |found| found.len())
+}
+
+fn delete(client: &mut Client, filters: &[Filter]) -> Result<Outcome, Failure> {
+    let request = DeleteAclsRequest::default().with_filters(filters.iter().map(messages::deletion).collect());
+    let response: DeleteAclsResponse = client.ask(ApiKey::DeleteAcls, &request)?;
+    let mut deleted = BTreeSet::new();
+    let mut rejected = Vec::new();
+    for result in &response.filter_results {
+        if result.error_code != 0 {
+            rejected.push(explain(result.error_code, result.error_message.as_ref()));
+        }
+        for row in &result.matching_acls {
+            match row.error_code {
+                0 => deleted.extend([messages::deleted(row).ok_or_else(newer)?]),
+                code => rejected.push(explain(code, row.error_message.as_ref())),
+            }
+        }
+    }
+    let deleted: Vec<Binding> = deleted.into_iter().collect();
+    rejected.dedup();
+    rejected.iter().for_each(|reason| progress(&format!("some ACLs were not deleted: {reason}")));
+    if deleted.is_empty() && rejected.is_empty() {
+        return Err(Failure::Refused(
+            "there is no matching ACL; chronik-server acl list shows all ACLs".to_owned(),
+        ));
+    }
+    let text = if deleted.is_empty() { String::new() } else { format!("deleted:\n{}", shown(&deleted)) };
+    let is_ok = rejected.is_empty();
+    Ok(Outcome { text, json: json!({ "deleted": deleted, "refused": rejected }), is_ok })
+}
+
+fn newer() -> Failure {
+    Failure::Refused("the cluster has ACLs of a kind that this version does not support".to_owned())
+}
+
+/// Formats an error, with its fix if one is known.
+fn explain(code: i16, message: Option<&StrBytes>) -> String {
+    match ResponseError::try_from_code(code) {
+        Some(ResponseError::SecurityDisabled) => {
+            "ACLs are disabled: add [authorization] to the node files".to_owned()
+        }
+        Some(ResponseError::ClusterAuthorizationFailed) => {
+            "this user is not authorized: changing ACLs requires Alter on the cluster, and listing them \
+             requires Describe"
+                .to_owned()
+        }
+        _ => said(code, message),
+    }
+}
+
+fn shown(bindings: &[Binding]) -> String {
+    let row = |binding: &Binding| {
+        let Binding { resource, pattern, name, principal, host, operation, permission } = binding;
+        vec![
+            principal.clone(),
+            permission.to_string(),
+            operation.to_string(),
+            resource.to_string(),
+            pattern.to_string(),
+            name.clone(),
+            host.clone(),
+        ]
+    };
+    let rows: Vec<Vec<String>> = bindings.iter().map(row).collect();
+    table(&["PRINCIPAL", "PERMISSION", "OPERATION", "RESOURCE", "PATTERN", "NAME", "HOST"], &rows)
+}

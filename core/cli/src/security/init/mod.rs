@@ -1,0 +1,266 @@
+//! `security init`: generates a CA, certificates, the first administrator, and a node file for each node.
+//!
+//! ```text
+//! DIR/ca.pem, ca.key         the CA; its key signs node certificates
+//! DIR/admin.properties       the administrator's client properties, for this program and Kafka's tools
+//! DIR/admin.pem, admin.key   the administrator's client certificate, for the admin endpoint
+//! DIR/node.toml, node.pem …  the files of a single first node
+//! DIR/node-N/                the files that node N needs; none of them can impersonate another node
+//! ```
+
+mod directory;
+pub(crate) mod nodes;
+#[cfg(test)]
+mod tests;
+
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use chronik_security::client::Protocol;
+use chronik_security::sasl::{Mechanism, random_text, salted_password};
+use chronik_security::tls::{Authority, Issued, TlsError, expires_at_s};
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject as _;
+use serde_json::Value;
+
+use self::directory::{CA, CA_KEY, Found, NODE_FILE, USERS};
+use self::nodes::{Address, BindAddresses, NodeAddresses, NodeName, joined};
+use super::args::InitArgs;
+use super::files;
+use super::properties::ClientProperties;
+use super::user::ITERATIONS;
+use crate::cluster::{Failure, Outcome, tell};
+
+/// The first administrator's name.
+const ADMIN: &str = "admin";
+/// The common name of the administrator's certificate.
+const ADMIN_CERTIFICATE: &str = "admin";
+/// Validity of certificates, in days. It is long because operators of a self-made CA rarely renew
+/// certificates every year.
+const DAYS: u32 = 3_650;
+
+/// Runs the command.
+#[must_use]
+pub fn run(args: &InitArgs) -> ExitCode {
+    tell(false, execute(args).map_err(Failure::Refused))
+}
+
+fn execute(args: &InitArgs) -> Result<Outcome, String> {
+    let found = directory::read_directory(&args.dir)?;
+    let plan = plan(args, found, now_s())?;
+    files::write(&args.dir, &plan.files)?;
+    Ok(Outcome::done(plan.summary, Value::Null))
+}
+
+fn now_s() -> i64 {
+    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    i64::try_from(since.as_secs()).unwrap_or(i64::MAX)
+}
+
+/// The files to write, relative to the directory, and the message to print. Does not implement `Debug`,
+/// because it holds keys.
+struct Plan {
+    files: Vec<(PathBuf, String)>,
+    summary: String,
+}
+
+fn plan(args: &InitArgs, found: Option<Found>, now_s: i64) -> Result<Plan, String> {
+    let named = match (&args.node[..], &found) {
+        ([], None) => vec![NodeName::Id(1)],
+        ([], Some(_)) => {
+            let directory = args.dir.display();
+            return Err(format!("{directory} already contains a cluster: use --node to add a node"));
+        }
+        (named, _) => named.to_vec(),
+    };
+    let new = named.iter().map(|name| addresses_of(args, name)).collect::<Result<Vec<_>, _>>()?;
+    let is_alone = found.is_none() && matches!(named[..], [NodeName::Id(_)]);
+    if let Some(twice) =
+        (1..new.len()).find(|index| new[..*index].iter().any(|other| other.id == new[*index].id))
+    {
+        return Err(format!("two nodes have the id {}", new[twice].id));
+    }
+    let existing = found.iter().flat_map(|found| &found.existing);
+    if let Some((id, file)) = existing.into_iter().find(|(id, _)| new.iter().any(|node| node.id == **id)) {
+        return Err(format!(
+            "node {id} already has a node file, {}, which is not overwritten",
+            file.display()
+        ));
+    }
+    let mut files = Vec::new();
+    let (authority, all, users) = match &found {
+        None => {
+            // Give the CA a unique name. Two CAs with the same name could be mistaken for each other, which
+            // would make TLS errors less informative.
+            let tag: String = random_text().chars().take(8).collect();
+            let authority = Authority::new(&format!("chronik CA {tag}"), DAYS).map_err(text)?;
+            let all = joined(&[], &new)?;
+            let users = administrator(&authority, &all, &mut files)?;
+            (authority, all, Some(users))
+        }
+        Some(found) => {
+            check_end(&args.dir.join(CA), &found.ca, now_s)?;
+            let authority = Authority::load(&found.ca, &found.ca_key)
+                .map_err(|error| format!("{}: {error}", args.dir.join(CA_KEY).display()))?;
+            (authority, joined(&found.nodes, &new)?, found.users.clone())
+        }
+    };
+    for (node, name) in new.iter().zip(&named) {
+        let folder = if is_alone { PathBuf::new() } else { folder(node) };
+        let listens = match name {
+            NodeName::WithAddresses(_) => BindAddresses::default(),
+            NodeName::Id(_) => BindAddresses { kafka: Some(&args.kafka), raft: args.raft.as_ref() },
+        };
+        let data_dir = data_dir(args, node, &all, &folder)?;
+        let mut of_node = vec![(NODE_FILE, nodes::file(node, &all, &data_dir, &listens)?)];
+        let certificate = certificate(args, node, &authority)?;
+        of_node.extend([("node.pem", certificate.certificate_pem), ("node.key", certificate.key_pem)]);
+        if !is_alone {
+            of_node.push((CA, authority.certificate_pem()));
+        }
+        let users = users.clone().unwrap_or_else(|| "# The cluster already has its users.\n".to_owned());
+        of_node.push((USERS, users));
+        files.extend(of_node.into_iter().map(|(name, text)| (folder.join(name), text)));
+    }
+    Ok(Plan { files, summary: summarize(args, &new, found.is_some(), is_alone) })
+}
+
+fn addresses_of(args: &InitArgs, name: &NodeName) -> Result<NodeAddresses, String> {
+    match name {
+        NodeName::WithAddresses(addresses) => Ok(addresses.clone()),
+        NodeName::Id(id) => NodeAddresses::listening(
+            *id,
+            args.host.first().map(String::as_str),
+            &args.kafka,
+            args.raft.as_ref(),
+        ),
+    }
+}
+
+fn text(error: TlsError) -> String {
+    error.to_string()
+}
+
+fn folder(node: &NodeAddresses) -> PathBuf {
+    PathBuf::from(format!("node-{}", node.id))
+}
+
+/// Rejects an expired CA.
+fn check_end(path: &Path, pem: &str, now_s: i64) -> Result<(), String> {
+    let certificate = CertificateDer::from_pem_slice(pem.as_bytes()).ok();
+    match certificate.as_ref().and_then(expires_at_s) {
+        Some(end_s) if end_s <= now_s => Err(format!(
+            "{} has expired, and so has every certificate that it signed: generate new files in another \
+             directory, and distribute them to the nodes",
+            path.display()
+        )),
+        // An invalid certificate is reported when the CA is loaded.
+        _ => Ok(()),
+    }
+}
+
+/// Adds the files of the CA and the administrator. Returns the administrator's line for the nodes' `users`
+/// file.
+fn administrator(
+    authority: &Authority,
+    all: &[NodeAddresses],
+    files: &mut Vec<(PathBuf, String)>,
+) -> Result<String, String> {
+    let ca = authority.certificate_pem();
+    let (password, salt) = (random_text(), random_text().into_bytes());
+    let bootstrap: Vec<String> = all.iter().map(|node| Address(&node.kafka).to_string()).collect();
+    let mechanism = Mechanism::ScramSha512;
+    let way_in = ClientProperties {
+        bootstrap: &bootstrap.join(","),
+        protocol: Protocol::SaslSsl,
+        mechanism,
+        user: ADMIN,
+        password: &password,
+        trusted: Some(&ca),
+        verify_host: true,
+    };
+    let properties = way_in.to_string();
+    let certificate = authority.client(ADMIN_CERTIFICATE, DAYS).map_err(text)?;
+    let own = [
+        (CA, ca),
+        (CA_KEY, authority.key_pem()),
+        ("admin.properties", properties),
+        ("admin.pem", certificate.certificate_pem),
+        ("admin.key", certificate.key_pem),
+    ];
+    files.extend(own.map(|(name, text)| (PathBuf::from(name), text)));
+    // The plaintext password is stored only in `admin.properties`.
+    let salted = salted_password(mechanism, password.as_bytes(), &salt, ITERATIONS);
+    Ok(format!(
+        "{mechanism}=[name={ADMIN},salt=\"{}\",saltedpassword=\"{}\",iterations={ITERATIONS}]\n",
+        STANDARD.encode(salt),
+        STANDARD.encode(salted)
+    ))
+}
+
+fn certificate(args: &InitArgs, node: &NodeAddresses, authority: &Authority) -> Result<Issued, String> {
+    let own = [&node.kafka.host, &node.raft.host].map(String::as_str);
+    // Local names, for clients on the node's own machine.
+    let local = ["localhost", "127.0.0.1", "::1"];
+    let mut hosts: Vec<String> = Vec::new();
+    for host in own.into_iter().chain(args.host.iter().map(String::as_str)).chain(local) {
+        if !hosts.iter().any(|other| other.eq_ignore_ascii_case(host)) {
+            hosts.push(host.to_owned());
+        }
+    }
+    authority.node(&hosts, DAYS).map_err(text)
+}
+
+/// Returns a node's data directory. The path is absolute, because the node may be started from any working
+/// directory. Nodes on the same machine never share a data directory.
+fn data_dir(
+    args: &InitArgs,
+    node: &NodeAddresses,
+    all: &[NodeAddresses],
+    own: &Path,
+) -> Result<PathBuf, String> {
+    let is_alone = all.iter().filter(|other| other.kafka.host == node.kafka.host).count() == 1;
+    let addresses = match &args.data_dir {
+        None => args.dir.join(own).join("data"),
+        Some(data_dir) if is_alone => data_dir.clone(),
+        Some(data_dir) => data_dir.join(folder(node)),
+    };
+    std::path::absolute(&addresses).map_err(|error| format!("{}: {error}", addresses.display()))
+}
+
+fn summarize(args: &InitArgs, new: &[NodeAddresses], is_added: bool, is_alone: bool) -> String {
+    let directory = args.dir.display();
+    let mut text = match is_alone {
+        true => format!("{directory} is ready. Start the node:\n"),
+        false => {
+            format!(
+                "{directory} is ready. Start each node; on another machine, copy its folder there first:\n"
+            )
+        }
+    };
+    for node in new {
+        let folder = if is_alone { PathBuf::new() } else { folder(node) };
+        let file = args.dir.join(folder).join(NODE_FILE);
+        text.push_str(&format!("  chronik-server start --config {}\n", file.display()));
+    }
+    let properties = args.dir.join("admin.properties");
+    let properties = properties.display();
+    match is_added {
+        false => text.push_str(&format!(
+            "Then, as the administrator:\n  chronik-server cluster health --command-config {properties}\n"
+        )),
+        true => {
+            text.push_str("Then add each node to the cluster:\n");
+            for node in new {
+                text.push_str(&format!(
+                    "  chronik-server cluster add {} --command-config {properties}\n",
+                    node.id
+                ));
+            }
+        }
+    }
+    text
+}

@@ -1,0 +1,150 @@
+//! Checks the output of `security init` by loading it with the code that uses it.
+
+use std::collections::BTreeMap;
+use std::fs;
+
+use chronik_core_config::cli::StartArgs;
+use chronik_core_config::endpoint::Endpoint;
+use chronik_core_config::server::resolve;
+use chronik_core_config::server::security::LinksMode;
+use chronik_core_metadata::initial_users;
+use chronik_security::client::{ClientLogin, ClientSecurity, Protocol};
+use chronik_security::tls::{Files, TlsSettings, client_of, is_for_host, links, server};
+
+use super::*;
+
+fn args(directory: &Path, nodes: &[&str]) -> InitArgs {
+    InitArgs {
+        dir: directory.join("secured"),
+        node: nodes.iter().map(|node| NodeName::parse(node).unwrap()).collect(),
+        host: vec!["kafka.example".to_owned()],
+        kafka: Endpoint { host: "0.0.0.0".to_owned(), port: 9093 },
+        raft: None,
+        data_dir: None,
+    }
+}
+
+fn files(args: &InitArgs, node: &str) -> Files {
+    let folder = args.dir.join(node);
+    let [certificate, key, trusted] = ["node.pem", "node.key", CA].map(|name| folder.join(name));
+    Files { certificate, key, trusted: Some(trusted), revoked: None, by_name: Vec::new() }
+}
+
+#[test]
+fn a_new_cluster_has_all_that_it_needs() {
+    let directory = tempfile::tempdir().unwrap();
+    let args =
+        args(directory.path(), &["1=a.example:9093,a.internal:5001", "2=b.example:9093,b.internal:5001"]);
+    let output = execute(&args).unwrap().text;
+    assert_eq!(output.matches("chronik-server start --config ").count(), 2);
+
+    let text = fs::read_to_string(args.dir.join("admin.properties")).unwrap();
+    let security = ClientSecurity::from_properties(&text).unwrap();
+    assert!(security.protocol == Protocol::SaslSsl && client_of(&security).is_ok());
+    let Some(ClientLogin::Password { user, password, .. }) = security.login else { panic!("{text}") };
+    for node in ["node-1", "node-2"] {
+        let users = fs::read_to_string(args.dir.join(node).join(USERS)).unwrap();
+        let users = initial_users::parse(&users).unwrap();
+        assert!(users.len() == 1 && users[0].key.user == user);
+        let credential = users[0].credential.as_ref().unwrap();
+        assert!(credential.is_password(Mechanism::ScramSha512, password.as_bytes()));
+        let settings = TlsSettings { files: files(&args, node), ..TlsSettings::default() };
+        assert!(server(&settings).is_ok_and(|identity| identity.serves("kafka.example")));
+        let path = args.dir.join(node).join(NODE_FILE).display().to_string();
+        let text = fs::read_to_string(&path).unwrap();
+        let config = resolve(Some((&path, &text)), &BTreeMap::new(), &StartArgs::default());
+        let config = config.unwrap_or_else(|error| panic!("{error}\n{text}"));
+        assert_eq!(config.listeners.keys().collect::<Vec<_>>(), ["CLIENTS"], "no other listener");
+        assert!(config.security.authorization.is_some_and(|authorization| authorization.enforce));
+        assert_eq!(config.security.links.mode, LinksMode::Require);
+        assert_eq!(config.security.first_users, Some(args.dir.join(node).join(USERS)));
+        for entry in fs::read_dir(args.dir.join(node)).unwrap() {
+            let text = fs::read_to_string(entry.unwrap().path()).unwrap();
+            assert!(!text.contains(&password) && !text.contains("ca.key"), "{text}");
+        }
+    }
+    assert!(links(&files(&args, "node-1")).is_ok());
+    let pem = fs::read(args.dir.join("node-1/node.pem")).unwrap();
+    let certificate = CertificateDer::from_pem_slice(&pem).unwrap();
+    for (host, is_its) in
+        [("a.example", true), ("a.internal", true), ("127.0.0.1", true), ("b.internal", false)]
+    {
+        assert_eq!(is_for_host(&certificate, host), is_its, "{host}");
+    }
+}
+
+#[test]
+fn adds_nodes_to_an_existing_cluster() {
+    let directory = tempfile::tempdir().unwrap();
+    let first = args(directory.path(), &[]);
+    execute(&first).unwrap();
+    let again = execute(&first).unwrap_err();
+    assert!(again.ends_with("already contains a cluster: use --node to add a node"), "{again}");
+    let same = execute(&args(directory.path(), &["1=localhost:9093,localhost:5001"])).unwrap_err();
+    assert!(
+        same.contains("node 1 already has a node file") && same.ends_with("which is not overwritten"),
+        "{same}"
+    );
+
+    let second = args(directory.path(), &["2=localhost:9094,localhost:5002"]);
+    let text = execute(&second).unwrap().text;
+    assert!(text.contains("cluster add 2 --command-config"), "{text}");
+    let read = |name: &str| fs::read_to_string(second.dir.join(name)).unwrap();
+    assert_eq!(nodes::listed(&read("node-2/node.toml")).unwrap().len(), 2);
+    assert_eq!(read("ca.pem"), read("node-2/ca.pem"));
+    assert_eq!(read("users"), read("node-2/users"));
+}
+
+#[test]
+fn single_node_file_is_next_to_admin_properties() {
+    let directory = tempfile::tempdir().unwrap();
+    let args = args(directory.path(), &[]);
+    let output = execute(&args).unwrap().text;
+    assert!(
+        output.contains("secured/node.toml\n") && output.contains("secured/admin.properties\n"),
+        "{output}"
+    );
+    let path = args.dir.join(NODE_FILE).display().to_string();
+    let text = fs::read_to_string(&path).unwrap();
+    let config = resolve(Some((&path, &text)), &BTreeMap::new(), &StartArgs::default()).unwrap();
+    let listener = &config.listeners["CLIENTS"];
+    assert_eq!((&*listener.bind.host, &*listener.advertise.host), ("0.0.0.0", "kafka.example"));
+    assert_eq!(config.raft.unwrap().advertise.port, 5_001);
+    let way_in = fs::read_to_string(args.dir.join("admin.properties")).unwrap();
+    assert!(way_in.contains("\nbootstrap.servers=kafka.example:9093\n"), "{way_in}");
+
+    let more = InitArgs { node: vec![NodeName::Id(2)], host: vec!["two.example".to_owned()], ..args };
+    execute(&more).unwrap();
+    let text = fs::read_to_string(more.dir.join("node-2").join(NODE_FILE)).unwrap();
+    assert!(text.contains("raft = \"two.example:5002\""), "{text}");
+}
+
+#[test]
+fn unusable_input_is_reported() {
+    let directory = tempfile::tempdir().unwrap();
+    let twice = execute(&args(directory.path(), &["1=a:1,a:2", "1=b:1,b:2"])).unwrap_err();
+    assert_eq!(twice, "two nodes have the id 1");
+    let odd = execute(&args(directory.path(), &["1=no!de:1,a:2"])).unwrap_err();
+    assert!(odd.contains("'no!de' is neither a host name nor an IP address"), "{odd}");
+
+    let full = args(directory.path(), &[]);
+    fs::create_dir(&full.dir).unwrap();
+    fs::write(full.dir.join("thesis.txt"), "mine").unwrap();
+    let error = execute(&full).unwrap_err();
+    assert!(error.contains("is not empty") && error.contains("specify a new directory"), "{error}");
+    fs::remove_file(full.dir.join("thesis.txt")).unwrap();
+    execute(&full).unwrap();
+
+    let found = || directory::read_directory(&full.dir).unwrap();
+    let more = args(directory.path(), &["2=a:1,a:2"]);
+    let in_twenty_years = now_s() + 20 * 365 * 24 * 60 * 60;
+    let expired = plan(&more, found(), in_twenty_years).err().unwrap();
+    assert!(expired.contains("secured/ca.pem has expired"), "{expired}");
+    let other = Authority::new("Other CA", 1).unwrap();
+    let wrong = Found { ca_key: other.key_pem(), ..found().unwrap() };
+    let wrong = plan(&more, Some(wrong), now_s()).err().unwrap();
+    assert!(
+        wrong.contains("secured/ca.key: ") && wrong.contains("does not match the CA certificate"),
+        "{wrong}"
+    );
+}

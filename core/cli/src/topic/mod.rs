@@ -1,0 +1,206 @@
+//! `topic`: creates, lists, describes, alters and deletes topics.
+
+pub(crate) mod scrub;
+pub(crate) mod view;
+
+use std::process::ExitCode;
+
+use chronik_net_client::access::Access;
+use chronik_net_client::brokers::{Brokers, PAUSE};
+use chronik_net_client::client::Client;
+use chronik_net_client::error::said;
+use chronik_net_client::requests::topic_name;
+use chronik_net_codec::ApiKey;
+use kafka_protocol::error::ResponseError;
+use kafka_protocol::messages::create_partitions_request::CreatePartitionsTopic;
+use kafka_protocol::messages::create_topics_request::{CreatableTopic, CreatableTopicConfig};
+use kafka_protocol::messages::delete_topics_request::DeleteTopicState;
+use kafka_protocol::messages::incremental_alter_configs_request::{AlterConfigsResource, AlterableConfig};
+use kafka_protocol::messages::{
+    CreatePartitionsRequest, CreatePartitionsResponse, CreateTopicsRequest, CreateTopicsResponse,
+    DeleteTopicsRequest, DeleteTopicsResponse, IncrementalAlterConfigsRequest,
+    IncrementalAlterConfigsResponse,
+};
+use kafka_protocol::protocol::StrBytes;
+use serde_json::{Value, json};
+
+use self::view::{TOPIC_RESOURCE, describe, list};
+use crate::args::{TopicArgs, TopicCommand};
+use crate::cluster::change::{Change, progress};
+use crate::cluster::{Failure, Outcome, access, tell};
+
+/// Timeout of a single change request, in milliseconds.
+const REQUEST_TIMEOUT_MS: i32 = 30_000;
+/// Maximum number of polls for the leaders of new partitions. Reaching the limit is not an error, because the
+/// partitions already exist.
+const METADATA_ATTEMPTS_MAX: usize = 50;
+/// IncrementalAlterConfigs operation: set a value.
+const SET: i8 = 0;
+/// IncrementalAlterConfigs operation: delete a value.
+const DELETE: i8 = 1;
+
+/// Runs one command.
+#[must_use]
+pub fn run(args: &TopicArgs) -> ExitCode {
+    tell(args.client.json, execute(args))
+}
+
+fn execute(args: &TopicArgs) -> Result<Outcome, Failure> {
+    let mut brokers = Brokers::new(access::of(&args.client)?);
+    match &args.command {
+        TopicCommand::Create { topic, partitions, replicas, config: configs, if_not_exists } => {
+            let config = |(name, value): &(String, String)| {
+                CreatableTopicConfig::default().with_name(text(name)).with_value(Some(text(value)))
+            };
+            let new = CreatableTopic::default()
+                .with_name(topic_name(topic))
+                .with_num_partitions(partitions.unwrap_or(-1))
+                .with_replication_factor(replicas.unwrap_or(-1))
+                .with_configs(configs.iter().map(config).collect());
+            create(&mut brokers, topic, new, *if_not_exists)
+        }
+        TopicCommand::List { internal } => list(&mut brokers, *internal, &access::flags(&args.client)),
+        TopicCommand::Scrub { topic } => self::scrub::run(&mut brokers, topic),
+        TopicCommand::Describe { topic } => describe(&mut brokers, topic),
+        TopicCommand::Alter { topic, partitions, replicas, config, reset, timeout } => {
+            brokers.leaders(topic)?;
+            let mut done = Vec::new();
+            if !config.is_empty() || !reset.is_empty() {
+                alter_configs(&mut brokers, topic, config, reset)?;
+                done.push(format!("{} config(s) changed", config.len() + reset.len()));
+            }
+            if let Some(count) = partitions {
+                add_partitions(&mut brokers, topic, *count)?;
+                done.push(format!("{count} partition(s)"));
+            }
+            if let Some(count) = replicas {
+                replicate(&brokers.access, topic, *count, *timeout)?;
+                done.push(format!("{count} replica(s) of each partition"));
+            }
+            let json = json!({ "topic": topic, "partitions": partitions, "replicas": replicas });
+            Ok(Outcome::done(format!("topic {topic}: {}\n", done.join(", ")), json))
+        }
+        TopicCommand::Delete { topic, if_exists } => delete(&mut brokers, topic, *if_exists),
+    }
+}
+
+fn text(text: &str) -> StrBytes {
+    StrBytes::from_string(text.to_owned())
+}
+
+fn create(
+    brokers: &mut Brokers,
+    topic: &str,
+    new: CreatableTopic,
+    if_not_exists: bool,
+) -> Result<Outcome, Failure> {
+    let request = CreateTopicsRequest::default().with_topics(vec![new]).with_timeout_ms(REQUEST_TIMEOUT_MS);
+    let response: CreateTopicsResponse = brokers.client.ask(ApiKey::CreateTopics, &request)?;
+    let Some(row) = response.topics.first() else { return Err(missing_from_response(topic)) };
+    let is_there = row.error_code == ResponseError::TopicAlreadyExists.code();
+    if row.error_code != 0 && !(is_there && if_not_exists) {
+        let reason = said(row.error_code, row.error_message.as_ref());
+        return Err(Failure::Refused(format!("cannot create topic '{topic}': {reason}")));
+    }
+    let partitions = wait_for_leaders(brokers, topic, 1)?;
+    let verb = if is_there { "already exists" } else { "was created" };
+    let text = format!("topic {topic} {verb}: {partitions} partition(s)\n");
+    Ok(Outcome::done(text, json!({ "topic": topic, "partitions": partitions, "made": !is_there })))
+}
+
+/// Waits, for a bounded time, until a topic has at least `least` partitions and all have leaders. Returns the
+/// number of partitions.
+fn wait_for_leaders(brokers: &mut Brokers, topic: &str, least: usize) -> Result<usize, Failure> {
+    let mut partitions = 0;
+    for _ in 0..METADATA_ATTEMPTS_MAX {
+        let leaders = brokers.leaders(topic)?;
+        partitions = leaders.len();
+        if partitions >= least && leaders.iter().all(Option::is_some) {
+            break;
+        }
+        std::thread::sleep(PAUSE);
+    }
+    Ok(partitions)
+}
+
+fn alter_configs(
+    brokers: &mut Brokers,
+    topic: &str,
+    set: &[(String, String)],
+    reset: &[String],
+) -> Result<(), Failure> {
+    let set = set.iter().map(|(name, value)| {
+        AlterableConfig::default()
+            .with_name(text(name))
+            .with_value(Some(text(value)))
+            .with_config_operation(SET)
+    });
+    let reset = reset
+        .iter()
+        .map(|name| AlterableConfig::default().with_name(text(name)).with_config_operation(DELETE));
+    let resource = AlterConfigsResource::default()
+        .with_resource_type(TOPIC_RESOURCE)
+        .with_resource_name(text(topic))
+        .with_configs(set.chain(reset).collect());
+    let request = IncrementalAlterConfigsRequest::default().with_resources(vec![resource]);
+    let response: IncrementalAlterConfigsResponse =
+        brokers.client.ask(ApiKey::IncrementalAlterConfigs, &request)?;
+    let Some(row) = response.responses.first() else { return Err(missing_from_response(topic)) };
+    check_error(topic, row.error_code, row.error_message.as_ref())
+}
+
+fn add_partitions(brokers: &mut Brokers, topic: &str, count: i32) -> Result<(), Failure> {
+    let wanted = CreatePartitionsTopic::default()
+        .with_name(topic_name(topic))
+        .with_count(count)
+        .with_assignments(None);
+    let request =
+        CreatePartitionsRequest::default().with_topics(vec![wanted]).with_timeout_ms(REQUEST_TIMEOUT_MS);
+    let response: CreatePartitionsResponse = brokers.client.ask(ApiKey::CreatePartitions, &request)?;
+    let Some(row) = response.results.first() else { return Err(missing_from_response(topic)) };
+    check_error(topic, row.error_code, row.error_message.as_ref())?;
+    wait_for_leaders(brokers, topic, usize::try_from(count).unwrap_or(0))?;
+    Ok(())
+}
+
+fn replicate(access: &Access, topic: &str, count: u16, timeout_secs: u64) -> Result<(), Failure> {
+    Change::new(Client::new(access), timeout_secs).replicate(topic, usize::from(count))?;
+    Ok(())
+}
+
+fn check_error(topic: &str, code: i16, message: Option<&StrBytes>) -> Result<(), Failure> {
+    match code {
+        0 => Ok(()),
+        _ => Err(Failure::Refused(format!("cannot alter topic '{topic}': {}", said(code, message)))),
+    }
+}
+
+fn missing_from_response(topic: &str) -> Failure {
+    Failure::Refused(format!("topic '{topic}' is missing from the response"))
+}
+
+fn delete(brokers: &mut Brokers, topics: &[String], if_exists: bool) -> Result<Outcome, Failure> {
+    let named = |topic: &String| DeleteTopicState::default().with_name(Some(topic_name(topic)));
+    let request = DeleteTopicsRequest::default()
+        .with_topics(topics.iter().map(named).collect())
+        .with_timeout_ms(REQUEST_TIMEOUT_MS);
+    let response: DeleteTopicsResponse = brokers.client.ask(ApiKey::DeleteTopics, &request)?;
+    let (mut deleted, mut rejected) = (Vec::new(), Vec::<Value>::new());
+    for row in &response.responses {
+        let name = row.name.as_ref().map(|name| name.to_string()).unwrap_or_default();
+        let is_gone = row.error_code == ResponseError::UnknownTopicOrPartition.code();
+        if row.error_code == 0 {
+            deleted.push(name);
+        } else if !(is_gone && if_exists) {
+            let reason = match is_gone {
+                true => "there is no such topic".to_owned(),
+                false => said(row.error_code, row.error_message.as_ref()),
+            };
+            progress(&format!("cannot delete topic '{name}': {reason}"));
+            rejected.push(json!({ "topic": name, "reason": reason }));
+        }
+    }
+    let text = deleted.iter().map(|name| format!("topic {name} is deleted\n")).collect();
+    let is_ok = rejected.is_empty();
+    Ok(Outcome { text, json: json!({ "deleted": deleted, "refused": rejected }), is_ok })
+}

@@ -1,0 +1,176 @@
+//! Admin requests: ListGroups, DescribeGroups, DeleteGroups.
+
+use std::collections::BTreeSet;
+use std::ops::Bound;
+
+use kafka_protocol::ResponseError;
+use kafka_protocol::messages::delete_groups_response::DeletableGroupResult;
+use kafka_protocol::messages::describe_groups_response::DescribedGroup;
+use kafka_protocol::messages::list_groups_response::ListedGroup;
+use kafka_protocol::messages::{
+    DeleteGroupsRequest, DeleteGroupsResponse, DescribeGroupsRequest, DescribeGroupsResponse, GroupId,
+    ListGroupsRequest, ListGroupsResponse,
+};
+use kafka_protocol::protocol::StrBytes;
+
+use super::appends::Completion;
+use super::classic::member::{Waiter, wire};
+use super::classic::{Group, State};
+use super::offsets::offset_tombstone;
+use super::service::GroupCoordinator;
+use super::store::Change;
+use crate::Name;
+use crate::api::{AppendError, GroupResponse};
+
+/// The group type that ListGroups reports for classic groups (KIP-848).
+pub(crate) const GROUP_TYPE: &str = "classic";
+/// First DescribeGroups version that returns GROUP_ID_NOT_FOUND for a missing group (KIP-1043).
+const VERSION_WITH_GROUP_ID_NOT_FOUND: i16 = 6;
+
+impl GroupCoordinator {
+    pub(crate) fn list_groups(&mut self, waiter: Waiter, request: &ListGroupsRequest) {
+        let [states, types] = [&request.states_filter, &request.types_filter]
+            .map(|filter| filter.iter().map(|name| name.trim().to_lowercase()).collect::<BTreeSet<_>>());
+        let fits = |filter: &BTreeSet<String>, name: &str| {
+            filter.is_empty() || filter.contains(&name.to_lowercase())
+        };
+        let classic = self.groups.values().filter(|group| group.is_committed && group.state != State::Dead);
+        let all = classic.map(Group::report).chain(self.modern.reports(Bound::Unbounded));
+        let groups =
+            all.filter(|group| fits(&states, group.state) && fits(&types, group.kind)).map(|group| {
+                ListedGroup::default()
+                    .with_group_id(GroupId(wire(&group.id)))
+                    .with_protocol_type(group.protocol_type.as_deref().map(wire).unwrap_or_default())
+                    .with_group_state(StrBytes::from_static_str(group.state))
+                    .with_group_type(StrBytes::from_static_str(group.kind))
+            });
+        let response = ListGroupsResponse::default().with_groups(groups.collect());
+        self.reply_when_committed(waiter, GroupResponse::ListGroups(response));
+    }
+
+    pub(crate) fn describe_groups(&mut self, waiter: Waiter, request: &DescribeGroupsRequest) {
+        // Describe each group only once, so that repeating a group id cannot make the response many times
+        // larger than the request.
+        let mut named = BTreeSet::new();
+        let requested = request.groups.iter().filter(|group_id| named.insert(group_id.as_str()));
+        let groups = requested.map(|group_id| {
+            let group = self.groups.get(group_id.as_str());
+            match group.filter(|group| group.is_committed && group.state != State::Dead) {
+                Some(group) => described(group),
+                None => missing(group_id, waiter.version),
+            }
+        });
+        let response = DescribeGroupsResponse::default().with_groups(groups.collect());
+        self.reply(waiter, GroupResponse::DescribeGroups(response));
+    }
+
+    pub(crate) fn delete_groups(&mut self, waiter: Waiter, request: &DeleteGroupsRequest) {
+        if self.deletes_states_first(waiter, request) {
+            return;
+        }
+        let mut changes = Vec::new();
+        let mut deleted: Vec<Name> = Vec::new();
+        let mut results = Vec::with_capacity(request.groups_names.len());
+        for group_id in &request.groups_names {
+            let result = DeletableGroupResult::default().with_group_id(group_id.clone());
+            self.prepare_deletion(group_id);
+            let state = self.groups.get(group_id.as_str()).map(|group| group.state);
+            let error = match state {
+                None if self.modern.has(group_id) => Some(ResponseError::NonEmptyGroup),
+                None | Some(State::Dead) => Some(ResponseError::GroupIdNotFound),
+                Some(State::Empty) => None,
+                Some(_) => Some(ResponseError::NonEmptyGroup),
+            };
+            if error.is_none() {
+                let name: Name = group_id.as_str().into();
+                self.push_deletion(&name, &mut changes);
+                self.mark_dead(std::slice::from_ref(&name));
+                deleted.push(name);
+            }
+            results.push(result.with_error_code(error.map_or(0, |error| error.code())));
+        }
+        let response = DeleteGroupsResponse::default().with_results(results);
+        if changes.is_empty() {
+            return self.reply(waiter, GroupResponse::DeleteGroups(response));
+        }
+        let reply = Some((waiter, Box::new(response)));
+        self.append(changes, Completion::GroupsDeleted { reply, groups: deleted });
+    }
+
+    /// Adds the tombstones that delete a group. The group's own tombstone comes after those of its offsets,
+    /// so that the group still exists if only the first tombstones are committed.
+    fn push_deletion(&self, name: &Name, changes: &mut Vec<Change>) {
+        for (topic, slots) in self.store.offsets_of(name).into_iter().flatten() {
+            let live = slots.iter().filter(|(_, slot)| slot.newest().is_some());
+            changes.extend(live.map(|(index, _)| offset_tombstone(name, topic, *index)));
+        }
+        // Also delete offsets that exist only in an open transaction. Otherwise the group would be recreated
+        // when that transaction commits.
+        let open = self.store.open.of_group(name);
+        changes.extend(open.map(|(topic, partition)| offset_tombstone(name, topic, partition)));
+        changes.push(Change::Group { group: name.clone(), value: None });
+    }
+
+    /// Marks groups as `Dead`, so that they reject requests until their tombstones are committed or fail.
+    pub(crate) fn mark_dead(&mut self, names: &[Name]) {
+        for name in names {
+            let Some(mut group) = self.take(name) else { continue };
+            // The group's pending member ids become invalid.
+            self.cancel_timers(&group);
+            group.pending_members.clear();
+            group.state = State::Dead;
+            self.put(group);
+        }
+    }
+
+    /// Handles the result of appending group tombstones.
+    pub(crate) fn groups_deleted(
+        &mut self,
+        reply: Option<(Waiter, Box<DeleteGroupsResponse>)>,
+        names: &[Name],
+        result: Result<(), AppendError>,
+    ) {
+        for name in names {
+            match result {
+                Ok(()) => {
+                    self.groups.remove(name);
+                }
+                Err(_) => {
+                    if let Some(group) = self.groups.get_mut(name) {
+                        group.state = State::Empty;
+                    }
+                }
+            }
+        }
+        if let Some((waiter, response)) = reply {
+            let response = GroupResponse::DeleteGroups(*response);
+            let response = match result {
+                Ok(()) => response,
+                Err(error) => response.failed(error.client_error()),
+            };
+            self.reply(waiter, response);
+        }
+    }
+}
+
+fn described(group: &Group) -> DescribedGroup {
+    let protocol = group.protocol.as_deref().filter(|_| group.state == State::Stable);
+    DescribedGroup::default()
+        .with_group_id(GroupId(wire(&group.id)))
+        .with_group_state(StrBytes::from_static_str(group.state.name()))
+        .with_protocol_type(group.protocol_type.as_deref().map(wire).unwrap_or_default())
+        .with_protocol_data(protocol.map(wire).unwrap_or_default())
+        .with_members(group.members.values().map(|member| member.described(protocol)).collect())
+}
+
+fn missing(group_id: &GroupId, version: i16) -> DescribedGroup {
+    let response = DescribedGroup::default()
+        .with_group_id(group_id.clone())
+        .with_group_state(StrBytes::from_static_str(State::Dead.name()));
+    if version < VERSION_WITH_GROUP_ID_NOT_FOUND {
+        return response;
+    }
+    response
+        .with_error_code(ResponseError::GroupIdNotFound.code())
+        .with_error_message(Some(StrBytes::from_string(format!("Group {} not found.", group_id.as_str()))))
+}

@@ -1,0 +1,149 @@
+//! Validates OffsetCommit, OffsetFetch and deletion requests for modern (consumer, share and streams) groups.
+//! Also expires these groups and their offsets. The offsets are stored in the same way as those of classic
+//! groups.
+
+use std::ops::Bound;
+
+use kafka_protocol::ResponseError;
+use kafka_protocol::messages::OffsetCommitRequest;
+
+use super::group::ModernGroup;
+use super::member::{Member, Source};
+use super::{Kind, ModernGroups};
+use crate::group::appends::Completion;
+use crate::group::offsets::expiry::EXPIRY_GROUPS_PER_TICK;
+use crate::group::offsets::topics::Named;
+use crate::timers::TimerKey;
+use crate::{GroupCoordinator, KnownTopic, Name};
+
+/// The first OffsetCommit version that has a member epoch.
+const MEMBER_EPOCH_FROM: i16 = 9;
+
+impl ModernGroups {
+    /// Validates an offset commit. Returns `None` if the group is not a modern group. `version` is `None` for
+    /// a transactional commit.
+    pub(crate) fn check_commit(
+        &self,
+        request: &OffsetCommitRequest,
+        topics: &[Named],
+        version: Option<i16>,
+    ) -> Option<Result<(), ResponseError>> {
+        Some(self.groups.get(request.group_id.as_str())?.check_commit(request, topics, version))
+    }
+
+    /// Validates the member id and epoch of an OffsetFetch.
+    pub(crate) fn check_fetch(&self, group: &str, id: Option<&str>, epoch: i32) -> Result<(), ResponseError> {
+        let Some(group) = self.groups.get(group) else { return Ok(()) };
+        if id.is_none_or(str::is_empty) && epoch < 0 {
+            return Ok(());
+        }
+        let member = group.members.get(id.unwrap_or_default()).ok_or(ResponseError::UnknownMemberId)?;
+        // Accept the previous epoch too, because some clients skip to the end of the partition if their
+        // OffsetFetch fails.
+        if [member.current.epoch, member.current.previous_epoch].contains(&epoch) {
+            Ok(())
+        } else {
+            Err(stale(member))
+        }
+    }
+
+    /// Whether the group is a modern group of a kind that stores committed offsets.
+    pub(crate) fn keeps_offsets(&self, group: &str) -> bool {
+        self.groups.get(group).is_some_and(|group| group.kind != Kind::Share)
+    }
+
+    /// Whether members of a modern group read a topic.
+    pub(crate) fn reads(&self, group: &str, topic: &str) -> bool {
+        self.groups.get(group).is_some_and(|group| group.reads(topic))
+    }
+}
+
+impl ModernGroup {
+    fn check_commit(
+        &self,
+        request: &OffsetCommitRequest,
+        topics: &[Named],
+        version: Option<i16>,
+    ) -> Result<(), ResponseError> {
+        if self.kind == Kind::Share {
+            return Err(ResponseError::GroupIdNotFound);
+        }
+        let epoch = request.generation_id_or_member_epoch;
+        let is_nameless = request.member_id.is_empty() && request.group_instance_id.is_none();
+        if epoch < 0 && (self.members.is_empty() || (version.is_none() && is_nameless)) {
+            return Ok(());
+        }
+        let member = self.members.get(request.member_id.as_str()).ok_or(ResponseError::UnknownMemberId)?;
+        if member.profile.classic.is_none() && version.is_some_and(|version| version < MEMBER_EPOCH_FROM) {
+            return Err(ResponseError::UnsupportedVersion);
+        }
+        // An older epoch is accepted for partitions that the member has held since that epoch (KIP-1251).
+        let mut known = request
+            .topics
+            .iter()
+            .zip(topics)
+            .filter_map(|(requested, topic)| Some((requested, topic.as_ref().ok()?)));
+        let mut has_had_all = || {
+            known.all(|(requested, topic)| {
+                requested.partitions.iter().all(|row| {
+                    self.held_since(member, topic, row.partition_index).is_some_and(|since| since <= epoch)
+                })
+            })
+        };
+        if epoch == member.current.epoch || (epoch < member.current.epoch && has_had_all()) {
+            return Ok(());
+        }
+        Err(if version.is_some() { stale(member) } else { ResponseError::IllegalGeneration })
+    }
+
+    /// Returns the epoch at which a partition was assigned to a member. In a streams group, the assignment of
+    /// the task that reads the partition is used.
+    fn held_since(&self, member: &Member, topic: &KnownTopic, number: i32) -> Option<i32> {
+        let mut parts = self.application.subtopologies().iter();
+        let reader = parts.find(|part| part.inputs().any(|name| *name == topic.name));
+        let unit = (reader.map_or(Source::Topic(topic.id), |part| Source::Active(part.id.clone())), number);
+        member.current.assigned.get(&unit).or(member.current.revoking.get(&unit)).copied()
+    }
+}
+
+fn stale(member: &Member) -> ResponseError {
+    if member.profile.classic.is_some() {
+        ResponseError::IllegalGeneration
+    } else {
+        ResponseError::StaleMemberEpoch
+    }
+}
+
+impl GroupCoordinator {
+    /// Scans a limited number of modern groups. Deletes expired offsets of topics that no member reads, and
+    /// empty groups left without offsets. Schedules itself again if more groups remain.
+    pub(crate) fn expire_modern(&mut self) {
+        let from = self.modern.expiry_cursor.take().map_or(Bound::Unbounded, Bound::Excluded);
+        let some = self.modern.groups.range::<Name, _>((from, Bound::Unbounded)).take(EXPIRY_GROUPS_PER_TICK);
+        let ids: Vec<Name> = some.map(|(id, _)| id.clone()).collect();
+        for id in &ids {
+            let group = &self.modern.groups[id];
+            let expired = self.expired_offsets(id, |topic, value| {
+                !group.reads(topic) && self.is_over(value, value.commit_timestamp_ms)
+            });
+            let is_ending = expired.is_all && group.members.is_empty() && group.shared.is_empty();
+            self.append(expired.tombstones, Completion::Nothing);
+            if is_ending && let Some(mut group) = self.modern.groups.remove(id) {
+                self.erase(&mut group, None);
+            }
+        }
+        self.modern.expiry_cursor = ids.get(EXPIRY_GROUPS_PER_TICK - 1).cloned();
+        if self.modern.expiry_cursor.is_some() {
+            self.timers.schedule(TimerKey::ModernExpiry, self.deadline_in(1));
+        }
+    }
+
+    /// If a modern group is empty, converts it to a classic group, so that the code for classic groups can
+    /// delete it.
+    pub(crate) fn prepare_deletion(&mut self, id: &str) {
+        if self.modern.groups.get(id).is_some_and(|group| group.members.is_empty() && group.shared.is_empty())
+        {
+            self.convert_to_simple(&id.into());
+        }
+    }
+}

@@ -1,0 +1,100 @@
+//! Subscriptions by regular expression. Expressions use RE2 syntax and must match the whole topic name.
+//!
+//! The group stores the topics that each expression matches. A matching topic is *hidden* from a member if
+//! the member was not authorized to describe it at its latest heartbeat. Invariant: a member is never sent a
+//! partition of a hidden topic.
+
+use std::collections::BTreeSet;
+
+use chronik_net_codec::{ErrorCode, Fault};
+use regex::bytes::{Regex, RegexBuilder};
+
+use super::group::ModernGroup;
+use super::records::Part;
+use super::{TopicVisibility, re2};
+use crate::{GroupCoordinator, Name};
+
+/// Maximum size of a compiled expression. It limits the time and memory used for compiling, which happens on
+/// the shard. An expression with a few hundred topic names as alternatives stays within the limit.
+const PROGRAM_BYTES_MAX: usize = 1 << 20;
+/// Maximum delay before an expression is re-evaluated after a metadata change. The delay is one millisecond
+/// per topic in the cluster.
+const REEVALUATION_DELAY_MS_MAX: u64 = 10_000;
+
+/// A regular expression that members subscribe with.
+#[derive(Default)]
+pub(super) struct Pattern {
+    pub member_count: usize,
+    pub topics: BTreeSet<Name>,
+    /// Time at which the matched topics last changed, in Unix milliseconds.
+    pub wall_ms: i64,
+    compiled: Option<Regex>,
+    topics_seen: Option<u64>,
+    paused_until_ms: u64,
+}
+
+pub(super) fn compile(text: &str) -> Result<Regex, Fault> {
+    let compiled = re2::translate(text).map_err(str::to_owned).and_then(|translated| {
+        let mut builder = RegexBuilder::new(&translated);
+        builder.size_limit(PROGRAM_BYTES_MAX).dfa_size_limit(PROGRAM_BYTES_MAX).unicode(false);
+        builder.build().map_err(|error| error.to_string().lines().last().unwrap_or_default().to_owned())
+    });
+    compiled.map_err(|reason| {
+        Fault::new(
+            ErrorCode::InvalidRegularExpression,
+            format!("`{text}` is not a valid regular expression: {reason}"),
+        )
+    })
+}
+
+impl GroupCoordinator {
+    /// Updates the topics that a member's expression matches, using the current metadata and the member's
+    /// permissions.
+    pub(super) fn match_topics(
+        &self,
+        group: &mut ModernGroup,
+        id: &Name,
+        sight: Option<&dyn TopicVisibility>,
+    ) {
+        let Some(text) = group.members[id].profile.topic_regex.clone() else { return };
+        if group.patterns.get_mut(&text).is_some_and(|pattern| self.renew_pattern(&text, pattern)) {
+            group.changed.insert(Part::Regex(text.clone()));
+            group.topics_seen = None;
+            group.raise_epoch();
+        }
+        let matched = &group.patterns[&text].topics;
+        let unseen = sight.into_iter().flat_map(|sight| matched.iter().filter(|name| !sight.sees(name)));
+        let hidden: BTreeSet<Name> = unseen.cloned().collect();
+        let Some(member) = group.members.get_mut(id).filter(|member| member.hidden != hidden) else { return };
+        // Hidden topics are not persisted, so a new coordinator recomputes them. That alone must not change
+        // the group epoch.
+        let units = member.target.iter().chain(member.current.assigned.keys());
+        let mut has = units.filter_map(|(source, _)| self.topics.topic_by_id(source.topic()?));
+        let matters = !member.hidden.is_subset(&hidden) || has.any(|topic| hidden.contains(&topic.name));
+        member.hidden = hidden;
+        if matters {
+            group.changed.insert(Part::Member(id.clone()));
+            group.raise_epoch();
+        }
+    }
+
+    /// Re-evaluates an expression if due. Returns whether the matched topics changed.
+    fn renew_pattern(&self, text: &str, pattern: &mut Pattern) -> bool {
+        let version = Some(self.modern.topics_version);
+        if pattern.topics_seen == version || self.clock.now_ms < pattern.paused_until_ms {
+            return false;
+        }
+        pattern.compiled = pattern.compiled.take().or_else(|| compile(text).ok());
+        let names = self.topics.names();
+        pattern.topics_seen = version;
+        pattern.paused_until_ms = self.deadline_in((names.len() as u64).min(REEVALUATION_DELAY_MS_MAX));
+        let matches =
+            |name: &&Name| pattern.compiled.as_ref().is_some_and(|regex| regex.is_match(name.as_bytes()));
+        let topics: BTreeSet<Name> = names.into_iter().filter(matches).cloned().collect();
+        let should_log = topics != pattern.topics;
+        if should_log {
+            (pattern.topics, pattern.wall_ms) = (topics, self.clock.wall_ms);
+        }
+        should_log
+    }
+}

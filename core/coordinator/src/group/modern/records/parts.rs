@@ -1,0 +1,280 @@
+//! Conversion between the parts of a group and their record values. Pure.
+
+use bytes::Bytes;
+use chronik_net_codec::modern::{Assignment, KeyValue, Partitions, Tasks, TopicPartitions, Topology};
+
+use super::Part;
+use super::values::*;
+use crate::group::modern::Kind;
+use crate::group::modern::group::ModernGroup;
+use crate::group::modern::member::{Current, Held, Profile, Progress, Source, Units, listed, tasks, units};
+use crate::group::modern::share_requests::SharedTopic;
+use crate::records::RecordError;
+use crate::wire::{decode_value, encode_value};
+
+/// The only setting that a task assignment depends on.
+const STANDBY_COUNT: &str = "num.standby.replicas";
+
+impl ModernGroup {
+    /// Returns the record value for a part, or `None` if the part has been removed.
+    pub(crate) fn value(&self, part: &Part) -> Option<Bytes> {
+        Some(match part {
+            Part::Member(id) => write_profile(self.kind, self.members.get(id)?.profile.clone()),
+            Part::Target(id) if self.kind == Kind::Streams => {
+                encode_value(&tasks(&self.members.get(id)?.target))
+            }
+            Part::Target(id) => {
+                encode_value(&Assignment { topics: listed(&self.members.get(id)?.target, Source::topic) })
+            }
+            Part::Current(id) => write_current(self.kind, &self.members.get(id)?.current),
+            Part::Regex(text) => {
+                let pattern = self.patterns.get(text)?;
+                encode_value(&Matches {
+                    topics: pattern.topics.iter().cloned().collect(),
+                    version: 0,
+                    wall_ms: pattern.wall_ms,
+                })
+            }
+            Part::TargetEpoch => encode_value(&Epoch::new(self.target_epoch, self.target_wall_ms)),
+            Part::Group if self.kind == Kind::Consumer => {
+                encode_value(&Epoch::new(self.epoch, self.topics_hash))
+            }
+            Part::Group => {
+                let application = &self.application;
+                let config = KeyValue {
+                    key: STANDBY_COUNT.into(),
+                    value: application.standby_count.to_string().into(),
+                };
+                encode_value(&HashedEpoch {
+                    epoch: self.epoch,
+                    hash: self.topics_hash,
+                    validated_topology_epoch: application.is_valid.then(|| application.topology_epoch()),
+                    configs: (self.kind == Kind::Streams).then(|| Some(vec![config])),
+                })
+            }
+            Part::Topics if self.kind == Kind::Share => encode_value(&self.shared_topics()),
+            Part::Topics => encode_value(self.application.topology.as_ref()?),
+        })
+    }
+
+    /// Restores a part from its record value. The group's indexes are built after all parts are restored.
+    pub(crate) fn restore(&mut self, part: &Part, bytes: &[u8]) -> Result<(), RecordError> {
+        let (kind, value) = (self.kind, (part.record_type(self.kind), bytes));
+        match part {
+            Part::Member(id) => {
+                self.members.entry(id.clone()).or_default().profile = read_profile(kind, value)?
+            }
+            Part::Target(id) => {
+                self.members.entry(id.clone()).or_default().target = read_target(kind, value)?
+            }
+            Part::Current(id) => {
+                self.members.entry(id.clone()).or_default().current = read_current(kind, value)?
+            }
+            Part::Regex(text) => {
+                let Matches { topics, wall_ms, .. } = decode_value(value)?;
+                let pattern = self.patterns.entry(text.clone()).or_default();
+                (pattern.topics, pattern.wall_ms) = (topics.into_iter().collect(), wall_ms);
+            }
+            Part::TargetEpoch => {
+                (self.target_epoch, self.target_wall_ms) = decode_value::<Epoch>(value)?.parts()
+            }
+            Part::Group if kind == Kind::Consumer => {
+                (self.epoch, self.topics_hash) = decode_value::<Epoch>(value)?.parts()
+            }
+            Part::Group => {
+                let HashedEpoch { epoch, hash, validated_topology_epoch, configs } = decode_value(value)?;
+                (self.epoch, self.topics_hash) = (epoch, hash);
+                let config =
+                    configs.flatten().into_iter().flatten().find(|config| *config.key == *STANDBY_COUNT);
+                self.application.standby_count =
+                    config.and_then(|config| config.value.parse().ok()).unwrap_or(0);
+                self.application.is_valid = validated_topology_epoch.is_some_and(|epoch| epoch >= 0);
+            }
+            Part::Topics => match kind {
+                // Only Kafka 4.0 wrote this record.
+                Kind::Consumer => {}
+                Kind::Share => self.restore_shared(decode_value(value)?),
+                Kind::Streams => {
+                    self.application.topology.insert(decode_value::<Topology>(value)?).subtopologies.sort()
+                }
+            },
+        }
+        Ok(())
+    }
+
+    fn shared_topics(&self) -> SharedTopics {
+        let mut value = SharedTopics::default();
+        for (topic_id, topic) in &self.shared {
+            let row = |from: usize, to: usize| {
+                (from < to).then(|| TopicPartitions {
+                    topic_id: *topic_id,
+                    topic_name: topic.name.clone(),
+                    partitions: (from as i32..to as i32).collect(),
+                })
+            };
+            value.ready.extend(row(0, topic.ready_count));
+            value.coming.extend(row(topic.ready_count, topic.wanted_count));
+            value.going.extend(
+                topic.is_being_deleted.then(|| DeletingTopic { id: *topic_id, name: topic.name.clone() }),
+            );
+        }
+        value
+    }
+
+    fn restore_shared(&mut self, value: SharedTopics) {
+        for row in value.coming {
+            self.shared.insert(row.topic_id, SharedTopic { name: row.topic_name, ..Default::default() });
+        }
+        for TopicPartitions { topic_id, topic_name: name, mut partitions } in value.ready {
+            partitions.sort_unstable();
+            let ready_count =
+                partitions.into_iter().zip(0..).take_while(|(number, index)| number == index).count();
+            self.shared.insert(topic_id, SharedTopic { name, ready_count, ..Default::default() });
+        }
+        for DeletingTopic { id, name } in value.going {
+            self.shared.insert(id, SharedTopic { name, is_being_deleted: true, ..Default::default() });
+        }
+    }
+}
+
+/// The type of a record, and its value.
+type Typed<'a> = (i16, &'a [u8]);
+
+/// Builds a struct from the same-named fields of another struct, plus the fields listed after the semicolon.
+macro_rules! moved {
+    ($from:ident => $to:ident: $($field:ident)*; $($rest:tt)*) => { $to { $($field: $from.$field,)* $($rest)* } };
+}
+
+fn write_profile(kind: Kind, profile: Profile) -> Bytes {
+    match kind {
+        Kind::Consumer => encode_value(&moved!(profile => ConsumerProfile:
+            instance_id rack_id client_id client_host topic_names rebalance_timeout_ms assignor;
+            topic_regex: Some(profile.topic_regex.unwrap_or_default()), classic: Some(MaybeClassic(profile.classic)))),
+        Kind::Share => {
+            encode_value(&moved!(profile => ShareProfile: rack_id client_id client_host topic_names;))
+        }
+        Kind::Streams => encode_value(&moved!(profile => StreamsProfile:
+            instance_id rack_id client_id client_host rebalance_timeout_ms topology_epoch process_id endpoint client_tags;)),
+    }
+}
+
+fn read_profile(kind: Kind, value: Typed<'_>) -> Result<Profile, RecordError> {
+    let mut profile = match kind {
+        Kind::Consumer => {
+            let read: ConsumerProfile = decode_value(value)?;
+            let topic_regex = read.topic_regex.filter(|text| !text.is_empty());
+            let classic =
+                read.classic.and_then(|maybe| maybe.0).filter(|classic| !classic.protocols.is_empty());
+            moved!(read => Profile: instance_id rack_id client_id client_host topic_names rebalance_timeout_ms assignor;
+                topic_regex, classic, ..Profile::default())
+        }
+        Kind::Share => {
+            let read: ShareProfile = decode_value(value)?;
+            moved!(read => Profile: rack_id client_id client_host topic_names; ..Profile::default())
+        }
+        Kind::Streams => {
+            let read: StreamsProfile = decode_value(value)?;
+            moved!(read => Profile: instance_id rack_id client_id client_host rebalance_timeout_ms topology_epoch
+                process_id endpoint client_tags; ..Profile::default())
+        }
+    };
+    profile.topic_names.sort();
+    Ok(profile)
+}
+
+fn read_target(kind: Kind, value: Typed<'_>) -> Result<Units, RecordError> {
+    if kind == Kind::Streams {
+        let Tasks { active, standby, .. } = decode_value(value)?;
+        return Ok(units(&active, Source::Active).chain(units(&standby, Source::Standby)).collect());
+    }
+    let Assignment { topics } = decode_value(value)?;
+    Ok(units(&topics, Source::Topic).collect())
+}
+
+/// Kafka numbers member states from 0, except in streams groups, where it starts at 1.
+fn first_state(kind: Kind) -> i8 {
+    i8::from(kind == Kind::Streams)
+}
+
+fn write_current(kind: Kind, current: &Current) -> Bytes {
+    let (epoch, previous_epoch, state) =
+        (current.epoch, current.previous_epoch, current.progress as i8 + first_state(kind));
+    let both = [&current.assigned, &current.revoking];
+    match kind {
+        Kind::Consumer => {
+            let [assigned, revoking] = both.map(|held| with_epochs(held, Source::topic));
+            encode_value(&ConsumerCurrent { epoch, previous_epoch, state, assigned, revoking })
+        }
+        Kind::Share => encode_value(&ShareCurrent {
+            epoch,
+            previous_epoch,
+            state,
+            assigned: listed(current.assigned.keys(), Source::topic),
+        }),
+        Kind::Streams => {
+            let [active, revoking_active] = both.map(|held| with_epochs(held, Source::active));
+            let [standby, revoking_standby] = both.map(|held| listed(held.keys(), Source::standby));
+            encode_value(&StreamsCurrent {
+                epoch,
+                previous_epoch,
+                state,
+                active,
+                standby,
+                revoking_active,
+                revoking_standby,
+                ..Default::default()
+            })
+        }
+    }
+}
+
+fn read_current(kind: Kind, value: Typed<'_>) -> Result<Current, RecordError> {
+    let (epoch, previous_epoch, state, [assigned, revoking]) = match kind {
+        Kind::Consumer => {
+            let ConsumerCurrent { epoch, previous_epoch, state, assigned, revoking } = decode_value(value)?;
+            (epoch, previous_epoch, state, [assigned, revoking].map(|list| held(&list, Source::Topic, epoch)))
+        }
+        Kind::Share => {
+            let ShareCurrent { epoch, previous_epoch, state, assigned } = decode_value(value)?;
+            (epoch, previous_epoch, state, [held(&assigned, Source::Topic, epoch), Held::new()])
+        }
+        Kind::Streams => {
+            let read: StreamsCurrent = decode_value(value)?;
+            let both = [(read.active, read.standby), (read.revoking_active, read.revoking_standby)].map(
+                |(active, standby)| {
+                    held(&active, Source::Active, read.epoch)
+                        .into_iter()
+                        .chain(held(&standby, Source::Standby, read.epoch))
+                        .collect()
+                },
+            );
+            (read.epoch, read.previous_epoch, read.state, both)
+        }
+    };
+    // Check for pending revocations first, so that an unknown state from a newer version cannot release units
+    // too early.
+    let progress = match state == first_state(kind) {
+        _ if !revoking.is_empty() => Progress::Unrevoked,
+        true => Progress::Stable,
+        false => Progress::Unreleased,
+    };
+    Ok(Current { epoch, previous_epoch, progress, assigned, revoking })
+}
+
+fn with_epochs<K: Clone + PartialEq>(held: &Held, key: fn(&Source) -> Option<&K>) -> Vec<Partitions<K>> {
+    let mut epochs = held.iter().filter(|((source, _), _)| key(source).is_some()).map(|(_, epoch)| *epoch);
+    let mut list = listed(held.keys(), key);
+    for row in &mut list {
+        row.epochs = Some(Some(epochs.by_ref().take(row.partitions.len()).collect()));
+    }
+    list
+}
+
+/// Reads units with their epochs. Units without a stored epoch get the member's epoch.
+fn held<K: Clone>(list: &[Partitions<K>], source: fn(K) -> Source, member_epoch: i32) -> Held {
+    let epochs = list.iter().flat_map(|row| {
+        let stored = row.epochs.iter().flatten().flatten().copied();
+        stored.chain(std::iter::repeat(member_epoch.max(0))).take(row.partitions.len())
+    });
+    units(list, source).zip(epochs).collect()
+}

@@ -1,0 +1,214 @@
+//! The group coordinator's part of share groups: membership and admin requests for start offsets.
+//!
+//! An assignment only tells members which partitions to fetch from. Partition leaders decide which records
+//! each member gets. Share coordinators store the delivery state, and `share_requests` sends the requests to
+//! them.
+
+use chronik_net_codec::modern::{
+    AlterShareOffsets, AlteredStart, ChangedOffsets, DeleteShareOffsets, DeletedStarts, DescribeShareOffsets,
+    GroupHeartbeatResponse, GroupStarts, ModernResponse, Partitions, ShareHeartbeat, Start, TopicRows,
+};
+use chronik_net_codec::{ErrorCode, Fault};
+use kafka_protocol::messages::DeleteGroupsRequest;
+
+use super::group::ModernGroup;
+use super::member::LEAVES;
+use super::share_requests::{Purpose, Then};
+use super::{Kind, Sender, is_blank, require, require_small};
+use crate::group::classic::member::Waiter;
+use crate::share::{MEMBER_ID_BYTES_MAX, Operation, ShareKey};
+use crate::{GroupCoordinator, Name};
+
+impl GroupCoordinator {
+    pub(super) fn share_heartbeat(
+        &mut self,
+        sender: &Sender<'_>,
+        heartbeat: &ShareHeartbeat,
+    ) -> Result<GroupHeartbeatResponse, Fault> {
+        let (id, epoch) = (&heartbeat.member_id, heartbeat.member_epoch);
+        require(
+            !is_blank(Some(id)) && id.len() <= MEMBER_ID_BYTES_MAX,
+            "MemberId must have 1 to 36 characters.",
+        )?;
+        require(!is_blank(Some(&heartbeat.group_id)), "GroupId can't be empty.")?;
+        require(!is_blank(heartbeat.rack_id.as_ref()), "RackId can't be empty.")?;
+        require_small(heartbeat.topic_names.as_ref())?;
+        require(epoch >= LEAVES, "MemberEpoch is invalid.")?;
+        let subscribes = heartbeat.topic_names.as_ref().is_some_and(|names| !names.is_empty());
+        require(epoch != 0 || subscribes, "SubscribedTopicNames must be set in first request.")?;
+        self.in_group(Kind::Share, &heartbeat.group_id, epoch == 0, |this, group| {
+            if epoch == LEAVES {
+                return this.leave(group, id, None, LEAVES);
+            }
+            group.admit(id, epoch, None)?;
+            let mut profile = group.profile_by(id, sender, heartbeat.rack_id.as_ref(), -1);
+            if let Some(names) = &heartbeat.topic_names {
+                profile.subscribe(names);
+            }
+            group.resubscribe(id, profile);
+            let has_changes = this.advance(group, id, None);
+            Ok(this.heartbeat_response(group, id, has_changes || heartbeat.topic_names.is_some(), epoch))
+        })
+    }
+
+    /// Handles DescribeShareGroupOffsets for one group. A partition without a share-partition state gets
+    /// start offset −1 and no error.
+    pub(super) fn describe_starts(&mut self, waiter: Waiter, request: &DescribeShareOffsets) {
+        let requested = request.groups.first().cloned().unwrap_or_default();
+        let shared = self.modern.groups.get(&requested.group_id).map(|group| &group.shared);
+        let all = || {
+            let ready =
+                shared.into_iter().flat_map(|shared| shared.values()).filter(|topic| topic.ready_count > 0);
+            ready
+                .map(|topic| Partitions {
+                    of: topic.name.clone(),
+                    partitions: (0..).take(topic.ready_count).collect(),
+                    epochs: None,
+                })
+                .collect()
+        };
+        let (mut topics, mut wanted) = (Vec::new(), Vec::new());
+        for Partitions { of: topic_name, mut partitions, .. } in requested.topics.unwrap_or_else(all) {
+            partitions.sort_unstable();
+            partitions.dedup();
+            let topic_id = self.topics.topic(&topic_name).map(|topic| topic.id).unwrap_or_default();
+            let count = shared.and_then(|shared| shared.get(&topic_id)).map_or(0, |topic| topic.ready_count);
+            for (row, partition) in
+                partitions.iter().enumerate().filter(|(_, number)| (0..count as i32).contains(number))
+            {
+                wanted.push((
+                    (topics.len(), row),
+                    ShareKey { group: requested.group_id.clone(), topic_id, partition: *partition },
+                ));
+            }
+            let unknown = |partition| Start {
+                partition,
+                start_offset: -1,
+                leader_epoch: -1,
+                lag: -1,
+                fault: Fault::default(),
+            };
+            topics.push(TopicRows {
+                topic_name,
+                topic_id,
+                partitions: partitions.into_iter().map(unknown).collect(),
+            });
+        }
+        let group = GroupStarts { group_id: requested.group_id.clone(), topics, fault: Fault::default() };
+        let call = self.modern.share_requests.next_call();
+        let then = Then::Describe { group, missing: wanted.len() };
+        for (index, key) in wanted {
+            self.send_share_request(key, Operation::Summary, Purpose::Describe { call, place: index });
+        }
+        self.await_share_requests(call, waiter, &requested.group_id, then);
+    }
+
+    /// Handles AlterShareGroupOffsets, which discards the delivery state of the given partitions.
+    pub(super) fn alter_starts(&mut self, waiter: Waiter, request: &AlterShareOffsets) -> Result<(), Fault> {
+        let topics = self.in_empty_group(&request.group_id, true, |this, group| {
+            let mut topics = Vec::new();
+            for requested in &request.topics {
+                let known = this.topics.topic(&requested.topic_name);
+                if let Some(known) = &known {
+                    this.share_topic(group, known);
+                }
+                let mut partitions = Vec::new();
+                for row in &requested.partitions {
+                    let fault = match known.as_ref().filter(|known| known.has_partition(row.partition)) {
+                        None => Fault::new(ErrorCode::UnknownTopicOrPartition, "There is no such partition."),
+                        Some(_) if row.start_offset < -1 => {
+                            Fault::new(ErrorCode::InvalidRequest, "The offset is negative.")
+                        }
+                        Some(known) if group.shared[&known.id].is_being_deleted => {
+                            ErrorCode::CoordinatorLoadInProgress.into()
+                        }
+                        Some(known) => {
+                            this.change_state(
+                                group,
+                                known.id,
+                                row.partition,
+                                Operation::Reset,
+                                row.start_offset,
+                            );
+                            Fault::default()
+                        }
+                    };
+                    partitions.push(AlteredStart { partition: row.partition, fault });
+                }
+                let topic_id = known.map(|known| known.id).unwrap_or_default();
+                topics.push(TopicRows { topic_name: requested.topic_name.clone(), topic_id, partitions });
+            }
+            topics
+        })?;
+        let response =
+            ModernResponse::AlterShareGroupOffsets(ChangedOffsets { topics, ..Default::default() });
+        self.await_changes(waiter, &request.group_id, Then::Respond(response));
+        Ok(())
+    }
+
+    /// Handles DeleteShareGroupOffsets.
+    pub(super) fn delete_starts(
+        &mut self,
+        waiter: Waiter,
+        request: &DeleteShareOffsets,
+    ) -> Result<(), Fault> {
+        let topics = self.in_empty_group(&request.group_id, false, |this, group| {
+            let rows = request.topics.iter().map(|requested| {
+                let topic_id =
+                    this.topics.topic(&requested.topic_name).map(|topic| topic.id).unwrap_or_default();
+                let fault = match this.unshare_topic(group, topic_id) {
+                    true => Fault::default(),
+                    false => Fault::new(
+                        ErrorCode::UnknownTopicOrPartition,
+                        "There is no offset information to delete.",
+                    ),
+                };
+                DeletedStarts { topic_name: requested.topic_name.clone(), topic_id, fault }
+            });
+            rows.collect()
+        })?;
+        let response =
+            ModernResponse::DeleteShareGroupOffsets(ChangedOffsets { topics, ..Default::default() });
+        self.await_changes(waiter, &request.group_id, Then::Respond(response));
+        Ok(())
+    }
+
+    /// If a DeleteGroups request is for an empty share group that still has share-partition states, starts
+    /// deleting those states and returns true. The group itself is deleted afterwards.
+    pub(crate) fn deletes_states_first(&mut self, waiter: Waiter, request: &DeleteGroupsRequest) -> bool {
+        let [id] = &request.groups_names[..] else { return false };
+        let Some(group) = self.modern.groups.get(id.as_str()).filter(|group| !group.shared.is_empty()) else {
+            return false;
+        };
+        let (id, topics): (Name, Vec<_>) = (group.id.clone(), group.shared.keys().copied().collect());
+        let outcome = self.in_empty_group(&id, false, |this, group| {
+            for topic_id in topics {
+                this.unshare_topic(group, topic_id);
+            }
+        });
+        if outcome.is_ok() {
+            self.await_changes(waiter, &id, Then::Delete(request.clone()));
+        }
+        outcome.is_ok()
+    }
+
+    /// Increments the epoch of an empty share group and runs `work` on the group. The new epoch lets share
+    /// coordinators distinguish the resulting requests from older ones.
+    fn in_empty_group<T>(
+        &mut self,
+        id: &Name,
+        may_create: bool,
+        work: impl FnOnce(&mut Self, &mut ModernGroup) -> T,
+    ) -> Result<T, Fault> {
+        if id.is_empty() {
+            return Err(ErrorCode::InvalidGroupId.into());
+        }
+        self.in_group(Kind::Share, id, may_create, |this, group| {
+            if !group.members.is_empty() {
+                return Err(Fault::new(ErrorCode::NonEmptyGroup, "The group is not empty."));
+            }
+            group.raise_epoch();
+            Ok(work(this, group))
+        })
+    }
+}

@@ -1,0 +1,408 @@
+//! Requests from a group coordinator to share coordinators. They initialize, reset, delete or summarize the
+//! share-partition states of a group.
+//!
+//! A request is resent until it gets a reply, so all requests are idempotent. ORDER: a request is sent only
+//! after the group record that describes it is committed, so that a new coordinator can resume unfinished
+//! work. A partition is assigned only once its share-partition state exists. Each state has at most one
+//! change in flight; a newer change replaces the older one.
+
+use std::collections::BTreeMap;
+
+use chronik_net_codec::ErrorCode;
+use chronik_net_codec::modern::{GroupStarts, ModernResponse};
+use kafka_protocol::ResponseError;
+use kafka_protocol::messages::DeleteGroupsRequest;
+use uuid::Uuid;
+
+use super::group::ModernGroup;
+use super::records::Part;
+use crate::group::classic::member::Waiter;
+use crate::share::{Operation, ShareKey, ShareMessage, ShareState};
+use crate::timers::TimerKey;
+use crate::{
+    Action, AppendToken, GroupCoordinator, GroupRequest, GroupResponse, KnownTopic, Name, RequestKind,
+};
+
+/// Delay before a rejected request is resent. A request without a reply is resent after ten times this delay.
+const AGAIN_MS: u64 = 100;
+/// Interval at which a group with members refreshes its positions, which are used to compute lag. For an
+/// empty group, the interval is twelve times as long.
+const POSITIONS_MS: u64 = 5_000;
+
+/// A topic for which a share group has share-partition states. The states of its first `ready_count`
+/// partitions are initialized.
+#[derive(Default)]
+pub(super) struct SharedTopic {
+    pub name: Name,
+    pub ready_count: usize,
+    /// Number of partitions with a state, including states that are still being initialized.
+    pub wanted_count: usize,
+    /// Whether the topic's states are being deleted.
+    pub is_being_deleted: bool,
+    /// The group's position in each partition: the start offset plus the number of finished records above it.
+    /// Not persisted.
+    pub positions: BTreeMap<i32, i64>,
+}
+
+impl SharedTopic {
+    pub(crate) fn is_changing(&self) -> bool {
+        self.is_being_deleted || self.ready_count < self.wanted_count
+    }
+}
+
+/// The purpose of a request, which determines how its reply is used.
+#[derive(Clone, Copy)]
+pub(super) enum Purpose {
+    /// Informs the group that a state change has completed.
+    Change,
+    /// Updates the group's position for lag reporting. The request is not resent, because the next refresh
+    /// follows soon.
+    Position,
+    /// Fills in one partition of a DescribeShareGroupOffsets response.
+    Describe { call: u64, place: (usize, usize) },
+}
+
+/// The step that completes a client request once the share coordinators have replied.
+pub(super) enum Then {
+    /// Send this response once the group has no state changes in flight.
+    Respond(ModernResponse),
+    /// Delete the group once it has no state changes in flight.
+    Delete(DeleteGroupsRequest),
+    /// Respond once the `missing` partitions have been filled in.
+    Describe { group: GroupStarts, missing: usize },
+}
+
+struct ShareCoordinatorRequest {
+    message: ShareMessage,
+    purpose: Purpose,
+    /// The request is sent only after all appends before this token have completed. `None` until the event
+    /// that created the request has been handled.
+    after: Option<AppendToken>,
+    is_sent: bool,
+}
+
+/// A group coordinator's outstanding requests to share coordinators, and the client requests (calls) that
+/// wait for them.
+#[derive(Default)]
+pub(super) struct ShareCoordinatorRequests {
+    /// The number of the most recent request. Numbering starts at a random value, because replies to a
+    /// previous coordinator's requests may still arrive.
+    last_number: Option<i64>,
+    open: BTreeMap<i64, ShareCoordinatorRequest>,
+    changes: BTreeMap<ShareKey, i64>,
+    last_call: u64,
+    calls: BTreeMap<u64, (Waiter, Name, Then)>,
+}
+
+impl ShareCoordinatorRequests {
+    pub(crate) fn next_call(&mut self) -> u64 {
+        self.last_call += 1;
+        self.last_call
+    }
+
+    /// Whether the group has state changes in flight for `topic_id`, or for any topic if it is `None`.
+    fn is_changing(&self, group: &Name, topic_id: Option<Uuid>) -> bool {
+        let from = ShareKey { group: group.clone(), topic_id: topic_id.unwrap_or_default(), partition: 0 };
+        let first = self.changes.range(from..).next();
+        first.is_some_and(|(key, _)| key.group == *group && topic_id.is_none_or(|id| id == key.topic_id))
+    }
+}
+
+impl GroupCoordinator {
+    /// Initializes share-partition states for all subscribed topics.
+    pub(super) fn share_topics(&mut self, group: &mut ModernGroup) {
+        let known: Vec<KnownTopic> =
+            group.topic_names().into_iter().filter_map(|name| self.topics.topic(name)).collect();
+        known.iter().for_each(|topic| self.share_topic(group, topic));
+        self.timers.schedule_by(TimerKey::Positions(group.id.clone()), self.deadline_in(POSITIONS_MS));
+    }
+
+    pub(super) fn share_topic(&mut self, group: &mut ModernGroup, known: &KnownTopic) {
+        let topic = group
+            .shared
+            .entry(known.id)
+            .or_insert_with(|| SharedTopic { name: known.name.clone(), ..Default::default() });
+        if topic.is_being_deleted || topic.wanted_count >= known.partition_count {
+            return;
+        }
+        // Partitions that were added to the topic later start at offset 0, because all of their records are
+        // newer than the group.
+        let start = if topic.ready_count > 0 { 0 } else { -1 };
+        let from = std::mem::replace(&mut topic.wanted_count, known.partition_count);
+        group.changed.insert(Part::Topics);
+        for partition in from..known.partition_count {
+            self.change_state(group, known.id, partition as i32, Operation::Ensure, start);
+        }
+    }
+
+    /// Starts deleting a topic's states. Returns whether the group had any.
+    pub(super) fn unshare_topic(&mut self, group: &mut ModernGroup, topic_id: Uuid) -> bool {
+        let Some(topic) = group.shared.get_mut(&topic_id) else { return false };
+        *topic = SharedTopic { name: topic.name.clone(), is_being_deleted: true, ..Default::default() };
+        group.changed.insert(Part::Topics);
+        group.topics_seen = None;
+        match self.topics.topic_by_id(&topic_id) {
+            Some(known) => (0..known.partition_count as i32)
+                .for_each(|partition| self.change_state(group, topic_id, partition, Operation::Delete, -1)),
+            // The states were deleted together with the topic.
+            None => drop(group.shared.remove(&topic_id)),
+        }
+        true
+    }
+
+    /// Resumes unfinished state changes after the group is loaded.
+    pub(super) fn resume_sharing(&mut self, group: &mut ModernGroup) {
+        for topic_id in group.shared.keys().copied().collect::<Vec<_>>() {
+            match (self.topics.topic_by_id(&topic_id), group.shared.get_mut(&topic_id)) {
+                (Some(known), Some(topic)) if !topic.is_being_deleted => {
+                    topic.wanted_count = topic.ready_count;
+                    self.share_topic(group, &known);
+                }
+                _ => drop(self.unshare_topic(group, topic_id)),
+            }
+            self.timers.schedule_by(TimerKey::Positions(group.id.clone()), self.deadline_in(POSITIONS_MS));
+        }
+    }
+
+    /// Removes a deleted topic from all share groups.
+    pub(crate) fn shared_topic_deleted(&mut self, topic_id: Uuid) {
+        let sharing = self.modern.groups.values().filter(|group| group.shared.contains_key(&topic_id));
+        for id in sharing.map(|group| group.id.clone()).collect::<Vec<_>>() {
+            let Some(mut group) = self.modern.groups.remove(&id) else { continue };
+            self.unshare_topic(&mut group, topic_id);
+            self.put_back(group);
+        }
+    }
+
+    pub(super) fn change_state(
+        &mut self,
+        group: &ModernGroup,
+        topic_id: Uuid,
+        partition: i32,
+        operation: Operation,
+        start_offset: i64,
+    ) {
+        let key = ShareKey { group: group.id.clone(), topic_id, partition };
+        let message = self.send_share_request(key.clone(), operation, Purpose::Change);
+        message.state = ShareState { state_epoch: group.epoch, start_offset, ..ShareState::default() };
+        let (number, share_requests) = (message.number, &mut self.modern.share_requests);
+        if let Some(older) = share_requests.changes.insert(key, number) {
+            share_requests.open.remove(&older);
+        }
+    }
+
+    /// Queues a request, which is sent after the current event has been handled.
+    pub(super) fn send_share_request(
+        &mut self,
+        key: ShareKey,
+        operation: Operation,
+        purpose: Purpose,
+    ) -> &mut ShareMessage {
+        let last = self
+            .modern
+            .share_requests
+            .last_number
+            .unwrap_or_else(|| (self.random_id().as_u128() >> 66) as i64);
+        let number = *self.modern.share_requests.last_number.insert(last + 1);
+        self.timers.schedule(TimerKey::ShareCoordinatorRequest(number), self.clock.now_ms);
+        let message = ShareMessage { number, operation, key, ..ShareMessage::default() };
+        &mut self
+            .modern
+            .share_requests
+            .open
+            .entry(number)
+            .or_insert(ShareCoordinatorRequest { message, purpose, after: None, is_sent: false })
+            .message
+    }
+
+    /// Sends or resends a request when its timer fires.
+    pub(crate) fn on_share_request_timer(&mut self, number: i64) {
+        let mark = self.append_mark();
+        let ShareCoordinatorRequests { open, calls, .. } = &mut self.modern.share_requests;
+        let Some(request) = open.get_mut(&number) else { return };
+        let is_wanted = match request.purpose {
+            Purpose::Change => true,
+            Purpose::Position => !request.is_sent,
+            Purpose::Describe { call, .. } => calls.contains_key(&call),
+        };
+        if !is_wanted {
+            return drop(open.remove(&number));
+        }
+        let mut wait_ms = AGAIN_MS / 10;
+        if self.in_flight.range(..*request.after.get_or_insert(mark)).next().is_none() {
+            self.actions.push(Action::Share(request.message.clone()));
+            (request.is_sent, wait_ms) = (true, AGAIN_MS * 10);
+        }
+        self.timers.schedule(TimerKey::ShareCoordinatorRequest(number), self.deadline_in(wait_ms));
+    }
+
+    /// Handles a share coordinator's reply.
+    pub fn share_answered(&mut self, response: &ShareMessage, now_ms: u64, wall_ms: i64) {
+        self.clock = crate::group::service::Clock { now_ms, wall_ms };
+        let timer = TimerKey::ShareCoordinatorRequest(response.number);
+        let Some(purpose) =
+            self.modern.share_requests.open.get(&response.number).map(|request| request.purpose)
+        else {
+            return;
+        };
+        if !response.is_final() && response.operation != Operation::End {
+            return self.timers.schedule(timer, self.deadline_in(AGAIN_MS));
+        }
+        self.modern.share_requests.open.remove(&response.number);
+        self.timers.cancel(&timer);
+        let ShareKey { group, topic_id, partition } = &response.key;
+        match purpose {
+            Purpose::Change => self.state_has_changed(response),
+            Purpose::Describe { call, place: index } => self.fill_row(call, index, response),
+            Purpose::Position => {
+                if let Some(topic) =
+                    self.modern.groups.get_mut(group).and_then(|group| group.shared.get_mut(topic_id))
+                {
+                    topic.positions.extend(response.position().map(|position| (*partition, position)));
+                }
+            }
+        }
+    }
+
+    fn state_has_changed(&mut self, response: &ShareMessage) {
+        let ShareKey { group: id, topic_id, .. } = &response.key;
+        self.modern.share_requests.changes.remove(&response.key);
+        let Some(mut group) = self.modern.groups.remove(id) else { return };
+        // If the state epoch is higher than the group epoch, the state was left by an earlier group with the
+        // same id.
+        if response.state.state_epoch > group.epoch {
+            group.epoch = response.state.state_epoch;
+            group.raise_epoch();
+        }
+        if !self.modern.share_requests.is_changing(id, Some(*topic_id)) {
+            match group.shared.get_mut(topic_id) {
+                Some(topic) if !topic.is_being_deleted => topic.ready_count = topic.wanted_count,
+                _ => drop(group.shared.remove(topic_id)),
+            }
+            group.topics_seen = None;
+        }
+        // Write the record only when the changes of all topics are done. The topics share one record, and a
+        // new coordinator can safely repeat all changes.
+        if !self.modern.share_requests.is_changing(id, None) {
+            group.changed.insert(Part::Topics);
+            self.timers.schedule_by(TimerKey::Positions(id.clone()), self.clock.now_ms);
+        }
+        self.put_back(group);
+        let calls = self.modern.share_requests.calls.iter().filter(|(_, (_, group, _))| group == id);
+        for call in calls.map(|(call, _)| *call).collect::<Vec<_>>() {
+            match response.code() {
+                ErrorCode::FencedStateEpoch => self.reject_call(call, ResponseError::CoordinatorNotAvailable),
+                _ => self.end_call_if_done(call),
+            }
+        }
+    }
+
+    /// Fills in one partition of a DescribeShareGroupOffsets response, in two steps. The share coordinator
+    /// first provides the start offset. The partition leader then provides the end offset, from which the lag
+    /// is computed.
+    fn fill_row(&mut self, call: u64, index: (usize, usize), response: &ShareMessage) {
+        let Some((_, _, Then::Describe { group, missing })) = self.modern.share_requests.calls.get_mut(&call)
+        else {
+            return;
+        };
+        let row = &mut group.topics[index.0].partitions[index.1];
+        match (response.operation, response.position()) {
+            (Operation::Summary, Some(_)) => {
+                (row.start_offset, row.leader_epoch) =
+                    (response.state.start_offset, response.state.leader_epoch);
+                self.send_share_request(
+                    response.key.clone(),
+                    Operation::End,
+                    Purpose::Describe { call, place: index },
+                )
+                .state = response.state.clone();
+                return;
+            }
+            (_, Some(position)) => row.lag = (response.end_offset - position).max(0),
+            (_, None) => {}
+        }
+        *missing -= 1;
+        self.end_call_if_done(call);
+    }
+
+    /// Requests the group's position in each of its partitions.
+    pub(crate) fn positions_are_due(&mut self, id: &Name) {
+        let Some(group) = self.modern.groups.get(id).filter(|group| !group.shared.is_empty()) else { return };
+        let is_at_rest = group.members.is_empty();
+        let counts: Vec<(Uuid, usize)> =
+            group.shared.iter().map(|(id, topic)| (*id, topic.ready_count)).collect();
+        for (topic_id, count) in counts {
+            for partition in 0..count as i32 {
+                self.send_share_request(
+                    ShareKey { group: id.clone(), topic_id, partition },
+                    Operation::Summary,
+                    Purpose::Position,
+                );
+            }
+        }
+        self.timers.schedule(
+            TimerKey::Positions(id.clone()),
+            self.deadline_in(POSITIONS_MS * if is_at_rest { 12 } else { 1 }),
+        );
+    }
+
+    pub(super) fn await_changes(&mut self, waiter: Waiter, group: &Name, then: Then) {
+        let call = self.modern.share_requests.next_call();
+        self.await_share_requests(call, waiter, group, then);
+    }
+
+    pub(super) fn await_share_requests(&mut self, call: u64, waiter: Waiter, group: &Name, then: Then) {
+        self.modern.share_requests.calls.insert(call, (waiter, group.clone(), then));
+        let timeout_ms = u64::from(self.config.offsets_commit_timeout_ms.unsigned_abs());
+        self.timers.schedule(TimerKey::Call(call), self.deadline_in(timeout_ms));
+        self.end_call_if_done(call);
+    }
+
+    fn end_call_if_done(&mut self, call: u64) {
+        let share_requests = &mut self.modern.share_requests;
+        let is_done = share_requests.calls.get(&call).is_some_and(|(_, group, then)| match then {
+            Then::Describe { missing, .. } => *missing == 0,
+            _ => !share_requests.is_changing(group, None),
+        });
+        if is_done && let Some((waiter, _, then)) = share_requests.calls.remove(&call) {
+            self.timers.cancel(&TimerKey::Call(call));
+            match then.into_response() {
+                Ok(response) => self.reply_when_committed(waiter, response),
+                Err(request) => self.delete_groups(waiter, &request),
+            }
+        }
+    }
+
+    /// Fails a waiting client request. The state changes that the request started are not cancelled.
+    pub(crate) fn reject_call(&mut self, call: u64, error: ResponseError) {
+        let Some((waiter, _, then)) = self.modern.share_requests.calls.remove(&call) else { return };
+        let response = match then.into_response() {
+            Ok(response) => response.failed(error),
+            Err(request) => {
+                GroupRequest::of_nobody(waiter.version, RequestKind::DeleteGroups(request)).refused(error)
+            }
+        };
+        self.reply(waiter, response);
+    }
+
+    /// Fails all waiting calls and discards the modern groups after a loss of leadership.
+    pub(crate) fn deactivate_modern(&mut self) {
+        while let Some((call, _)) = self.modern.share_requests.calls.first_key_value() {
+            self.reject_call(*call, ResponseError::NotCoordinator);
+        }
+        self.modern = Default::default();
+    }
+}
+
+impl Then {
+    /// Returns the response, or the DeleteGroups request that remains to be handled.
+    fn into_response(self) -> Result<GroupResponse, DeleteGroupsRequest> {
+        Ok(GroupResponse::Modern(match self {
+            Self::Respond(response) => response,
+            Self::Describe { group, .. } => {
+                ModernResponse::DescribeShareGroupOffsets([group].into_iter().collect())
+            }
+            Self::Delete(request) => return Err(request),
+        }))
+    }
+}

@@ -1,0 +1,263 @@
+//! The thread that gives a source's partitions to the fetchers: each partition that this node leads goes to
+//! the fetcher of the broker that leads it at the source. It also watches the source's end of the partitions
+//! that are not being copied.
+//!
+//! Invariant: a partition is assigned only if the source's cluster id and topic id are the recorded ones.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, mpsc};
+use std::time::{Duration, Instant};
+
+use chronik_core_metadata::controller::mirrors::MirrorRequest;
+use chronik_core_metadata::mirror::{MirrorTopic, Phase, TopicId};
+use chronik_core_metadata::snapshot::Snapshot;
+use chronik_core_shard::message::MirrorQuery;
+use chronik_wal::types::RaftGroupId;
+
+use super::source::{Bound, Listing, SourceClient};
+use super::status::Progress;
+use super::{Source, fetcher, spawn};
+
+/// Interval between Metadata requests, and the interval while a topic is draining or a request has failed.
+const REFRESH_EVERY: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(1));
+
+const RECREATED: &str = "the topic was deleted and created again at the source";
+
+/// A partition of a mirror topic that this node leads.
+#[derive(Clone, Debug, PartialEq)]
+pub(super) struct Target {
+    pub(super) group: RaftGroupId,
+    pub(super) topic: Arc<str>,
+    pub(super) topic_id: TopicId,
+    pub(super) partition: i32,
+    pub(super) mirror: Arc<MirrorTopic>,
+    /// `delete.retention.ms`, if the topic is compacted.
+    pub(super) tombstones_kept_ms: Option<u64>,
+}
+
+impl Target {
+    /// Returns the offset below which the source's records are not wanted.
+    pub(super) fn start(&self) -> i64 {
+        self.mirror.starts.get(self.partition as usize).copied().unwrap_or(0)
+    }
+
+    /// Stops the topic's mirror until a user resumes it.
+    pub(super) fn fail(&self, source: &Source, reason: &str) {
+        let reason = format!("partition {}: {reason}", self.partition);
+        if source.local.snapshot().mirrors.is_copying(&self.topic_id.0) {
+            tracing::error!(
+                source = source.name,
+                topic = &*self.topic,
+                why = reason,
+                "a mirror topic has failed"
+            );
+            // If this is lost, the next attempt to copy finds the same defect.
+            drop(source.local.change(&MirrorRequest::Fail { topic: self.topic_id, why: reason }));
+        }
+    }
+}
+
+/// Returns the partitions of a source's topics that this node leads.
+pub(super) fn targets(snapshot: &Snapshot, source: &str) -> Vec<Target> {
+    let mut targets = Vec::new();
+    for (id, mirror) in snapshot.mirrors.topics_of(source) {
+        let Some(view) = snapshot.topic_by_id(id) else { continue };
+        let kept_ms = view.config.cleanup_compact.then_some(view.config.delete_retention_ms);
+        let led = (0..).zip(&view.partitions);
+        let led =
+            led.filter(|(_, partition)| partition.leader.is_some_and(|leader| leader.node == snapshot.node));
+        targets.extend(led.map(|(index, partition)| Target {
+            group: partition.group,
+            topic: view.name.clone(),
+            topic_id: TopicId(*id),
+            partition: index,
+            mirror: mirror.clone(),
+            tombstones_kept_ms: kept_ms,
+        }));
+    }
+    targets
+}
+
+struct Assigner<'a> {
+    source: &'a Arc<Source>,
+    client: SourceClient,
+    listing: Option<Listing>,
+    targets: Vec<Target>,
+    /// The fetchers by the address of their broker, with their current partitions. A fetcher ends when its
+    /// sender is dropped.
+    fetchers: BTreeMap<String, (mpsc::Sender<Vec<Target>>, Vec<Target>)>,
+}
+
+pub(super) fn run(source: &Arc<Source>) {
+    let client = SourceClient::new(&source.access);
+    let mut assigner =
+        Assigner { source, client, listing: None, targets: Vec::new(), fetchers: BTreeMap::new() };
+    let (mut seen, mut refresh_at) = (None, Instant::now());
+    while source.pause() {
+        let snapshot = source.local.snapshot();
+        let should_log = seen.replace(snapshot.clone()).is_none_or(|before| !Arc::ptr_eq(&before, &snapshot));
+        let has_changed = should_log && assigner.adopt(targets(&snapshot, &source.name));
+        let is_wanted = source.wants_metadata.swap(false, Ordering::Relaxed);
+        if has_changed || is_wanted || Instant::now() >= refresh_at {
+            let cluster_id = snapshot.mirrors.links.get(&source.name).map(|link| &*link.cluster_id);
+            let is_ok = assigner.refresh(cluster_id.unwrap_or_default());
+            let is_draining = assigner.targets.iter().any(|target| target.mirror.phase == Phase::Draining);
+            refresh_at =
+                Instant::now() + if is_ok && !is_draining { REFRESH_EVERY.0 } else { REFRESH_EVERY.1 };
+        }
+    }
+}
+
+impl Assigner<'_> {
+    /// Takes the partitions that this node leads now. Returns whether they have changed.
+    fn adopt(&mut self, targets: Vec<Target>) -> bool {
+        let partitions = &mut self.source.shared_status().partitions;
+        let mut before = std::mem::take(partitions);
+        for Target { group, .. } in &targets {
+            partitions.insert(*group, before.remove(group).unwrap_or_else(Progress::new));
+        }
+        std::mem::replace(&mut self.targets, targets) != self.targets
+    }
+
+    /// Reads the source's metadata, and assigns the partitions. Returns whether the source has responded.
+    fn refresh(&mut self, cluster_id: &str) -> bool {
+        let names: BTreeSet<&str> = self.targets.iter().map(|target| &*target.topic).collect();
+        let error = match names.is_empty() {
+            true => {
+                self.client.disconnect();
+                None
+            }
+            false => self.client.list(Some(&names)).map(|listing| self.listing = Some(listing)).err(),
+        };
+        let is_ok = error.is_none();
+        // After a promotion, the source is expected to go away.
+        let is_needed = self.targets.iter().any(|target| target.mirror.phase != Phase::Promoted);
+        self.source.shared_status().note(&self.source.name, "reach its source", error.filter(|_| is_needed));
+        self.note_absence(is_ok);
+        self.assign(cluster_id, is_ok);
+        self.watch(cluster_id, is_ok);
+        self.note_missed_tombstones();
+        is_ok || !is_needed
+    }
+
+    /// Records which topics do not exist at the source. A broker that is still starting lists no broker either.
+    fn note_absence(&self, is_current: bool) {
+        let listing = self.listing.as_ref().filter(|listing| is_current && !listing.brokers.is_empty());
+        let mut status = self.source.shared_status();
+        for target in &self.targets {
+            let Some(progress) = status.partitions.get_mut(&target.group) else { continue };
+            let is_absent = listing.is_some_and(|listing| listing.lacks(&target.topic));
+            progress.absent_since = progress.absent_since.or(Some(Instant::now())).filter(|_| is_absent);
+            progress.was_absent = is_absent || (progress.was_absent && target.mirror.phase != Phase::Failed);
+        }
+    }
+
+    fn assign(&mut self, cluster_id: &str, is_current: bool) {
+        let mut assigned: BTreeMap<String, Vec<Target>> = BTreeMap::new();
+        let copied = self.targets.iter().filter(|target| target.mirror.phase.is_copying());
+        for (target, listing) in copied.filter_map(|target| Some((target, self.listing.as_ref()?))) {
+            let (leader, topic) =
+                (listing.leader(&target.topic, target.partition), listing.topic(&target.topic));
+            let was_absent = || {
+                self.source.shared_status().partitions.get(&target.group).is_some_and(|one| one.was_absent)
+            };
+            let has_returned = topic.is_some() && target.mirror.source_topic_id.0.is_nil() && was_absent();
+            let replaced =
+                replacement(listing, cluster_id, target).or(has_returned.then(|| RECREATED.to_owned()));
+            if let Some(reason) = replaced.as_ref().filter(|_| is_current) {
+                target.fail(self.source, reason);
+            }
+            if let Some(progress) = self.source.shared_status().partitions.get_mut(&target.group) {
+                progress.source_partitions = topic.map_or(0, |topic| topic.leaders.len());
+                if leader.is_none() && is_current {
+                    progress.error = Some(absence(listing, target));
+                }
+            }
+            if let Some(leader) = leader.filter(|_| replaced.is_none()) {
+                assigned.entry(leader.clone()).or_default().push(target.clone());
+            }
+        }
+        self.fetchers.retain(|address, _| assigned.contains_key(address));
+        for (address, targets) in assigned {
+            if !self.fetchers.contains_key(&address) {
+                let ((sender, receiver), source, broker) =
+                    (mpsc::channel(), self.source.clone(), address.clone());
+                if spawn("mirror-fetch", move || fetcher::run(&source, &broker, &receiver)) {
+                    self.fetchers.insert(address.clone(), (sender, Vec::new()));
+                }
+            }
+            if let Some((sender, current)) =
+                self.fetchers.get_mut(&address).filter(|(_, current)| *current != targets)
+            {
+                current.clone_from(&targets);
+                // The fetcher has ended only if the source was stopped.
+                drop(sender.send(targets));
+            }
+        }
+    }
+
+    /// Updates both ends of the partitions that no fetcher reports.
+    fn watch(&mut self, cluster_id: &str, is_current: bool) {
+        let queries =
+            self.targets.iter().map(|target| MirrorQuery { group: target.group, source_start: None });
+        for (group, position) in self.source.local.positions(queries) {
+            if let Some(progress) = self.source.shared_status().partitions.get_mut(&group) {
+                progress.reached(position.high_watermark.0);
+            }
+        }
+        let Some(listing) = self.listing.as_ref().filter(|_| is_current) else { return };
+        let idle = self.targets.iter().filter(|target| !target.mirror.phase.is_copying());
+        let idle: Vec<&Target> =
+            idle.filter(|target| replacement(listing, cluster_id, target).is_none()).collect();
+        let (name, at) = (|target: &&Target| (target.topic.to_string(), target.partition), Instant::now());
+        let ends = self.client.offsets(listing, idle.iter().map(name), Bound::HighWatermark);
+        let mut status = self.source.shared_status();
+        for target in &idle {
+            if let Some((progress, end)) =
+                status.partitions.get_mut(&target.group).zip(ends.get(&name(target)))
+            {
+                progress.source_seen(*end, *end, at);
+                progress.error = None;
+            }
+        }
+    }
+
+    /// Records permanently that a compacted topic has been behind for so long that the source may have removed
+    /// tombstones.
+    fn note_missed_tombstones(&self) {
+        let is_late = |target: &&Target| {
+            let lag_ms =
+                self.source.shared_status().partitions.get(&target.group).map_or(0, Progress::lag_ms);
+            let is_open = target.mirror.phase != Phase::Promoted && !target.mirror.may_lack_tombstones;
+            // A mirror that keeps up is still measured only once per fetch.
+            let limit_ms =
+                target.tombstones_kept_ms.map(|kept_ms| kept_ms.max(REFRESH_EVERY.0.as_millis() as u64 * 2));
+            is_open && limit_ms.is_some_and(|limit_ms| lag_ms > limit_ms)
+        };
+        for topic in
+            self.targets.iter().filter(is_late).map(|target| target.topic_id).collect::<BTreeSet<_>>()
+        {
+            // If this fails, the next refresh repeats it.
+            drop(self.source.local.change(&MirrorRequest::FellBehind { topic }));
+        }
+    }
+}
+
+/// Returns what has replaced the cluster or the topic that `target` was copied from, if anything has.
+pub(super) fn replacement(listing: &Listing, cluster_id: &str, target: &Target) -> Option<String> {
+    if listing.cluster_id != cluster_id {
+        return Some(format!("the source was the cluster {cluster_id}, but is now {}", listing.cluster_id));
+    }
+    let (before, now) = (target.mirror.source_topic_id.0, listing.topic(&target.topic)?.id);
+    (!before.is_nil() && !now.is_nil() && before != now).then(|| RECREATED.to_owned())
+}
+
+/// Returns why the source names no leader for a partition.
+pub(super) fn absence(listing: &Listing, target: &Target) -> String {
+    match listing.topics.get(&*target.topic) {
+        _ if listing.lacks(&target.topic) => "the topic does not exist at the source".to_owned(),
+        Some(Err(error)) => format!("the source responds with {}", error.name()),
+        _ => "the partition has no leader at the source".to_owned(),
+    }
+}

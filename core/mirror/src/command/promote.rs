@@ -1,0 +1,265 @@
+//! `mirror promote` and `mirror failover`.
+//!
+//! ORDER: a promotion sets the topics to draining, waits until the source's producers and consumers have stopped and
+//! all records are here, waits for a round of group offsets that began after that, and only then opens the topics.
+//! An interrupted promotion leaves them draining, and can be run again.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
+
+use chronik_core_cli::cluster::{Failure, Outcome, progress, table};
+use chronik_core_metadata::controller::mirrors::MirrorRequest;
+use chronik_core_metadata::mirror::Phase;
+use chronik_net_client::client::Deadline;
+use serde_json::json;
+
+use super::args::Topics;
+use super::cluster::{Cluster, View, progress_bar};
+use super::consumers::ConsumerWatch;
+use super::{counted, status};
+use crate::status::{COPY_ACLS, PartitionStatus, TopicStatus};
+
+/// Time for which the source's end must have stood still.
+const IDLE_MS: u64 = 3_000;
+
+/// Interval at which the reason for waiting is printed.
+const EXPLAIN_EVERY: Duration = Duration::from_secs(10);
+
+/// Maximum time to wait until all nodes know of a promotion.
+const SPREAD_WAIT: Duration = Duration::from_secs(10);
+
+type Selected<'a> = BTreeMap<&'a str, &'a TopicStatus>;
+
+fn mirrors<'a>(view: &'a View, topics: &Topics) -> Result<Selected<'a>, Failure> {
+    let mut selected = view.select(&topics.topics)?;
+    if view.links.is_empty() {
+        return Err(Failure::Refused("this cluster mirrors nothing; check --bootstrap".to_owned()));
+    }
+    selected.retain(|_, topic| topic.mirror.phase != Phase::Promoted);
+    Ok(selected)
+}
+
+pub(super) fn promote(cluster: &mut Cluster, topics: &Topics) -> Result<Outcome, Failure> {
+    let (bar, started_at, mut explained_at) =
+        (progress_bar("copying the last records"), Instant::now(), Instant::now());
+    let (mut drained, mut level_since) = (BTreeSet::new(), None);
+    let (mut was_searched, mut consumers) = (!topics.all, ConsumerWatch::default());
+    loop {
+        let (requested_at, view) = (Instant::now(), cluster.view()?);
+        let selected = mirrors(&view, topics)?;
+        if let Some((name, topic)) = selected.iter().find(|(_, topic)| topic.mirror.phase == Phase::Failed) {
+            let reason = status::error(topic).unwrap_or_default();
+            return Err(Failure::Refused(format!(
+                "topic {name} has failed ({reason}); `mirror failover {name}` opens it as it is"
+            )));
+        }
+        let new: Vec<_> = selected.values().map(|topic| topic.id).filter(|id| drained.insert(*id)).collect();
+        if !new.is_empty() {
+            cluster.change(&MirrorRequest::Enter { topics: new, phase: Phase::Draining })?;
+            level_since = None;
+        }
+        // A report of the source counts only if it was requested after this command began.
+        let waited_ms = (requested_at - started_at).as_millis() as u64;
+        let behind = selected
+            .iter()
+            .find_map(|(name, topic)| Some(format!("topic {name}: {}", blocked_reason(topic, waited_ms)?)));
+        // The topics that a search creates may be missing from the view that first reports the search.
+        let behind = behind.or_else(|| (!was_searched).then(|| unfinished_search(&view)));
+        was_searched = !topics.all || is_searched(&view, waited_ms)?;
+        let running = consumers.blocked_reason(cluster, &view, &selected);
+        let behind = behind.or(running).or_else(|| uncopied_acls(&view, &selected));
+        level_since = level_since.or(Some(Instant::now())).filter(|_| behind.is_none());
+        let Some(reason) = behind.or_else(|| {
+            uncopied_offsets(&view, &selected, requested_at.saturating_duration_since(level_since?))
+        }) else {
+            bar.finish_and_clear();
+            return open(cluster, &view, &selected, topics.all, Some(&consumers));
+        };
+        status::show(&bar, selected.values().copied());
+        if explained_at.elapsed() >= EXPLAIN_EVERY {
+            explained_at = Instant::now();
+            bar.suspend(|| progress(&format!("waiting: {reason}")));
+        }
+        if !cluster.deadline.pause() {
+            return Err(Failure::NotInTime(format!(
+                "nothing was promoted: {reason}; the topics are still being copied"
+            )));
+        }
+    }
+}
+
+/// Returns whether every source has been searched for new topics within the last `waited_ms`.
+///
+/// # Errors
+/// If such a search has found a matching topic that cannot be mirrored.
+fn is_searched(view: &View, waited_ms: u64) -> Result<bool, Failure> {
+    for (source, _) in view.links.iter().filter(|(_, link)| !link.topics.is_empty()) {
+        let mut reports = view.reports(source).map(|(_, report)| report);
+        let Some(report) = reports.find(|report| report.search_age_ms.is_some_and(|age| age < waited_ms))
+        else {
+            return Ok(false);
+        };
+        if let Some((topic, reason)) = report.skipped.first_key_value() {
+            return Err(Failure::Refused(format!(
+                "nothing was promoted: topic {topic} of {source} is not mirrored ({reason}); correct that, or name \
+                 the topics to promote instead of --all"
+            )));
+        }
+    }
+    Ok(true)
+}
+
+fn unfinished_search(view: &View) -> String {
+    let mut reports = view.links.keys().flat_map(|source| view.reports(source));
+    let error = reports.find_map(|(_, report)| report.errors.values().next());
+    format!(
+        "the search for new topics has not finished{}",
+        error.map(|reason| format!(" ({reason})")).unwrap_or_default()
+    )
+}
+
+fn uncopied_acls(view: &View, selected: &Selected<'_>) -> Option<String> {
+    let sources = selected.values().map(|topic| &topic.mirror.source);
+    let sources = sources.filter(|source| view.links.get(*source).is_some_and(|link| link.copies_acls));
+    let reason = sources
+        .flat_map(|source| view.reports(source))
+        .find_map(|(_, report)| report.errors.get(COPY_ACLS))?;
+    Some(format!("the ACLs cannot be copied ({reason})"))
+}
+
+fn is_deleted_at_source(topic: &TopicStatus) -> bool {
+    topic.partitions.len() == topic.partition_count
+        && topic.partitions.iter().all(|one| one.absent_ms.is_some_and(|absent_ms| absent_ms >= IDLE_MS))
+}
+
+/// Returns why a topic cannot be promoted yet.
+fn blocked_reason(topic: &TopicStatus, waited_ms: u64) -> Option<String> {
+    if topic.mirror.phase == Phase::Draining && is_deleted_at_source(topic) {
+        return None;
+    }
+    let of_partition = |one: &PartitionStatus| match one
+        .source
+        .filter(|source| source.age_ms < waited_ms.min(IDLE_MS))
+    {
+        None => Some("the source has not reported its end"),
+        Some(source) if source.partitions > topic.partition_count => Some("the source has new partitions"),
+        Some(source) if one.end != Some(source.high_watermark) => Some("records remain to be copied"),
+        Some(source) if source.unchanged_ms < IDLE_MS => {
+            Some("the source is still being written to; stop its producers")
+        }
+        Some(_) => None,
+    };
+    let waits = match topic.mirror.phase {
+        Phase::Draining if topic.partitions.len() < topic.partition_count => {
+            Some("a partition has no leader here")
+        }
+        Phase::Draining => topic.partitions.iter().find_map(of_partition),
+        _ => Some("it is not draining"),
+    };
+    status::error(topic).or_else(|| status::open_transaction(topic)).or(waits.map(str::to_owned))
+}
+
+/// Returns why the offsets of groups may be older than `level_for`.
+fn uncopied_offsets(view: &View, selected: &Selected<'_>, level_for: Duration) -> Option<String> {
+    let sources: BTreeSet<&str> = selected.values().map(|topic| &*topic.mirror.source).collect();
+    sources
+        .into_iter()
+        .filter(|source| view.links.get(*source).is_some_and(|link| !link.groups.is_empty()))
+        .find_map(|source| {
+            let rounds = view.reports(source).filter_map(|(_, report)| report.offsets.as_ref());
+            // A node that did not know of the promotion yet has not waited for offsets in open transactions.
+            let draining = selected.values().filter(|topic| topic.mirror.source == source).count();
+            let rounds: Vec<_> = rounds
+                .filter(|round| Duration::from_millis(round.age_ms) < level_for && round.draining >= draining)
+                .collect();
+            let covered: BTreeSet<i32> = rounds.iter().flat_map(|round| &round.partitions).copied().collect();
+            let is_complete = rounds.iter().map(|round| round.partition_count).max() == Some(covered.len());
+            let error = view.reports(source).find_map(|(_, report)| report.errors.values().next());
+            (!is_complete).then(|| {
+                format!(
+                    "the offsets of groups are not copied yet{}",
+                    error.map(|reason| format!(" ({reason})")).unwrap_or_default()
+                )
+            })
+        })
+}
+
+pub(super) fn failover(cluster: &mut Cluster, topics: &Topics) -> Result<Outcome, Failure> {
+    let view = cluster.view()?;
+    open(cluster, &view, &mirrors(&view, topics)?, topics.all, None)
+}
+
+/// Opens topics for writes, and reports what they lack. A failover has no `consumers`.
+fn open(
+    cluster: &mut Cluster,
+    view: &View,
+    selected: &Selected<'_>,
+    is_all: bool,
+    consumers: Option<&ConsumerWatch>,
+) -> Result<Outcome, Failure> {
+    let is_forced = consumers.is_none();
+    let ends = |topic: &TopicStatus| {
+        let mut ends = vec![-1; topic.partition_count];
+        for one in &topic.partitions {
+            ends.get_mut(one.partition as usize).into_iter().for_each(|end| *end = one.end.unwrap_or(-1));
+        }
+        ends
+    };
+    let topics = selected.values().map(|topic| (topic.id, ends(topic))).collect();
+    cluster.change(&MirrorRequest::Promote { topics, is_forced })?;
+    for source in view.links.keys().filter(|_| is_all) {
+        cluster.change(&MirrorRequest::Close { source: source.clone() })?;
+    }
+    // A node that does not know of the promotion yet would reject a producer with an error that is not retried.
+    let spread = Deadline::after(SPREAD_WAIT);
+    let is_stale =
+        |(name, phase): &(String, Phase)| selected.contains_key(name.as_str()) && *phase != Phase::Promoted;
+    while cluster.view().is_ok_and(|view| view.phases.iter().any(is_stale)) && spread.pause() {}
+    let seconds =
+        |topic: &TopicStatus| topic.partitions.iter().map(|one| one.lag_ms).max().unwrap_or(0) as f64 / 1e3;
+    let mut text = format!("promoted {}; writes are accepted now\n", counted(selected.len(), "topic"));
+    if is_forced && !selected.is_empty() {
+        let row = |(name, topic): (&&str, &&TopicStatus)| {
+            let missing = status::lag(topic).map_or("unknown".to_owned(), |lag| lag.to_string());
+            vec![(*name).to_owned(), missing, format!("{:.1}", seconds(topic))]
+        };
+        let rows: Vec<_> = selected.iter().map(row).collect();
+        text += &table(&["TOPIC", "OFFSETS KNOWN TO BE MISSING", "SECONDS SINCE IT WAS COMPLETE"], &rows);
+        text += "share groups have no start offsets here, so share.auto.offset.reset applies to them\n";
+    }
+    let reports = selected.values().map(|topic| &topic.mirror.source).collect::<BTreeSet<_>>().into_iter();
+    let rounds =
+        reports.flat_map(|source| view.reports(source)).filter_map(|(_, report)| report.offsets.as_ref());
+    let left_out: BTreeSet<&String> = rounds.flat_map(|round| &round.running_here).collect();
+    for group in &left_out {
+        text += &format!("group {group:?} has already run here, so its offsets were not copied\n");
+    }
+    let unselected: Vec<&String> = consumers.iter().flat_map(|consumers| &consumers.unselected).collect();
+    text.extend(unselected.iter().map(|group| {
+        format!("group {group:?} matches no --group pattern, so its offsets were not copied\n")
+    }));
+    let deleted: Vec<&str> =
+        selected.iter().filter(|(_, topic)| is_deleted_at_source(topic)).map(|(name, _)| *name).collect();
+    text.extend(deleted.iter().map(|name| {
+        format!("topic {name} was deleted at the source, and keeps the records that were copied\n")
+    }));
+    let mut warnings = status::losses(view, selected);
+    warnings.extend(consumers.iter().flat_map(|consumers| &consumers.split).map(|(group, topic)| {
+        format!("group {group:?} also reads topic {topic}: promote that too before the group runs here")
+    }));
+    let hidden = consumers.iter().filter(|_| is_all).flat_map(|consumers| &consumers.hidden);
+    warnings.extend(hidden.map(|what| format!("not copied: {what}")));
+    text.extend(view.links.keys().filter_map(|source| status::acls_line(view, source)));
+    text.extend(warnings.iter().map(|warning| format!("warning: {warning}\n")));
+    let topic = |(name, topic): (&&str, &&TopicStatus)| json!({ "topic": name, "ends": ends(topic), "missing": status::lag(topic), "lag_seconds": seconds(topic) });
+    Ok(Outcome::done(
+        text,
+        json!({
+            "topics": selected.iter().map(topic).collect::<Vec<_>>(),
+            "groups_not_copied": left_out,
+            "groups_not_selected": unselected,
+            "deleted_at_source": deleted,
+        "warnings": warnings,
+        }),
+    ))
+}

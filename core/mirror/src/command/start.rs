@@ -1,0 +1,179 @@
+//! `mirror check`, `start` and `alter`. They have every node check the source, so that a node which cannot reach
+//! it is found before it leads a partition.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Write as _;
+
+use chronik_core_cli::cluster::{Failure, Outcome, table};
+use chronik_core_metadata::controller::mirrors::MirrorRequest;
+use chronik_core_metadata::mirror::{Link, compile};
+use serde_json::json;
+
+use super::args::{AlterMirrorArgs, Begin, Selection, StartMirrorArgs};
+use super::cluster::Cluster;
+use super::counted;
+use crate::jobs::{CheckReport, CheckedTopic, JobState, Work};
+
+fn link_of(selection: &Selection) -> Result<Link, Failure> {
+    let (topics, groups) =
+        (selection.topics.iter().cloned().collect(), selection.groups.iter().cloned().collect());
+    let link = Link { topics, groups, copies_acls: selection.acls, ..Link::default() };
+    compile(&link.topics).and(compile(&link.groups)).map_err(Failure::Refused)?;
+    Ok(link)
+}
+
+/// Runs the check on one node, and makes sure that the other nodes reach the same cluster.
+fn run_check(cluster: &mut Cluster, source: &str, link: &Link) -> Result<CheckReport, Failure> {
+    let view = cluster.view()?;
+    view.unconfigured(source).map_or(Ok(()), |reason| Err(Failure::Refused(reason)))?;
+    let mut first: Option<CheckReport> = None;
+    for node in view.nodes.keys() {
+        let link = if first.is_none() { link.clone() } else { Link::default() };
+        let JobState::Checked(report) = cluster.run_job(*node, source, Work::Check(link))? else { continue };
+        if first.as_ref().is_some_and(|first| first.cluster_id != report.cluster_id) {
+            return Err(Failure::Refused(format!(
+                "on node {node}, [mirrors.{source}] names another cluster than on the other nodes"
+            )));
+        }
+        first.get_or_insert(*report);
+    }
+    Ok(first.unwrap_or_default())
+}
+
+pub(super) fn check(cluster: &mut Cluster, selection: &Selection) -> Result<Outcome, Failure> {
+    let mut link = link_of(selection)?;
+    if link.topics.is_empty() {
+        link.topics.insert(".*".to_owned());
+        link.groups.extend(selection.groups.is_empty().then(|| ".*".to_owned()));
+    }
+    let report = run_check(cluster, &selection.source, &link)?;
+    let (source, brokers) = (&selection.source, counted(report.brokers, "broker"));
+    let mut text = format!("source {source} is the cluster {} with {brokers}\n\n", report.cluster_id);
+    let row = |(name, topic): (&String, &CheckedTopic)| {
+        vec![
+            name.clone(),
+            topic.partitions.to_string(),
+            topic.offsets.to_string(),
+            topic.configs_left_out.join(" "),
+        ]
+    };
+    let rows: Vec<_> = report.topics.iter().map(row).collect();
+    text += &match rows.is_empty() {
+        true => "no topic would be mirrored\n".to_owned(),
+        false => table(&["TOPIC", "PARTITIONS", "OFFSETS", "CONFIGS NOT COPIED"], &rows),
+    };
+    let groups = if report.groups.is_empty() { "none".to_owned() } else { report.groups.join(", ") };
+    let acls = if link.copies_acls || report.acls == 0 { "" } else { " (copied only with --acls)" };
+    let _ = writeln!(text, "\ngroups: {groups}\nACLs: {}{acls}", report.acls);
+    text += &left_out(&report.left_out);
+    text += &problems(&report.skipped, &report.problems);
+    let is_ok = report.skipped.is_empty() && report.problems.is_empty();
+    Ok(Outcome::new(text, json!(report), is_ok))
+}
+
+fn left_out(items: &[String]) -> String {
+    items.iter().map(|what| format!("not copied: {what}\n")).collect()
+}
+
+fn problems(skipped: &BTreeMap<String, String>, others: &[String]) -> String {
+    let topics = skipped
+        .iter()
+        .map(|(topic, reason)| format!("problem: topic {topic} cannot be mirrored: {reason}\n"));
+    topics.chain(others.iter().map(|problem| format!("problem: {problem}\n"))).collect()
+}
+
+pub(super) fn start(cluster: &mut Cluster, args: &StartMirrorArgs) -> Result<Outcome, Failure> {
+    let source = &args.selection.source;
+    let link = Link { from_latest: args.from == Begin::Latest, ..link_of(&args.selection)? };
+    if link.topics.is_empty() && !cluster.view()?.links.contains_key(source) {
+        return Err(Failure::Refused("name the topics to mirror with --topic; '.*' matches all".to_owned()));
+    }
+    let report = run_check(cluster, source, &link)?;
+    if !report.problems.is_empty() || (report.topics.is_empty() && !report.skipped.is_empty()) {
+        let problems = problems(&report.skipped, &report.problems).replace("problem: ", "");
+        return Err(Failure::Refused(format!(
+            "nothing was started: {}",
+            problems.trim_end().replace('\n', "; ")
+        )));
+    }
+    let link = Link { cluster_id: report.cluster_id, rate: args.rate, ..link };
+    let before = cluster.view()?.links.get(source).map_or(0, |link| link.revision);
+    cluster.change(&MirrorRequest::Start { source: source.clone(), link })?;
+    loop {
+        let view = cluster.view()?;
+        if let Some((_, searcher)) = view.reports(source).find(|(_, report)| report.searched > before) {
+            let mut skipped = report.skipped;
+            skipped.extend(searcher.skipped.clone());
+            let is_mirrored =
+                |name: &&String| view.topics.contains_key(*name) && !skipped.contains_key(*name);
+            let topics: Vec<&String> = report.topics.keys().filter(is_mirrored).collect();
+            let (count, groups) = (counted(topics.len(), "topic"), counted(report.groups.len(), "group"));
+            let text = format!(
+                "mirroring {count} and the offsets of {groups} from {source}; `mirror status` shows the lag\n"
+            );
+            let json = json!({ "topics": topics, "groups": report.groups, "skipped": skipped, "left_out": report.left_out });
+            let text = text + &left_out(&report.left_out) + &problems(&skipped, &[]);
+            return Ok(Outcome::new(text, json, skipped.is_empty()));
+        }
+        if !cluster.deadline.pause() {
+            return Err(Failure::NotInTime(
+                "the mirror is started, but its topics do not exist yet; see `mirror status`".to_owned(),
+            ));
+        }
+    }
+}
+
+pub(super) fn alter(cluster: &mut Cluster, args: &AlterMirrorArgs) -> Result<Outcome, Failure> {
+    let source = &args.source;
+    let Some(before) = cluster.view()?.links.remove(source) else {
+        return Err(Failure::Refused(format!(
+            "nothing is mirrored from a source named {source}; see `mirror status`"
+        )));
+    };
+    let patterns = |new: &[String], old: &BTreeSet<String>| match new.is_empty() {
+        true => old.clone(),
+        false => new.iter().filter(|pattern| !pattern.is_empty()).cloned().collect(),
+    };
+    let link = Link {
+        topics: patterns(&args.topics, &before.topics),
+        groups: patterns(&args.groups, &before.groups),
+        copies_acls: args.acls.unwrap_or(before.copies_acls),
+        rate: args.rate.or(before.rate).filter(|rate| *rate > 0),
+        ..before.clone()
+    };
+    // Only what is added is checked, so that a selection can be reduced while the source is down.
+    let added = Link {
+        topics: &link.topics - &before.topics,
+        groups: &link.groups - &before.groups,
+        copies_acls: link.copies_acls && !before.copies_acls,
+        ..Link::default()
+    };
+    compile(&added.topics).and(compile(&added.groups)).map_err(Failure::Refused)?;
+    let report =
+        if added == Link::default() { CheckReport::default() } else { run_check(cluster, source, &added)? };
+    if !report.problems.is_empty() {
+        return Err(Failure::Refused(format!("nothing was changed: {}", report.problems.join("; "))));
+    }
+    cluster.change(&MirrorRequest::Alter { source: source.clone(), link: link.clone() })?;
+    let shown = |patterns: &BTreeSet<String>| match patterns.is_empty() {
+        true => "none".to_owned(),
+        false => patterns.iter().map(|pattern| format!("'{pattern}'")).collect::<Vec<_>>().join(", "),
+    };
+    let text = format!(
+        "source {source}\ntopics: {}\ngroups: {}\nACLs: {}\nrate: {}\n{}",
+        shown(&link.topics),
+        shown(&link.groups),
+        if link.copies_acls { "copied" } else { "not copied" },
+        link.rate.map_or("unlimited".to_owned(), |rate| format!("{rate} bytes per second")),
+        problems(&report.skipped, &[])
+    );
+    let json = json!({
+        "source": source,
+        "topic_patterns": link.topics,
+        "group_patterns": link.groups,
+        "acls": link.copies_acls,
+        "rate": link.rate,
+        "skipped": report.skipped,
+    });
+    Ok(Outcome::new(text, json, report.skipped.is_empty()))
+}

@@ -1,0 +1,281 @@
+//! `mirror status`: the state and the lag of each topic, and the warnings of all nodes.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
+
+use chronik_core_cli::cluster::{Failure, Outcome, table};
+use chronik_core_metadata::mirror::Phase;
+use serde_json::{Value, json};
+
+use super::args::StatusArgs;
+use super::cluster::{Cluster, View, progress_bar};
+use super::counted;
+use crate::status::{PartitionStatus, TopicStatus};
+
+/// A mirror has caught up if it has all that the source had this long ago.
+const CAUGHT_UP_MS: u64 = 2_000;
+
+/// Time over which the rate of catching up is measured.
+const SAMPLE_TIME: Duration = Duration::from_secs(1);
+
+/// Number of characters of the bar in the table.
+const BAR_WIDTH: i64 = 10;
+
+/// Returns the number of offsets that remain to be copied, if every partition's leader knows that.
+pub(super) fn lag(topic: &TopicStatus) -> Option<i64> {
+    let lags: Option<Vec<i64>> = topic.partitions.iter().map(PartitionStatus::lag).collect();
+    lags.filter(|lags| lags.len() == topic.partition_count)
+        .map(|lags| lags.into_iter().fold(0, i64::saturating_add))
+}
+
+fn lag_ms(topic: &TopicStatus) -> u64 {
+    topic.partitions.iter().map(|partition| partition.lag_ms).max().unwrap_or(0)
+}
+
+/// Returns the number of offsets that the source has.
+fn size(topic: &TopicStatus) -> i64 {
+    let sources = topic.partitions.iter().filter_map(|partition| partition.source);
+    sources
+        .map(|source| source.high_watermark.saturating_sub(source.log_start).max(0))
+        .fold(0, i64::saturating_add)
+}
+
+fn is_catching_up(topic: &TopicStatus) -> bool {
+    topic.mirror.phase.is_copying() && lag(topic).is_none_or(|lag| lag > 0)
+}
+
+/// Returns the number of offsets that the source has got since a topic's promotion.
+fn grown(topic: &TopicStatus) -> i64 {
+    let grown = |one: &PartitionStatus| {
+        let end = topic.mirror.ends.get(one.partition as usize).filter(|end| **end >= 0)?;
+        Some(one.source?.high_watermark.saturating_sub(*end).max(0))
+    };
+    topic.partitions.iter().filter_map(grown).fold(0, i64::saturating_add)
+}
+
+/// Returns a topic's failure, or else the first error of a partition.
+pub(super) fn error(topic: &TopicStatus) -> Option<String> {
+    let of_partition =
+        |one: &PartitionStatus| Some(format!("partition {}: {}", one.partition, one.error.as_ref()?));
+    let current =
+        || topic.partitions.iter().find_map(of_partition).filter(|_| topic.mirror.phase.is_copying());
+    topic.mirror.failure.clone().or_else(current)
+}
+
+/// Returns why a partition waits although its source has further records.
+pub(super) fn open_transaction(topic: &TopicStatus) -> Option<String> {
+    topic.partitions.iter().find_map(|one| {
+        let source = one.source.filter(|source| {
+            source.last_stable < source.high_watermark && one.end >= Some(source.last_stable)
+        })?;
+        Some(format!(
+            "partition {}: a transaction is open at the source at offset {}",
+            one.partition, source.last_stable
+        ))
+    })
+}
+
+pub(super) fn run(cluster: &mut Cluster, args: &StatusArgs) -> Result<Outcome, Failure> {
+    if args.wait {
+        wait(cluster, &args.topics)?;
+    }
+    let (mut view, started_at, mut before) = (cluster.view()?, Instant::now(), BTreeMap::new());
+    if view.select(&args.topics)?.values().any(|topic| is_catching_up(topic)) {
+        before.extend(view.topics.iter().filter_map(|(name, topic)| Some((name.clone(), lag(topic)?))));
+        std::thread::sleep(SAMPLE_TIME);
+        view = cluster.view()?;
+    }
+    let selected = view.select(&args.topics)?;
+    let seconds_left = |name: &str, topic: &TopicStatus| {
+        let (lag, before) = (
+            lag(topic).filter(|_| is_catching_up(topic) && lag_ms(topic) > CAUGHT_UP_MS)?,
+            *before.get(name)?,
+        );
+        (before > lag)
+            .then(|| (lag as f64 / (before - lag) as f64 * started_at.elapsed().as_secs_f64()).ceil() as u64)
+    };
+    let rows: Vec<_> =
+        selected.iter().map(|(name, topic)| row(name, topic, seconds_left(name, topic))).collect();
+    let mut text = match rows.is_empty() {
+        true => "there are no mirror topics\n".to_owned(),
+        false => table(&["TOPIC", "SOURCE", "STATE", "LAG", "SECONDS", "COPIED", "NOTE"], &rows),
+    };
+    let sources: Vec<Value> = view.links.keys().map(|source| source_json(&view, source)).collect();
+    text.extend(view.links.keys().filter_map(|source| groups_line(&view, source)));
+    text.extend(view.links.keys().filter_map(|source| acls_line(&view, source)));
+    let warnings = warnings(&view, &selected);
+    text.extend(warnings.iter().map(|warning| format!("warning: {warning}\n")));
+    let topics: Vec<Value> =
+        selected.iter().map(|(name, topic)| topic_json(name, topic, seconds_left(name, topic))).collect();
+    let is_ok = selected.values().all(|topic| topic.mirror.phase != Phase::Failed);
+    Ok(Outcome::new(text, json!({ "topics": topics, "sources": sources, "warnings": warnings }), is_ok))
+}
+
+/// Waits until every topic has all that the source had when the command began, and is at most
+/// [`CAUGHT_UP_MS`] behind.
+fn wait(cluster: &mut Cluster, names: &[String]) -> Result<(), Failure> {
+    let (bar, started_at) = (progress_bar("catching up"), Instant::now());
+    loop {
+        let (limit_ms, view) = (CAUGHT_UP_MS.min(started_at.elapsed().as_millis() as u64), cluster.view()?);
+        let mut topics = view.select(names)?;
+        topics.retain(|_, topic| topic.mirror.phase.is_copying());
+        let is_level = |one: &PartitionStatus| one.has_been_level && one.lag_ms < limit_ms;
+        let is_behind = |topic: &TopicStatus| lag(topic).is_none() || !topic.partitions.iter().all(is_level);
+        let Some((name, topic)) = topics.iter().find(|(_, topic)| is_behind(topic)) else { break };
+        show(&bar, topics.values().copied());
+        if !cluster.deadline.pause() {
+            let reason = error(topic)
+                .or_else(|| open_transaction(topic))
+                .map(|reason| format!(": {reason}"))
+                .unwrap_or_default();
+            return Err(Failure::NotInTime(format!("topic {name} has not caught up{reason}")));
+        }
+    }
+    bar.finish_and_clear();
+    Ok(())
+}
+
+/// Sets a progress bar to the offsets that have been copied.
+pub(super) fn show<'a>(bar: &indicatif::ProgressBar, topics: impl Iterator<Item = &'a TopicStatus> + Clone) {
+    let total = topics.clone().map(size).fold(0, i64::saturating_add);
+    let left = topics.map(|topic| lag(topic).unwrap_or(size(topic))).fold(0, i64::saturating_add);
+    bar.set_length(total.unsigned_abs());
+    bar.set_position((total - left).max(0).unsigned_abs());
+}
+
+fn row(name: &str, topic: &TopicStatus, seconds_left: Option<u64>) -> Vec<String> {
+    let mut row = vec![name.to_owned(), topic.mirror.source.clone(), topic.mirror.phase.name().to_owned()];
+    if topic.mirror.phase == Phase::Promoted {
+        return row;
+    }
+    let copied = lag(topic).map(|lag| {
+        let percent = if lag == 0 {
+            100
+        } else {
+            ((1.0 - lag as f64 / size(topic).max(lag) as f64) * 100.0).min(99.0) as i64
+        };
+        let filled = (percent * BAR_WIDTH / 100) as usize;
+        format!("[{:width$}] {percent}%", "=".repeat(filled), width = BAR_WIDTH as usize)
+    });
+    let estimate = seconds_left
+        .map(|seconds| format!("about {} left", indicatif::HumanDuration(Duration::from_secs(seconds))));
+    let waits = || open_transaction(topic).filter(|_| lag_ms(topic) > CAUGHT_UP_MS);
+    row.push(lag(topic).map_or("-".to_owned(), |lag| lag.to_string()));
+    row.push(format!("{:.1}", lag_ms(topic) as f64 / 1e3));
+    row.extend([copied, error(topic).or_else(waits).or(estimate)].map(Option::unwrap_or_default));
+    row
+}
+
+fn topic_json(name: &str, topic: &TopicStatus, seconds_left: Option<u64>) -> Value {
+    let is_mirror = topic.mirror.phase != Phase::Promoted;
+    let partition = |one: &PartitionStatus| {
+        let source_end = one.source.map(|source| source.high_watermark);
+        json!({ "partition": one.partition, "end": one.end, "source_end": source_end, "error": one.error })
+    };
+    json!({
+        "topic": name,
+        "source": topic.mirror.source,
+        "state": topic.mirror.phase,
+        "lag": lag(topic).filter(|_| is_mirror),
+        "lag_seconds": is_mirror.then(|| lag_ms(topic) as f64 / 1e3),
+        "seconds_left": seconds_left,
+        "error": error(topic),
+        "may_lack_tombstones": topic.mirror.may_lack_tombstones,
+        "partitions": topic.partitions.iter().map(partition).collect::<Vec<_>>(),
+    })
+}
+
+/// Returns the number of groups whose offsets are copied, and the groups that have run here.
+pub(super) fn groups<'a>(view: &'a View, source: &'a str) -> (usize, BTreeSet<&'a str>) {
+    let rounds = || view.reports(source).filter_map(|(_, report)| report.offsets.as_ref());
+    (
+        rounds().map(|round| round.copied).sum(),
+        rounds().flat_map(|round| &round.running_here).map(String::as_str).collect(),
+    )
+}
+
+fn groups_line(view: &View, source: &str) -> Option<String> {
+    let (copied, running_here) = groups(view, source);
+    let running_here = Vec::from_iter(running_here).join(", ");
+    let others = if running_here.is_empty() {
+        running_here
+    } else {
+        format!("; left alone because they have run here: {running_here}")
+    };
+    (!view.links[source].groups.is_empty())
+        .then(|| format!("source {source}: copying the offsets of {}{others}\n", counted(copied, "group")))
+}
+
+pub(super) fn acls_line(view: &View, source: &str) -> Option<String> {
+    let count = view.reports(source).map(|(_, report)| report.acl_changes_ignored).max()?;
+    (count > 0 && view.links[source].copies_acls).then(|| {
+        format!(
+            "source {source}: ignoring {} of applications whose topics are promoted\n",
+            counted(count, "ACL change")
+        )
+    })
+}
+
+fn source_json(view: &View, source: &str) -> Value {
+    let (link, (copied, running_here)) = (&view.links[source], groups(view, source));
+    json!({
+        "source": source,
+        "cluster_id": link.cluster_id,
+        "topic_patterns": link.topics,
+        "group_patterns": link.groups,
+        "acls": link.copies_acls,
+        "rate": link.rate,
+        "groups_copied": copied,
+        "groups_running_here": running_here,
+    })
+}
+
+fn warnings(view: &View, topics: &BTreeMap<&str, &TopicStatus>) -> Vec<String> {
+    let mut warnings = Vec::new();
+    for source in view.links.keys() {
+        warnings.extend(view.unconfigured(source));
+        for (node, report) in view.reports(source) {
+            warnings.extend(
+                report
+                    .errors
+                    .iter()
+                    .map(|(what, reason)| format!("source {source}: node {node} cannot {what}: {reason}")),
+            );
+            warnings.extend(
+                report
+                    .skipped
+                    .iter()
+                    .map(|(topic, reason)| format!("topic {topic} cannot be mirrored: {reason}")),
+            );
+        }
+    }
+    warnings.extend(losses(view, topics));
+    warnings
+}
+
+/// Returns warnings about records that the topics may lack.
+pub(super) fn losses(view: &View, topics: &BTreeMap<&str, &TopicStatus>) -> Vec<String> {
+    let mut warnings = Vec::new();
+    for source in view.links.keys() {
+        let lost: u64 = view.reports(source).map(|(_, report)| report.lost_offsets).sum();
+        warnings.extend(
+            (lost > 0).then(|| {
+                format!("source {source} deleted {} before they were copied", counted(lost, "offset"))
+            }),
+        );
+    }
+    for (name, topic) in topics {
+        if topic.mirror.may_lack_tombstones {
+            warnings.push(format!(
+                "topic {name} was behind for longer than delete.retention.ms, so it may keep deleted keys"
+            ));
+        }
+        if grown(topic) > 0 {
+            warnings.push(format!(
+                "topic {name} is promoted, but its source has {} beyond the copied ones",
+                counted(grown(topic), "offset")
+            ));
+        }
+    }
+    warnings
+}

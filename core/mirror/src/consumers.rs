@@ -1,0 +1,108 @@
+//! The job with which `mirror promote` finds out whether consumers still read topics at the source. What they commit
+//! after the promotion is not copied, so their group would read those records again.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+
+use chronik_core_metadata::mirror::compile;
+use chronik_net_client::brokers::Brokers;
+use chronik_net_client::coordinator::Coordinator;
+use serde::{Deserialize, Serialize};
+
+use super::groups::{self, GroupList, SourceGroup};
+use super::source::SourceClient;
+use super::{Source, check};
+
+/// The groups that use the topics.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Consumers {
+    /// The selected groups that have a member on one of the topics.
+    pub(crate) running: BTreeSet<String>,
+    /// A hash of each selected group's offsets in the topics. It reveals consumers that commit without joining.
+    pub(crate) offsets: BTreeMap<String, u64>,
+    /// The groups that use the topics, but match no pattern.
+    pub(crate) unselected: BTreeSet<String>,
+    /// The selected groups that also have offsets in another mirror topic, each with one such topic.
+    pub(crate) split: BTreeMap<String, String>,
+    /// What the source may be hiding from the mirror.
+    pub(crate) hidden: Vec<String>,
+}
+
+/// How one group uses the topics.
+#[derive(Default)]
+struct Usage {
+    is_running: bool,
+    /// The topic, partition and offset of each commit in the topics.
+    offsets: BTreeSet<(String, i32, i64)>,
+    other_topics: BTreeSet<String>,
+}
+
+pub(super) fn run(
+    source: &Source,
+    topics: &BTreeSet<String>,
+    lists_unselected: bool,
+) -> Result<Consumers, String> {
+    let snapshot = source.local.snapshot();
+    let link = snapshot.mirrors.links.get(&source.name).ok_or("nothing is mirrored from it")?;
+    let (client, brokers) =
+        (&mut SourceClient::new(&source.access), &mut Brokers::new(source.access.clone()));
+    let (patterns, mut found) = (compile(&link.groups)?, Consumers::default());
+    let groups = match groups::list(client) {
+        Ok(GroupList { groups, gap: None, .. }) => groups,
+        listed if link.groups.is_empty() => listed.map(|list| list.groups).unwrap_or_default(),
+        Ok(GroupList { gap: Some(reason), .. }) | Err(reason) => return Err(reason),
+    };
+    if lists_unselected {
+        found.hidden = check::hidden(client, link).unwrap_or_default();
+    }
+    let is_mirror =
+        |topic: &String| snapshot.topic(topic).is_some_and(|view| snapshot.mirrors.is_mirror(&view.id));
+    for group in groups {
+        if !patterns.is_match(&group.id) {
+            let is_user = lists_unselected
+                && usage(client, brokers, &group, topics)
+                    .is_ok_and(|usage| usage.is_running || !usage.offsets.is_empty());
+            found.unselected.extend(is_user.then_some(group.id));
+            continue;
+        }
+        let Usage { is_running, offsets, other_topics } = usage(client, brokers, &group, topics)
+            .map_err(|reason| format!("group {}: {reason}", group.id))?;
+        found.running.extend(is_running.then(|| group.id.clone()));
+        if !offsets.is_empty() {
+            found
+                .split
+                .extend(other_topics.into_iter().find(is_mirror).map(|topic| (group.id.clone(), topic)));
+            let mut hasher = DefaultHasher::new();
+            offsets.hash(&mut hasher);
+            found.offsets.insert(group.id, hasher.finish());
+        }
+    }
+    Ok(found)
+}
+
+fn usage(
+    client: &mut SourceClient,
+    brokers: &mut Brokers,
+    group: &SourceGroup,
+    topics: &BTreeSet<String>,
+) -> Result<Usage, String> {
+    let mut usage = Usage::default();
+    let committed = if group.is_share_group { Vec::new() } else { groups::committed(client, group)?.topics };
+    for topic in committed {
+        let name = topic.name.to_string();
+        for row in topic.partitions.iter().filter(|row| row.committed_offset >= 0) {
+            match topics.contains(&name) {
+                true => usage.offsets.insert((name.clone(), row.partition_index, row.committed_offset)),
+                false => usage.other_topics.insert(name.clone()),
+            };
+        }
+    }
+    if !group.is_empty {
+        let described = Coordinator::new(&group.id).describe(brokers).map_err(|error| error.to_string())?;
+        let readers = described.readers();
+        // During a rebalance, the members have no assignment.
+        let may_read = readers.is_empty() && described.is_active() && !usage.offsets.is_empty();
+        usage.is_running = may_read || readers.keys().any(|(topic, _)| topics.contains(topic));
+    }
+    Ok(usage)
+}

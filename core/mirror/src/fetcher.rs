@@ -1,0 +1,452 @@
+//! The thread that copies the partitions which one source broker leads and this node leads too.
+//!
+//! ```text
+//! open:  term and log end ─▶ confirm the metadata ─▶ read the last batch, to compare it with the source
+//! copy:  fetch ─▶ convert ─▶ wait for the previous append ─▶ append       (so a fetch overlaps a commit)
+//! ```
+//! After any failed append, the partition is opened again at the end that its shard reports.
+//!
+//! ORDER: the metadata is confirmed after the term is known. A client's batch from an earlier term was accepted
+//! after the promotion was committed, so the confirmed metadata has that promotion (core/docs/safety.md,
+//! rule 36).
+
+use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
+use std::sync::mpsc::{Receiver, TryRecvError};
+use std::time::{Duration, Instant};
+
+use bytes::BytesMut;
+use chronik_core_shard::message::MirrorQuery;
+use chronik_net_client::error::said;
+use chronik_net_codec::{ErrorCode, FetchPartitionResponse};
+use chronik_wal::batch::mirrored::Cursor;
+use chronik_wal::types::{KafkaOffset, RaftGroupId, Term};
+
+use super::appends::{AppendResult, Appends};
+use super::assigner::Target;
+use super::resume::{LookBack, Search};
+use super::source::{Bound, PartitionFetch, SourceClient, fetched};
+use super::status::Progress;
+use super::{Source, TICK, lock};
+
+/// Time for which the source may hold a fetch that finds no records.
+const MAX_WAIT_MS: i32 = 400;
+
+/// Minimum duration of a fetch that makes no progress, in case the source responds without waiting.
+const IDLE_FETCH_EVERY: Duration = Duration::from_millis(100);
+
+/// Pause of a partition after an error, and of the thread after a failed request.
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+
+/// Interval at which the log starts follow those of the source.
+const TRIM_EVERY: Duration = Duration::from_secs(1);
+
+/// Maximum number of partitions whose last batch is being read.
+const LOOK_BACKS_MAX: usize = 32;
+
+/// Time that a step spends on those reads at most, and without a result.
+const LOOK_BACK_TIME: (Duration, Duration) = (Duration::from_millis(200), Duration::from_millis(20));
+
+struct Partition {
+    target: Target,
+    /// The term in which this node leads the partition, and the position in the source.
+    open: Option<(Term, Cursor)>,
+    source_start: KafkaOffset,
+    retry_at: Instant,
+    /// The number of the last fetch that had records for this partition. The others are requested first.
+    served: u64,
+}
+
+struct Fetcher<'a> {
+    source: &'a Source,
+    address: &'a str,
+    client: SourceClient,
+    partitions: BTreeMap<RaftGroupId, Partition>,
+    /// The partitions that are being opened.
+    look_backs: BTreeMap<RaftGroupId, LookBack>,
+    appends: Appends,
+    fetch_count: u64,
+}
+
+pub(super) fn run(source: &Source, address: &str, assignments: &Receiver<Vec<Target>>) {
+    let client = SourceClient::new(&source.access);
+    let mut fetcher = Fetcher {
+        source,
+        address,
+        client,
+        partitions: BTreeMap::new(),
+        look_backs: BTreeMap::new(),
+        appends: Appends::default(),
+        fetch_count: 0,
+    };
+    let mut trimmed_at = Instant::now();
+    source.local.budget.fetchers.fetch_add(1, Ordering::Relaxed);
+    while !source.is_stopped() {
+        match assignments.try_recv() {
+            Ok(targets) => fetcher.adopt(targets),
+            Err(TryRecvError::Disconnected) => break,
+            Err(TryRecvError::Empty) => fetcher.step(),
+        }
+        if trimmed_at.elapsed() >= TRIM_EVERY {
+            fetcher.trim();
+            trimmed_at = Instant::now();
+        }
+    }
+    fetcher.wait_for_all_appends();
+    source.local.budget.fetchers.fetch_sub(1, Ordering::Relaxed);
+}
+
+impl Fetcher<'_> {
+    fn adopt(&mut self, targets: Vec<Target>) {
+        self.wait_for_appends();
+        let mut before = std::mem::take(&mut self.partitions);
+        for target in targets {
+            let (group, source_start) = (target.group, KafkaOffset(target.start()));
+            let partition = match before.remove(&group) {
+                Some(known) => Partition { target, ..known },
+                None => Partition { target, open: None, source_start, retry_at: Instant::now(), served: 0 },
+            };
+            self.partitions.insert(group, partition);
+        }
+        self.look_backs.retain(|group, _| self.partitions.contains_key(group));
+    }
+
+    fn step(&mut self) {
+        self.open();
+        self.look_back();
+        let (max_bytes, pause) = self.allowance();
+        let delayed = self.appends.delayed();
+        let is_ready = |partition: &Partition| {
+            partition.open.is_some()
+                && partition.retry_at <= Instant::now()
+                && !delayed.contains(&partition.target.group)
+        };
+        let mut ready: Vec<&Partition> =
+            self.partitions.values().filter(|partition| is_ready(partition)).collect();
+        if ready.is_empty() || !pause.is_zero() {
+            self.wait_for_appends();
+            return std::thread::sleep(if pause.is_zero() { TICK / 4 } else { pause.min(TICK) });
+        }
+        ready.sort_by_key(|partition| partition.served);
+        let groups: Vec<RaftGroupId> = ready.iter().map(|partition| partition.target.group).collect();
+        let at = Instant::now();
+        match self.fetch(&groups, max_bytes) {
+            Ok(rows) => {
+                let before = self.fetch_offsets(&groups);
+                let converted =
+                    rows.iter().map(|(index, row)| (groups[*index], self.convert(groups[*index], row, at)));
+                let converted = converted.collect();
+                self.charge(rows.values().map(FetchPartitionResponse::record_bytes).sum());
+                drop(rows);
+                self.wait_for_appends();
+                self.append(converted);
+                if self.fetch_offsets(&groups) == before {
+                    std::thread::sleep(IDLE_FETCH_EVERY.saturating_sub(at.elapsed()));
+                }
+            }
+            Err(error) => {
+                self.wait_for_appends();
+                // The broker may come back with other records, so each last batch is compared again.
+                groups.iter().for_each(|group| self.close(*group, Some(error.clone()), RETRY_PAUSE));
+                self.source.wants_metadata.store(true, Ordering::Relaxed);
+            }
+        }
+    }
+
+    fn fetch_offsets(&self, groups: &[RaftGroupId]) -> Vec<Option<KafkaOffset>> {
+        let offset = |group| self.partitions[group].open.as_ref().map(|(_, cursor)| cursor.next_fetch().0);
+        groups.iter().map(offset).collect()
+    }
+
+    /// Returns the size of the next fetch, and the time until the rate limit allows it.
+    fn allowance(&self) -> (usize, Duration) {
+        let max_bytes = self.source.local.budget.fetch_bytes();
+        let Some(rate) = self.rate() else { return (max_bytes, Duration::ZERO) };
+        let pause = lock(&self.source.next_fetch_at).saturating_duration_since(Instant::now());
+        (max_bytes.min(usize::try_from(rate / 4).unwrap_or(usize::MAX)).max(1), pause)
+    }
+
+    fn rate(&self) -> Option<u64> {
+        self.source.local.snapshot.load().mirrors.links.get(&self.source.name)?.rate
+    }
+
+    fn charge(&self, bytes: usize) {
+        self.source.shared_status().report.fetched_bytes += bytes as u64;
+        if let Some(rate) = self.rate() {
+            let mut next = lock(&self.source.next_fetch_at);
+            *next = Instant::now().max(*next) + Duration::from_secs_f64(bytes as f64 / rate as f64);
+        }
+    }
+
+    /// Begins to open the partitions that are closed and whose appends have all been committed.
+    fn open(&mut self) {
+        let now = Instant::now();
+        let closed = self.partitions.values_mut().filter(|one| one.open.is_none() && one.retry_at <= now);
+        let queries: Vec<MirrorQuery> = closed
+            .filter(|one| !self.look_backs.contains_key(&one.target.group))
+            .map(|partition| {
+                partition.retry_at = now + TICK;
+                MirrorQuery { group: partition.target.group, source_start: None }
+            })
+            .collect();
+        let mut positions = self.source.local.positions(queries.into_iter());
+        positions.retain(|_, position| position.high_watermark == position.log_end);
+        if positions.is_empty() {
+            return;
+        }
+        let snapshot = self.source.local.current_snapshot();
+        for (group, position) in positions {
+            let target = &self.partitions[&group].target;
+            match &snapshot {
+                Some(snapshot) if !snapshot.mirrors.is_copying(&target.topic_id.0) => continue,
+                Some(_) => drop(self.look_backs.insert(group, LookBack::new(position))),
+                None => {
+                    let reason = "the active controller of this cluster does not respond";
+                    self.close(group, Some(reason.to_owned()), RETRY_PAUSE);
+                }
+            }
+            self.report(group, |progress| progress.reached(position.high_watermark.0));
+        }
+    }
+
+    /// Opens the partitions whose last batch can be read without much delay.
+    fn look_back(&mut self) {
+        let (started_at, mut advanced_at) = (Instant::now(), Instant::now());
+        while !self.look_backs.is_empty()
+            && started_at.elapsed() < LOOK_BACK_TIME.0
+            && advanced_at.elapsed() < LOOK_BACK_TIME.1
+        {
+            let (mut done, mut has_advanced) = (Vec::new(), false);
+            for (group, search) in self.look_backs.iter_mut().take(LOOK_BACKS_MAX) {
+                match search.poll(&self.source.local, &self.partitions[group].target) {
+                    Search::Waiting => continue,
+                    Search::Advanced => {}
+                    Search::Done(cursor) => done.push((*group, search.position.term, cursor)),
+                }
+                has_advanced = true;
+            }
+            for (group, term, cursor) in done {
+                self.look_backs.remove(&group);
+                match (cursor, self.partitions.get_mut(&group)) {
+                    (Ok(cursor), Some(partition)) => {
+                        (partition.open, partition.retry_at) = (Some((term, cursor)), started_at)
+                    }
+                    (failure, _) => self.close(group, failure.err(), RETRY_PAUSE),
+                }
+            }
+            match has_advanced {
+                true => advanced_at = Instant::now(),
+                false => std::thread::sleep(Duration::from_micros(200)),
+            }
+        }
+    }
+
+    fn fetch(
+        &mut self,
+        groups: &[RaftGroupId],
+        max_bytes: usize,
+    ) -> Result<BTreeMap<usize, FetchPartitionResponse>, String> {
+        if !self.client.is_connected(self.address) {
+            let found = self.client.cluster_id_at(self.address)?;
+            let snapshot = self.source.local.snapshot();
+            if snapshot.mirrors.links.get(&self.source.name).is_none_or(|link| link.cluster_id != found) {
+                self.client.disconnect();
+                return Err(format!("{} belongs to another cluster, {found}", self.address));
+            }
+        }
+        let wanted = groups.iter().map(|group| {
+            let Partition { target, open, .. } = &self.partitions[group];
+            let (_, cursor) = open.as_ref().expect("only open partitions are fetched");
+            PartitionFetch {
+                topic: &target.topic,
+                topic_id: target.mirror.source_topic_id.0,
+                partition: target.partition,
+                cursor,
+            }
+        });
+        self.fetch_count += 1;
+        let wait_ms = if self.look_backs.is_empty() { MAX_WAIT_MS } else { 0 };
+        self.client.fetch(self.address, &wanted.collect::<Vec<_>>(), max_bytes, wait_ms)
+    }
+
+    /// Handles one partition of a response that was requested at `at`. Returns the batches to append.
+    fn convert(&mut self, group: RaftGroupId, row: &FetchPartitionResponse, at: Instant) -> Vec<BytesMut> {
+        let mut converted = Vec::new();
+        let failure = match row.error {
+            ErrorCode::None => self.accept(group, row, at, &mut converted),
+            ErrorCode::OffsetOutOfRange => self.check_range(group),
+            error => {
+                self.source.wants_metadata.fetch_or(error.retriable(), Ordering::Relaxed);
+                let pause = if error == ErrorCode::NotLeaderOrFollower { TICK } else { RETRY_PAUSE };
+                self.postpone(group, format!("the source responds with {}", said(error.code(), None)), pause);
+                if error == ErrorCode::UnknownTopicOrPartition {
+                    // Another topic may take its name, so the last batch is compared again.
+                    self.close(group, None, pause);
+                }
+                Ok(())
+            }
+        };
+        if let Err(reason) = failure {
+            // The batches before the defect are valid, and are committed while the topic still accepts them.
+            self.wait_for_appends();
+            self.append(vec![(group, std::mem::take(&mut converted))]);
+            self.wait_for_all_appends();
+            self.partitions[&group].target.fail(self.source, &reason);
+            self.close(group, Some(reason), RETRY_PAUSE);
+        }
+        converted
+    }
+
+    fn accept(
+        &mut self,
+        group: RaftGroupId,
+        row: &FetchPartitionResponse,
+        at: Instant,
+        out: &mut Vec<BytesMut>,
+    ) -> Result<(), String> {
+        if let Some(diverging) = row.diverging_epoch {
+            return Err(format!("the source has lost its records from offset {} on", diverging.end_offset));
+        }
+        // A new leader of the source may briefly report such a high watermark.
+        if row.log_start_offset > row.high_watermark {
+            let reason = format!("the source reports the log start {} beyond its end", row.log_start_offset);
+            self.postpone(group, reason, RETRY_PAUSE);
+            return Ok(());
+        }
+        self.source_starts_at(group, row.log_start_offset);
+        let Some(Partition { open: Some((_, cursor)), served, source_start, .. }) =
+            self.partitions.get_mut(&group)
+        else {
+            return Ok(());
+        };
+        if row.record_bytes() > 0 {
+            *served = self.fetch_count;
+        }
+        cursor.convert(fetched(row), out).map_err(|error| error.to_string())?;
+        let (is_ahead, source_start) = (cursor.end().0 > row.high_watermark, source_start.0);
+        self.report(group, |progress| {
+            (progress.error, progress.source_start) = (None, source_start);
+            progress.source_seen(row.last_stable_offset, row.high_watermark, at);
+        });
+        if is_ahead { self.check_range(group) } else { Ok(()) }
+    }
+
+    /// Asks the source for its log start and its end, because they may not enclose the mirror's end. A new
+    /// leader refuses this request until its high watermark is up to date.
+    fn check_range(&mut self, group: RaftGroupId) -> Result<(), String> {
+        let Partition { target, open: Some((_, cursor)), .. } = &self.partitions[&group] else {
+            return Ok(());
+        };
+        let (name, end, requested) =
+            ([(target.topic.to_string(), target.partition)], cursor.end().0, cursor.next_fetch().0);
+        let [start, source_end] = [Bound::LogStart, Bound::HighWatermark]
+            .map(|bound| self.client.offsets_at(self.address, &name, bound).ok()?.into_values().next());
+        match (start, source_end) {
+            (_, Some(source_end)) if source_end < end => {
+                return Err(format!(
+                    "the source ends at offset {source_end}, but the mirror has records up to {end}"
+                ));
+            }
+            (Some(start), _) if start > requested.0 => self.source_starts_at(group, start),
+            _ => {
+                self.postpone(group, format!("the source does not serve offset {requested} now"), RETRY_PAUSE)
+            }
+        }
+        Ok(())
+    }
+
+    fn source_starts_at(&mut self, group: RaftGroupId, start: i64) {
+        let Some(Partition { target, open: Some((_, cursor)), source_start, .. }) =
+            self.partitions.get_mut(&group)
+        else {
+            return;
+        };
+        *source_start = KafkaOffset(start).max(*source_start);
+        let skipped = cursor.skip_to(KafkaOffset(start));
+        // Records that were gone before the mirror began are not lost.
+        let has_been_level =
+            || self.source.shared_status().partitions.get(&group).is_some_and(|one| one.has_been_level);
+        if skipped > 0 && (cursor.end().0 > 0 || has_been_level()) {
+            let (topic, partition) = (&*target.topic, target.partition);
+            tracing::warn!(
+                topic,
+                partition,
+                skipped,
+                start,
+                "the source deleted offsets before they were mirrored"
+            );
+            self.source.shared_status().report.lost_offsets += skipped.unsigned_abs();
+        }
+    }
+
+    fn append(&mut self, converted: Vec<(RaftGroupId, Vec<BytesMut>)>) {
+        let open = converted
+            .into_iter()
+            .filter_map(|(group, batches)| Some((group, self.partitions[&group].open.as_ref()?.0, batches)));
+        self.appends.send(&self.source.local, open);
+    }
+
+    fn wait_for_appends(&mut self) {
+        let results = self.appends.wait_briefly(&self.source.local);
+        self.appended(results);
+    }
+
+    fn wait_for_all_appends(&mut self) {
+        let results = self.appends.wait_for_all();
+        self.appended(results);
+    }
+
+    fn appended(&mut self, results: Vec<AppendResult>) {
+        use ErrorCode::{FencedLeaderEpoch, NotLeaderOrFollower, OffsetOutOfRange};
+        for (group, result) in results {
+            match result {
+                Ok(end) => self.report(group, |progress| progress.reached(end.0)),
+                Err(NotLeaderOrFollower | FencedLeaderEpoch | OffsetOutOfRange) => {
+                    self.close(group, None, Duration::ZERO)
+                }
+                Err(error) => self.close(
+                    group,
+                    Some(format!("this cluster responds with {}", error.name())),
+                    RETRY_PAUSE,
+                ),
+            }
+        }
+    }
+
+    /// Moves the log starts towards those of the source, and closes the partitions whose term has ended.
+    fn trim(&mut self) {
+        let open = self
+            .partitions
+            .iter()
+            .filter_map(|(group, one)| Some((*group, one.open.as_ref()?.0, one.source_start)));
+        let open: Vec<_> = open.collect();
+        let queries = open
+            .iter()
+            .map(|(group, term, start)| MirrorQuery { group: *group, source_start: Some((*term, *start)) });
+        let positions = self.source.local.positions(queries);
+        for (group, term, _) in open {
+            if positions.get(&group).is_none_or(|position| position.term != term) {
+                self.close(group, None, Duration::ZERO);
+            }
+        }
+    }
+
+    fn postpone(&mut self, group: RaftGroupId, error: String, pause: Duration) {
+        self.partitions
+            .get_mut(&group)
+            .into_iter()
+            .for_each(|partition| partition.retry_at = Instant::now() + pause);
+        self.report(group, |progress| progress.error = Some(error));
+    }
+
+    fn close(&mut self, group: RaftGroupId, error: Option<String>, pause: Duration) {
+        self.partitions.get_mut(&group).into_iter().for_each(|partition| partition.open = None);
+        error.into_iter().for_each(|error| self.postpone(group, error, pause));
+    }
+
+    fn report(&self, group: RaftGroupId, change: impl FnOnce(&mut Progress)) {
+        if let Some(progress) = self.source.shared_status().partitions.get_mut(&group) {
+            change(progress);
+        }
+    }
+}

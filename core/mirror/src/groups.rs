@@ -1,0 +1,116 @@
+//! Lists a source's groups and reads their committed offsets, for all mirror threads.
+//!
+//! Invariant: a list that may lack a group says so.
+
+use std::collections::BTreeSet;
+
+use chronik_core_metadata::names::CONSUMER_OFFSETS;
+use chronik_net_client::coordinator::group_id;
+use chronik_net_client::error::said;
+use chronik_net_codec::messages::{
+    ListGroupsRequest, ListGroupsResponse, OffsetFetchRequest, OffsetFetchResponse,
+};
+use chronik_net_codec::{ApiKey, ErrorCode};
+
+use super::source::{Listing, SourceClient};
+
+/// The last OffsetFetch version for a single group, and the first with `require_stable`.
+const FETCH_VERSION: i16 = 7;
+
+/// A group of the source that reads topics.
+pub(super) struct SourceGroup {
+    pub(super) id: String,
+    pub(super) is_share_group: bool,
+    /// Whether the group is known to have no members.
+    pub(super) is_empty: bool,
+    pub(super) coordinator: String,
+}
+
+pub(super) struct GroupList {
+    pub(super) cluster_id: String,
+    pub(super) groups: Vec<SourceGroup>,
+    /// Why groups may be missing.
+    pub(super) gap: Option<String>,
+}
+
+/// Returns the groups of all brokers. No broker lists a group whose coordinator is offline or is moving.
+pub(super) fn list(client: &mut SourceClient) -> Result<GroupList, String> {
+    let offsets_topic = BTreeSet::from([CONSUMER_OFFSETS]);
+    let (before, mut groups) = (client.list(Some(&offsets_topic))?, Vec::new());
+    for address in before.brokers.values() {
+        let response: ListGroupsResponse =
+            client.send(address, ApiKey::ListGroups, &ListGroupsRequest::default())?;
+        if response.error_code != 0 {
+            return Err(format!("{address}: ListGroups fails with {}", said(response.error_code, None)));
+        }
+        // The groups of Kafka Connect's workers and of schema registries commit no offsets.
+        let reading =
+            response.groups.iter().filter(|group| !matches!(&*group.protocol_type, "connect" | "sr"));
+        groups.extend(reading.map(|group| SourceGroup {
+            id: group.group_id.to_string(),
+            is_share_group: &*group.protocol_type == "share",
+            is_empty: &*group.group_state == "Empty",
+            coordinator: address.clone(),
+        }));
+    }
+    let gap = gap(&before, &client.list(Some(&offsets_topic))?);
+    Ok(GroupList { cluster_id: before.cluster_id, groups, gap })
+}
+
+fn gap(before: &Listing, after: &Listing) -> Option<String> {
+    let mut partitions = before.topic(CONSUMER_OFFSETS)?.leaders.keys();
+    let [before, after] = [before, after].map(|listing| move |index| listing.leader(CONSUMER_OFFSETS, index));
+    let index = partitions.find(|index| before(**index).is_none() || before(**index) != after(**index))?;
+    Some(format!("the groups in {CONSUMER_OFFSETS}-{index} have no coordinator at the source"))
+}
+
+/// Returns a group's offsets. A group that does not exist has none.
+pub(super) fn committed(
+    client: &mut SourceClient,
+    group: &SourceGroup,
+) -> Result<OffsetFetchResponse, String> {
+    let response: OffsetFetchResponse = client.with(&group.coordinator, |connection| {
+        let version = connection.version(ApiKey::OffsetFetch, FETCH_VERSION).unwrap_or(FETCH_VERSION);
+        let request = OffsetFetchRequest::default()
+            .with_group_id(group_id(&group.id))
+            .with_topics(None)
+            .with_require_stable(version == FETCH_VERSION);
+        connection.renew_session()?;
+        connection.call(ApiKey::OffsetFetch, version, &request)
+    })?;
+    match ErrorCode::from_wire(response.error_code) {
+        ErrorCode::None | ErrorCode::GroupIdNotFound => Ok(response),
+        ErrorCode::GroupAuthorizationFailed => {
+            Err("the source's ACLs do not allow DESCRIBE on it; allow that, or select other groups"
+                .to_owned())
+        }
+        _ => Err(format!("OffsetFetch fails with {}", said(response.error_code, None))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::source::ListedTopic;
+
+    #[test]
+    fn a_coordinator_that_is_offline_or_has_moved_leaves_a_gap() {
+        let listing = |leader| {
+            let topic = ListedTopic {
+                id: Default::default(),
+                is_internal: true,
+                leaders: [(0, 1), (1, leader)].into(),
+            };
+            Listing {
+                brokers: [(1, "a:1".to_owned()), (2, "b:1".to_owned())].into(),
+                topics: [(CONSUMER_OFFSETS.to_owned(), Ok(topic))].into(),
+                ..Listing::default()
+            }
+        };
+        for (before, after, has_gap) in
+            [(2, 2, false), (-1, -1, true), (3, 3, true), (1, 2, true), (-1, 2, true)]
+        {
+            assert_eq!(gap(&listing(before), &listing(after)).is_some(), has_gap, "{before}, {after}");
+        }
+    }
+}

@@ -1,0 +1,72 @@
+//! The thread that copies everything except records from one source: topics, configs and ACLs if this node
+//! is the active controller, and the offsets of the groups that this node coordinates.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use chronik_core_metadata::mirror::Phase;
+
+use super::offsets::OffsetCopier;
+use super::source::SourceClient;
+use super::status::COPY_ACLS;
+use super::{Source, acls, topics};
+
+/// Intervals between two searches for topics, and between two rounds of offsets.
+const TOPICS_EVERY: Duration = Duration::from_secs(30);
+const OFFSETS_EVERY: Duration = Duration::from_secs(5);
+
+/// Interval of both while a user waits for a promotion, and of a search that has failed.
+const URGENT_EVERY: Duration = Duration::from_secs(1);
+
+pub(super) fn run(source: &Arc<Source>) {
+    let (mut client, mut copier) = (SourceClient::new(&source.access), OffsetCopier::default());
+    // The last search, with its revision and whether it succeeded, and the last round.
+    let mut searched: Option<(Instant, u64, bool)> = None;
+    let mut copied_at: Option<Instant> = None;
+    while source.pause() {
+        let snapshot = source.local.snapshot();
+        let phases = || snapshot.mirrors.topics_of(&source.name).map(|(_, topic)| topic.phase);
+        let link = snapshot.mirrors.links.get(&source.name);
+        let link = link.filter(|link| !link.topics.is_empty() || phases().any(Phase::is_copying));
+        let is_hurried = phases().any(|phase| phase == Phase::Draining);
+        let is_due = |at: Instant, every| at.elapsed() >= if is_hurried { URGENT_EVERY } else { every };
+        match link.filter(|_| snapshot.controller == Some(snapshot.node)) {
+            Some(link) => {
+                let is_current = |(at, revision, is_ok): (Instant, u64, bool)| {
+                    revision == link.revision && !is_due(at, if is_ok { TOPICS_EVERY } else { URGENT_EVERY })
+                };
+                if !searched.is_some_and(is_current) {
+                    let started_at = Instant::now();
+                    let error = topics::follow(source, &mut client, &snapshot, link).err();
+                    source.shared_status().searched_at = error.is_none().then_some(started_at);
+                    searched = Some((Instant::now(), link.revision, error.is_none()));
+                    source.shared_status().note(&source.name, "search for topics", error);
+                    let error =
+                        link.copies_acls.then(|| acls::copy(source, &mut client, link).err()).flatten();
+                    source.shared_status().note(&source.name, COPY_ACLS, error);
+                }
+            }
+            None if searched.take().is_some() => {
+                let mut status = source.shared_status();
+                status.report.skipped.clear();
+                status.searched_at = None;
+                ["search for topics", COPY_ACLS]
+                    .iter()
+                    .for_each(|what| status.note(&source.name, what, None));
+            }
+            None => {}
+        }
+        match link.filter(|link| !link.groups.is_empty()) {
+            Some(link) if copied_at.is_none_or(|at| is_due(at, OFFSETS_EVERY)) => {
+                let error = copier.round(source, &mut client, link).err();
+                copied_at = Some(Instant::now());
+                source.shared_status().note(&source.name, "copy group offsets", error);
+            }
+            Some(_) => {}
+            None => source.shared_status().note(&source.name, "copy group offsets", None),
+        }
+        if link.is_none() {
+            client.disconnect();
+        }
+    }
+}

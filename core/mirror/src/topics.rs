@@ -1,0 +1,160 @@
+//! Finds the source's topics that match the patterns, and creates or updates their mirrors. Runs on the sync thread
+//! of the active controller's node.
+//!
+//! Invariant: nothing is deleted here because the source has deleted it.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use chronik_core_config::topic::{MESSAGE_BYTES_MAX, check_topic_config};
+use chronik_core_metadata::controller::REQUEST_PARTITIONS_MAX;
+use chronik_core_metadata::controller::mirrors::{MirrorRequest, SourceTopic};
+use chronik_core_metadata::mirror::{FOLLOWED_CONFIGS, Link, TopicId, compile, is_reserved};
+use chronik_core_metadata::snapshot::Snapshot;
+
+use super::Source;
+use super::source::{Bound, Configs, Listing, SourceClient};
+
+/// The configs that a new mirror gets if its source topic sets them. They decide when records expire after the
+/// promotion.
+const INITIAL_CONFIGS: [&str; 2] = ["segment.bytes", "segment.ms"];
+
+/// Maximum number of topics in one change.
+const TOPICS_PER_CHANGE: usize = 100;
+
+/// The result of a search.
+#[derive(Default)]
+pub(super) struct Found {
+    /// The topics to mirror, each with all its configs at the source.
+    pub(super) topics: Vec<(SourceTopic, Configs)>,
+    /// The matching topics that cannot be mirrored, each with the reason.
+    pub(super) skipped: BTreeMap<String, String>,
+}
+
+/// Returns the source's metadata, unless another cluster than the recorded one responds.
+pub(super) fn list(
+    client: &mut SourceClient,
+    link: &Link,
+    topics: Option<&BTreeSet<&str>>,
+) -> Result<Listing, String> {
+    let listing = client.list(topics)?;
+    check_cluster(link, &listing.cluster_id).map(|()| listing)
+}
+
+pub(super) fn check_cluster(link: &Link, cluster_id: &str) -> Result<(), String> {
+    match cluster_id == link.cluster_id {
+        true => Ok(()),
+        false => Err(format!("the source was the cluster {}, but is now {cluster_id}", link.cluster_id)),
+    }
+}
+
+/// Returns the source's topics that match a pattern or are being copied.
+pub(super) fn search(
+    source: &str,
+    client: &mut SourceClient,
+    listing: &Listing,
+    snapshot: &Snapshot,
+    patterns: &BTreeSet<String>,
+) -> Result<Found, String> {
+    let (patterns, mut found, mut names) = (compile(patterns)?, Found::default(), Vec::new());
+    for (name, listed) in listing.topics.iter().filter(|(name, _)| !is_reserved(name)) {
+        let here = snapshot.topic(name).map(|view| snapshot.mirrors.topics.get(&view.id));
+        let blocked_reason = match (here, listed) {
+            (Some(Some(mirror)), _) if mirror.source == source && !mirror.phase.is_copying() => continue,
+            (Some(Some(mirror)), Ok(_)) if mirror.source == source => None,
+            _ if !patterns.is_match(name) => continue,
+            (_, Ok(listed)) if listed.is_internal => continue,
+            (_, Err(error)) => Some(format!("the source responds with {}", error.name())),
+            (Some(_), _) => Some("this cluster already has a topic of that name".to_owned()),
+            (None, Ok(listed)) => (listed.leaders.len() > REQUEST_PARTITIONS_MAX)
+                .then(|| format!("it has more than {REQUEST_PARTITIONS_MAX} partitions")),
+        };
+        match blocked_reason {
+            Some(reason) => drop(found.skipped.insert(name.clone(), reason)),
+            None => names.push(name.as_str()),
+        }
+    }
+    let mut all_configs = client.configs(&names)?;
+    for (name, listed) in names.into_iter().filter_map(|name| Some((name, listing.topic(name)?))) {
+        let configs =
+            all_configs.remove(name).unwrap_or_else(|| Err("the source sends no configs".to_owned()));
+        match configs.and_then(|configs| Ok((copied(&configs)?, configs))) {
+            Ok((mut copied, configs)) => {
+                let initial = INITIAL_CONFIGS.into_iter().filter_map(|config| {
+                    let (value, _) = configs.get(config).filter(|(_, is_own)| *is_own)?;
+                    Some((config.to_owned(), check_topic_config(config, value).ok()?))
+                });
+                copied.extend(initial.filter(|_| snapshot.topic(name).is_none()));
+                let (name, id, partitions) = (name.to_owned(), TopicId(listed.id), listed.leaders.len());
+                found.topics.push((
+                    SourceTopic { name, id, partitions, configs: copied, starts: Vec::new() },
+                    configs,
+                ));
+            }
+            Err(reason) => drop(found.skipped.insert(name.to_owned(), reason)),
+        }
+    }
+    Ok(found)
+}
+
+/// Returns the configs that the mirror gets, in this cluster's spelling.
+fn copied(configs: &Configs) -> Result<BTreeMap<String, String>, String> {
+    let mut copied = BTreeMap::new();
+    for (name, (value, _)) in configs.iter().filter(|(name, _)| FOLLOWED_CONFIGS.contains(&name.as_str())) {
+        let value = match (name.as_str(), value.parse::<i64>()) {
+            ("max.message.bytes", Ok(bytes)) => bytes.min(MESSAGE_BYTES_MAX.into()).to_string(),
+            _ => value.clone(),
+        };
+        copied.insert(name.clone(), check_topic_config(name, &value).map_err(|error| error.to_string())?);
+    }
+    Ok(copied)
+}
+
+/// Creates the missing mirrors, and updates the configs and partition counts of the others.
+pub(super) fn follow(
+    source: &Source,
+    client: &mut SourceClient,
+    snapshot: &Snapshot,
+    link: &Link,
+) -> Result<(), String> {
+    let listing = list(client, link, None)?;
+    let Found { topics, mut skipped } = search(&source.name, client, &listing, snapshot, &link.topics)?;
+    let differs = |topic: &SourceTopic| {
+        snapshot.topic(&topic.name).is_none_or(|view| {
+            view.partitions.len() < topic.partitions
+                || topic.configs.iter().any(|(name, value)| view.overrides.get(name) != Some(value))
+        })
+    };
+    let mut topics: Vec<SourceTopic> = topics.into_iter().map(|(topic, _)| topic).filter(differs).collect();
+    for topic in topics.iter_mut().filter(|topic| link.from_latest && snapshot.topic(&topic.name).is_none()) {
+        let partitions = (0..).take(topic.partitions).map(|index| (topic.name.clone(), index));
+        topic.starts = client.offsets(&listing, partitions, Bound::LastStable).into_values().collect();
+        if topic.starts.len() != topic.partitions {
+            return Err(format!("the source does not report the end of topic {}", topic.name));
+        }
+    }
+    let change = |topics: &[SourceTopic], is_last| {
+        let (name, revision) = (source.name.clone(), link.revision);
+        source.local.change(&MirrorRequest::Follow {
+            source: name,
+            revision,
+            topics: topics.to_vec(),
+            is_last,
+        })
+    };
+    // A rejected change is repeated topic by topic, so that one topic cannot hold back the others.
+    for topic in topics.chunks(TOPICS_PER_CHANGE).filter(|some| change(some, false).is_err()).flatten() {
+        skipped.extend(
+            change(std::slice::from_ref(topic), false).err().map(|reason| (topic.name.clone(), reason)),
+        );
+    }
+    if link.from_latest {
+        change(&[], true)?;
+    }
+    let report = &mut source.shared_status().report;
+    for (topic, reason) in skipped.iter().filter(|(topic, reason)| report.skipped.get(*topic) != Some(reason))
+    {
+        tracing::warn!(source = source.name, topic, why = reason, "a topic cannot be mirrored");
+    }
+    (report.searched, report.skipped) = (link.revision, skipped);
+    Ok(())
+}

@@ -1,0 +1,218 @@
+//! The job of `mirror verify`: reads the partitions that this node leads and their sources, for `compare.rs`.
+//!
+//! Invariant: every record that the source serves when the job begins is either compared or reported.
+
+use std::collections::BTreeSet;
+use std::ops::Range;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use chronik_core_metadata::mirror::Phase;
+use chronik_core_shard::message::MirrorQuery;
+use chronik_net_codec::ErrorCode;
+use chronik_wal::batch::batches;
+use chronik_wal::batch::mirrored::Cursor;
+use chronik_wal::types::KafkaOffset;
+
+use super::assigner::{Target, absence, replacement, targets};
+use super::compare::{Comparison, Log, Scope, compare};
+use super::jobs::Job;
+use super::local::records_in;
+use super::source::{Bound, PartitionFetch, SourceClient, fetched};
+use super::{Source, TICK, topics};
+
+/// Size of one read on either side.
+const READ_BYTES: u32 = 1 << 20;
+
+/// Time for which the job waits until the mirror has what the source had at the start.
+const CATCH_UP_TIME: Duration = Duration::from_secs(15);
+
+/// Time for which a side may return nothing below its end, and for which the source may throttle a fetch.
+const EMPTY_TIME: Duration = Duration::from_secs(30);
+const THROTTLED_TIME: Duration = Duration::from_secs(300);
+
+/// Reports the offset that the comparison has reached. Fails if no caller waits for the result.
+type Advance<'a> = &'a dyn Fn(i64) -> Result<(), String>;
+
+pub(super) fn run(source: &Source, names: &BTreeSet<String>, job: &Job) -> Result<Vec<Comparison>, String> {
+    let (snapshot, client) = (source.local.snapshot(), &mut SourceClient::new(&source.access));
+    let link = snapshot.mirrors.links.get(&source.name).ok_or("nothing is mirrored from it")?;
+    let mut targets = targets(&snapshot, &source.name);
+    targets.retain(|target| names.contains(&*target.topic));
+    let listing = topics::list(client, link, Some(&targets.iter().map(|target| &*target.topic).collect()))?;
+    // ORDER: the mirror's ends are taken first, so that they exceed the source's only if that has lost records.
+    let positions = source
+        .local
+        .positions(targets.iter().map(|one| MirrorQuery { group: one.group, source_start: None }));
+    let name = |target: &Target| (target.topic.to_string(), target.partition);
+    let ends = client.offsets(&listing, targets.iter().map(name), Bound::LastStable);
+    let start = |target: &Target| positions.get(&target.group).map_or(0, |here| here.log_start.0);
+    let span = |target: &Target| {
+        ends.get(&name(target)).map_or(0, |end| end.saturating_sub(start(target)).max(0).unsigned_abs())
+    };
+    let (mut done, total) = (0u64, targets.iter().map(span).fold(0, u64::saturating_add));
+    let (deadline, mut results) = (Instant::now() + CATCH_UP_TIME, Vec::new());
+    for target in &targets {
+        let mut result = Comparison {
+            topic: target.topic.to_string(),
+            partition: target.partition,
+            ..Comparison::default()
+        };
+        let advance = |offset: i64| {
+            job.advance(done.saturating_add(offset.abs_diff(start(target)).min(span(target))), total)
+        };
+        let partition_count = snapshot.topic(&target.topic).map_or(0, |view| view.partitions.len());
+        let outcome = (|| {
+            replacement(&listing, &link.cluster_id, target).map_or(Ok(()), Err)?;
+            let leader =
+                listing.leader(&target.topic, target.partition).ok_or_else(|| absence(&listing, target))?;
+            let end_here = positions.get(&target.group).ok_or(LEADER_CHANGED)?.high_watermark.0;
+            let end_there = *ends.get(&name(target)).ok_or(NO_OFFSETS)?;
+            let cursor = Cursor::new(KafkaOffset(0), None);
+            let there = &mut SourceLog { client, leader, target, cursor, advance: &advance };
+            verify(
+                there,
+                &mut MirrorLog { source, target, advance: &advance },
+                (end_there, end_here),
+                deadline,
+                &mut result,
+            )?;
+            match listing.topic(&target.topic).is_some_and(|topic| topic.leaders.len() > partition_count) {
+                true if target.partition == 0 => {
+                    Err("the source has more partitions than this cluster".to_owned())
+                }
+                _ => Ok(()),
+            }
+        })();
+        done = done.saturating_add(span(target));
+        results.push(Comparison { error: outcome.err(), ..result });
+    }
+    Ok(results)
+}
+
+const LEADER_CHANGED: &str = "its leader has changed; run the command again";
+const NO_OFFSETS: &str = "the source does not report its offsets";
+
+/// Compares one partition, given both ends at the start of the job.
+fn verify(
+    there: &mut SourceLog<'_>,
+    here: &mut MirrorLog<'_>,
+    (end_there, end_here): (i64, i64),
+    deadline: Instant,
+    result: &mut Comparison,
+) -> Result<(), String> {
+    let (target, mut bounds) = (here.target, here.bounds()?);
+    while target.mirror.phase.is_copying() && bounds.end < end_there && Instant::now() < deadline {
+        std::thread::sleep(TICK);
+        bounds = here.bounds()?;
+    }
+    // ORDER: the source's log start is taken last, because the mirror's follows it.
+    let from = there.bounds()?.start;
+    let is_promoted = target.mirror.phase == Phase::Promoted;
+    let promoted_at = target.mirror.ends.get(target.partition as usize).copied().filter(|end| *end >= 0);
+    let copied = promoted_at.unwrap_or(bounds.end.min(end_there).max(end_here)).max(from);
+    // The rest of a promoted topic's source is read, because it may hold only transaction markers.
+    let compared = if is_promoted { end_there } else { end_there.min(copied) };
+    (result.offsets, result.not_copied) = (from..copied, (end_there - copied).max(0));
+    let is_compacted = target.tombstones_kept_ms.is_some();
+    compare(
+        there,
+        here,
+        &Scope { there: from..compared, here: from.max(bounds.start)..copied, is_compacted },
+        result,
+    )?;
+    match result.not_copied {
+        count if count > 0 && !is_promoted => {
+            Err(format!("the mirror is {} and lacks the last {count} offsets", target.mirror.phase.name()))
+        }
+        _ => Ok(()),
+    }
+}
+
+struct SourceLog<'a> {
+    client: &'a mut SourceClient,
+    leader: &'a str,
+    target: &'a Target,
+    cursor: Cursor,
+    advance: Advance<'a>,
+}
+
+impl Log for SourceLog<'_> {
+    fn bounds(&mut self) -> Result<Range<i64>, String> {
+        let name = [(self.target.topic.to_string(), self.target.partition)];
+        let [start, end] = [Bound::LogStart, Bound::LastStable].map(|bound| {
+            self.client
+                .offsets_at(self.leader, &name, bound)?
+                .into_values()
+                .next()
+                .ok_or(NO_OFFSETS.to_owned())
+        });
+        Ok(start?.max(self.target.start())..end?)
+    }
+
+    fn read(&mut self, offset: i64) -> Result<(Vec<Bytes>, i64), String> {
+        if self.cursor.next_fetch().0.0 != offset {
+            self.cursor = Cursor::new(KafkaOffset(0), None);
+            self.cursor.skip_to(KafkaOffset(offset));
+        }
+        let (started_at, mut converted, target) = (Instant::now(), Vec::new(), self.target);
+        loop {
+            (self.advance)(offset)?;
+            let (topic_id, cursor) = (target.mirror.source_topic_id.0, &self.cursor);
+            let wanted =
+                PartitionFetch { topic: &target.topic, topic_id, partition: target.partition, cursor };
+            // A source that throttles the mirror responds without the partition.
+            let row = self.client.fetch(self.leader, &[wanted], READ_BYTES as usize, 200)?.remove(&0);
+            match &row {
+                Some(row) if row.error == ErrorCode::None => {
+                    self.cursor.convert(fetched(row), &mut converted).map_err(|error| error.to_string())?;
+                }
+                Some(row) => return Err(format!("the source responds with {}", row.error.name())),
+                None => {}
+            }
+            let next = self.cursor.next_fetch().0.0;
+            if next > offset {
+                return Ok((converted.into_iter().map(Into::into).collect(), next));
+            }
+            if started_at.elapsed() > if row.is_some() { EMPTY_TIME } else { THROTTLED_TIME } {
+                return Err(format!("the source sends nothing from offset {offset} on"));
+            }
+            std::thread::sleep(TICK);
+        }
+    }
+}
+
+struct MirrorLog<'a> {
+    source: &'a Source,
+    target: &'a Target,
+    advance: Advance<'a>,
+}
+
+impl Log for MirrorLog<'_> {
+    fn bounds(&mut self) -> Result<Range<i64>, String> {
+        let query = MirrorQuery { group: self.target.group, source_start: None };
+        let position =
+            self.source.local.positions([query].into_iter()).into_values().next().ok_or(LEADER_CHANGED)?;
+        Ok(position.log_start.0..position.high_watermark.0)
+    }
+
+    fn read(&mut self, offset: i64) -> Result<(Vec<Bytes>, i64), String> {
+        let started_at = Instant::now();
+        while started_at.elapsed() < EMPTY_TIME {
+            (self.advance)(offset)?;
+            let read =
+                records_in(self.source.local.read(self.target.group, KafkaOffset(offset), READ_BYTES).wait());
+            let (mut found, mut next) = (Vec::new(), offset);
+            for data in read.map_err(|error| format!("this cluster responds with {}", error.name()))? {
+                for (info, batch) in batches(&data).flatten() {
+                    found.extend((!info.is_control()).then(|| data.slice_ref(batch)));
+                    next = info.next_offset().0;
+                }
+            }
+            if next > offset {
+                return Ok((found, next));
+            }
+        }
+        Err(format!("this cluster sends nothing from offset {offset} on"))
+    }
+}

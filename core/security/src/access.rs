@@ -1,0 +1,224 @@
+//! The permissions of one client under one version of the ACLs.
+//!
+//! An `Access` is created for each request on the connection's shard and passed to the handler. A handler
+//! that waits for a long time creates a new one before it responds. If ACLs are disabled, everything is
+//! allowed at the cost of a single check.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use chronik_core_coordinator::modern::TopicVisibility;
+use chronik_net::rt::clock;
+use chronik_security::acl::{Authorizer, CLUSTER_NAME, EVERY_NAME, Operation, ResourceType};
+use chronik_security::principal::Principal;
+
+use super::audit::Audit;
+use super::identity::Identity;
+use super::{NodeSecurity, SecurityState};
+
+/// A client's permissions.
+#[derive(Clone, Debug, Default)]
+pub struct Access {
+    permissions: Option<Arc<Permissions>>,
+}
+
+#[derive(Debug)]
+struct Permissions {
+    authorizer: Arc<Authorizer>,
+    who: Principal,
+    from: IpAddr,
+    /// API name of the request, for the audit log.
+    api: &'static str,
+    /// Whether unauthorized operations are denied, rather than only logged.
+    enforce: bool,
+    audit: Arc<Audit>,
+}
+
+impl Access {
+    /// Returns the client's current permissions under `state`, for a request of `api`.
+    #[must_use]
+    pub fn new(
+        security: &NodeSecurity,
+        state: &SecurityState,
+        identity: &Identity,
+        from: IpAddr,
+        api: &'static str,
+    ) -> Self {
+        Self::at(clock::boottime_ms, security, state, identity, from, api)
+    }
+
+    /// Like [`Self::new`], with the given clock.
+    #[must_use]
+    pub fn at(
+        now_ms: impl FnOnce() -> u64,
+        security: &NodeSecurity,
+        state: &SecurityState,
+        identity: &Identity,
+        from: IpAddr,
+        api: &'static str,
+    ) -> Self {
+        let permissions = security.authorization.as_ref().map(|config| {
+            Arc::new(Permissions {
+                authorizer: match security.recency.holds(now_ms()) {
+                    true => security.authorizer(state, config),
+                    false => Arc::new(Authorizer::without_lists(&config.rules)),
+                },
+                who: identity.principal.clone(),
+                from,
+                api,
+                enforce: config.enforce,
+                audit: security.audit.clone(),
+            })
+        });
+        Self { permissions }
+    }
+
+    /// Returns whether ACLs are enabled.
+    #[must_use]
+    pub fn is_limited(&self) -> bool {
+        self.permissions.is_some()
+    }
+
+    /// Returns whether the client may perform `operation` on the named resource. A denial is logged.
+    #[must_use]
+    pub fn may(&self, operation: Operation, resource: ResourceType, name: &str) -> bool {
+        let Some(permissions) = &self.permissions else { return true };
+        permissions.authorizer.allows(&permissions.who, permissions.from, operation, resource, name)
+            || permissions.deny(operation, resource, name)
+    }
+
+    /// As [`Self::may`], for the cluster.
+    #[must_use]
+    pub fn may_on_cluster(&self, operation: Operation) -> bool {
+        self.may(operation, ResourceType::Cluster, CLUSTER_NAME)
+    }
+
+    /// Like [`Self::may`], but the same permission on the cluster is also sufficient.
+    #[must_use]
+    pub fn may_here_or_everywhere(&self, operation: Operation, resource: ResourceType, name: &str) -> bool {
+        self.has_on_cluster(operation) || self.may(operation, resource, name)
+    }
+
+    /// Like [`Self::may`], but without logging. Use it when another permission would also suffice. It returns
+    /// false for a denial even if ACLs are not enforced, so that the caller goes on to check the last
+    /// alternative with [`Self::may`], which logs the denial.
+    #[must_use]
+    pub fn has(&self, operation: Operation, resource: ResourceType, name: &str) -> bool {
+        let Some(permissions) = &self.permissions else { return true };
+        permissions.authorizer.allows(&permissions.who, permissions.from, operation, resource, name)
+    }
+
+    /// As [`Self::has`], for the cluster.
+    #[must_use]
+    pub fn has_on_cluster(&self, operation: Operation) -> bool {
+        self.has(operation, ResourceType::Cluster, CLUSTER_NAME)
+    }
+
+    /// Like [`Self::may`], but without logging, for filtering the entries that the client may see.
+    #[must_use]
+    pub fn sees(&self, operation: Operation, resource: ResourceType, name: &str) -> bool {
+        self.permissions.as_ref().is_none_or(|permissions| !permissions.enforce)
+            || self.has(operation, resource, name)
+    }
+
+    /// Returns whether the client may perform `operation` on at least one possible resource of this type. A
+    /// denial is logged.
+    #[must_use]
+    pub fn may_any(&self, operation: Operation, resource: ResourceType) -> bool {
+        let Some(permissions) = &self.permissions else { return true };
+        permissions.authorizer.allows_any(&permissions.who, permissions.from, operation, resource)
+            || permissions.deny(operation, resource, EVERY_NAME)
+    }
+
+    /// Returns the `authorized_operations` bit field for a resource.
+    #[must_use]
+    pub fn operations(&self, resource: ResourceType, name: &str) -> i32 {
+        match &self.permissions {
+            Some(permissions) if permissions.enforce => {
+                permissions.authorizer.operations(&permissions.who, permissions.from, resource, name)
+            }
+            _ => resource.operations().iter().fold(0, |bits, operation| bits | operation.bit()),
+        }
+    }
+}
+
+impl Permissions {
+    /// Logs a denial. Returns whether the operation may proceed anyway, because ACLs are not enforced.
+    fn deny(&self, operation: Operation, resource: ResourceType, name: &str) -> bool {
+        let Self { authorizer, who, from, api, enforce, audit } = self;
+        if *enforce { &audit.counts.refused } else { &audit.counts.let_through }.add(1);
+        if audit.may_log(who) {
+            let reason = authorizer.decide(who, *from, operation, resource, name).by;
+            audit.refused(who, *from, api, (operation, resource, name), &reason, *enforce);
+        }
+        !enforce
+    }
+}
+
+impl TopicVisibility for Access {
+    fn sees(&self, topic: &str) -> bool {
+        Access::sees(self, Operation::Describe, ResourceType::Topic, topic)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use chronik_security::acl::{AclSet, AuthorizerRules, Binding, PatternType, Permission};
+
+    use super::*;
+    use chronik_core_config::server::security::AuthorizationConfig;
+
+    /// Returns the permissions of `User:alice`, who may read topics with the prefix "a" from any address
+    /// except 10.0.0.1.
+    fn access(enforce: bool, from: &str) -> Access {
+        let binding = |permission, host: &str| Binding {
+            resource: ResourceType::Topic,
+            pattern: PatternType::Prefixed,
+            name: "a".into(),
+            principal: "User:alice".into(),
+            host: host.into(),
+            operation: Operation::Read,
+            permission,
+        };
+        let acls = [binding(Permission::Allow, "*"), binding(Permission::Deny, "10.0.0.1")];
+        let state = SecurityState { acls: AclSet::from_iter(acls), ..SecurityState::default() };
+        let authorization = AuthorizationConfig { rules: AuthorizerRules::default(), enforce };
+        let security = NodeSecurity::new([].into(), Some(authorization), None);
+        let alice = Identity::of_certificate(Principal::user("alice"), None);
+        Access::new(&security, &state, &alice, from.parse().unwrap(), "Fetch")
+    }
+
+    #[test]
+    fn acls_deny_only_when_enforced() {
+        let (strict, lenient) = (access(true, "10.0.0.2"), access(false, "10.0.0.2"));
+        let topic = ResourceType::Topic;
+        assert!(strict.may(Operation::Read, topic, "ab") && strict.sees(Operation::Describe, topic, "ab"));
+        assert!(!strict.may(Operation::Write, topic, "ab") && !strict.sees(Operation::Read, topic, "b"));
+        assert!(strict.may_any(Operation::Read, topic) && !strict.may_any(Operation::Write, topic));
+        assert_eq!(strict.operations(topic, "ab"), Operation::Read.bit() | Operation::Describe.bit());
+        assert!(lenient.may(Operation::Write, topic, "ab") && lenient.sees(Operation::Read, topic, "b"));
+        assert!(lenient.may_any(Operation::Write, topic) && lenient.may_on_cluster(Operation::Alter));
+        assert!(!lenient.has(Operation::Write, topic, "ab") && !lenient.has_on_cluster(Operation::Alter));
+        assert_eq!(lenient.operations(topic, "b"), 3576);
+    }
+
+    /// An IPv4 client of a `[::]` socket has an IPv4-mapped IPv6 address.
+    #[test]
+    fn host_acl_matches_ipv4_mapped_address() {
+        for denied in ["10.0.0.1", "::ffff:10.0.0.1"] {
+            assert!(!access(true, denied).may(Operation::Read, ResourceType::Topic, "a"), "{denied}");
+        }
+        assert!(access(true, "::ffff:10.0.0.2").may(Operation::Read, ResourceType::Topic, "a"));
+    }
+
+    #[test]
+    fn everything_is_allowed_without_acls() {
+        let all = Access::default();
+        assert!(
+            !all.is_limited()
+                && all.has_on_cluster(Operation::Alter)
+                && all.sees(Operation::Read, ResourceType::Group, "")
+        );
+        assert_eq!(all.operations(ResourceType::Group, "g"), 3400);
+    }
+}

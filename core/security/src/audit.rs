@@ -1,0 +1,122 @@
+//! The audit log: lines with the log target `audit` for denials and changes. Denials are rate-limited per
+//! principal.
+//!
+//! Shared by all shards. Names supplied by clients are escaped, so that they cannot be mistaken for another
+//! part of the log.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::sync::{Mutex, PoisonError};
+
+use chronik_core_shard_metrics::limits::Limit;
+use chronik_core_shard_metrics::security::SecurityMetrics;
+use chronik_net::rt::clock;
+use chronik_security::acl::{Operation, Reason, ResourceType};
+use chronik_security::principal::Principal;
+use chronik_text::terminal::printable;
+
+/// Maximum number of denials logged per principal in [`WINDOW_MS`].
+const LINES_MAX: u32 = 20;
+const WINDOW_MS: u64 = 10_000;
+/// Maximum number of principals tracked. When it is reached, all counts are reset.
+const PRINCIPALS_MAX: usize = 10_000;
+
+/// The log of denials and changes.
+#[derive(Debug, Default)]
+pub struct Audit {
+    /// Start of the current window and number of denials in it, per principal.
+    denials: Mutex<BTreeMap<Principal, (u64, u32)>>,
+    /// Counters for all events, whether logged or not.
+    pub counts: SecurityMetrics,
+}
+
+impl Audit {
+    /// Counts a denial for this principal, and returns whether it is within the logging limit.
+    pub fn may_log(&self, who: &Principal) -> bool {
+        let now_ms = clock::monotonic_ms();
+        let mut rejections = self.denials.lock().unwrap_or_else(PoisonError::into_inner);
+        if rejections.len() >= PRINCIPALS_MAX {
+            rejections.clear();
+        }
+        let (since_ms, count) = rejections.entry(who.clone()).or_insert((now_ms, 0));
+        if now_ms >= *since_ms + WINDOW_MS {
+            if *count > LINES_MAX {
+                let left_out = *count - LINES_MAX;
+                tracing::info!(
+                    target: "audit",
+                    principal = %escaped(who),
+                    left_out,
+                    "some denials were not logged because of the audit log rate limit"
+                );
+            }
+            (*since_ms, *count) = (now_ms, 0);
+        }
+        *count = count.saturating_add(1);
+        self.counts.limits.hit(Limit::AuditLines, usize::from(*count > LINES_MAX), now_ms);
+        *count <= LINES_MAX
+    }
+
+    /// Logs a denied operation.
+    pub fn refused(
+        &self,
+        who: &Principal,
+        from: IpAddr,
+        api: &str,
+        (operation, resource, name): (Operation, ResourceType, &str),
+        reason: &Reason,
+        is_enforced: bool,
+    ) {
+        let outcome = if is_enforced { "refused" } else { "would be refused" };
+        tracing::info!(
+            target: "audit",
+            principal = %escaped(who),
+            host = %from.to_canonical(),
+            api,
+            operation = operation.name(),
+            resource = resource.name(),
+            name,
+            reason = %escaped(reason),
+            "{outcome}"
+        );
+    }
+
+    /// Logs a client that was rejected because this node's ACLs may be stale.
+    pub fn turned_away(&self, who: &Principal, from: IpAddr) {
+        self.counts.refused.add(1);
+        if self.may_log(who) {
+            let (from, reason) = (from.to_canonical(), Reason::Outdated);
+            tracing::info!(target: "audit", principal = %escaped(who), host = %from, %reason, "refused");
+        }
+    }
+
+    /// Logs a failed authentication.
+    pub fn failed_login(&self, peer: IpAddr, listener: &str, reason: &dyn std::fmt::Display) {
+        // All unauthenticated clients share one rate limit.
+        if self.may_log(&Principal::anonymous()) {
+            tracing::info!(
+                target: "audit",
+                host = %peer.to_canonical(),
+                listener,
+                reason = %escaped(reason),
+                "login failed"
+            );
+        }
+    }
+
+    /// Logs a change. Changes are not rate-limited.
+    pub fn changed(&self, who: &Principal, from: IpAddr, what: &dyn std::fmt::Display) {
+        tracing::info!(
+            target: "audit",
+            principal = %escaped(who),
+            host = %from.to_canonical(),
+            "{}",
+            escaped(what)
+        );
+    }
+}
+
+/// Escapes text for the audit log. `tracing` writes a `%` field verbatim, so a line break in a principal or
+/// an ACL could forge a log line.
+fn escaped(text: &dyn std::fmt::Display) -> String {
+    printable(&text.to_string()).into_owned()
+}

@@ -1,0 +1,271 @@
+//! Tests of how each frame is treated in every authentication state.
+
+use chronik_core_metadata::security::UserKey;
+use chronik_security::client::Protocol;
+use chronik_security::sasl::{ClientExchange, Credential, PasswordCache, bearer};
+
+use super::*;
+
+const NOW_MS: u64 = 1_700_000_000_000;
+
+fn gate(protocol: Protocol, mechanisms: &[Mechanism], reauthenticate_ms: u64) -> Option<Arc<Gate>> {
+    Some(Arc::new(Gate { protocol, mechanisms: mechanisms.to_vec(), reauthenticate_ms, ..Gate::default() }))
+}
+
+fn users(of: &[(&str, &str)]) -> SecurityState {
+    let mut state = SecurityState::default();
+    for (user, password) in of {
+        for mechanism in [Mechanism::ScramSha256, Mechanism::ScramSha512] {
+            let key = UserKey { user: (*user).to_owned(), mechanism };
+            state.set_credential(&key, Some(&Credential::of_password(mechanism, password, 4_096)));
+        }
+    }
+    state
+}
+
+struct Known<'a>(&'a SecurityState);
+
+impl Verifiers for Known<'_> {
+    fn credential(&self, mechanism: Mechanism, user: &str) -> Option<Credential> {
+        self.0.credential(user, mechanism).cloned()
+    }
+
+    fn bearer(&self) -> Option<&bearer::Keys> {
+        None
+    }
+}
+
+fn key(api: ApiKey) -> Option<i16> {
+    Some(api.key())
+}
+
+/// Authenticates as a client of this mechanism would. On failure, returns the error of the last step.
+fn log_in(
+    client: &mut Client,
+    state: &SecurityState,
+    as_who: (&str, &str),
+    mechanism: Mechanism,
+    now_ms: u64,
+) -> Result<u64, String> {
+    assert_eq!(client.admit(key(ApiKey::SaslHandshake), state, now_ms), Admission::Handshake);
+    let (error, _) = client.choose(mechanism.name(), 1, now_ms);
+    if error != ErrorCode::None {
+        return Err(format!("{error:?}"));
+    }
+    let mut exchange = ClientExchange::new(mechanism, as_who.0, as_who.1);
+    let mut token = exchange.first();
+    loop {
+        assert_eq!(client.admit(key(ApiKey::SaslAuthenticate), state, now_ms), Admission::Authenticate);
+        match client.take_token(&token, &Known(state), state, now_ms).expect("an exchange is under way") {
+            Progress::More(response) => {
+                token = exchange.step(&response).unwrap().expect("the client has another token to send")
+            }
+            Progress::Known(response, lifetime_ms) => {
+                assert_eq!(exchange.step(&response), Ok(None));
+                return Ok(lifetime_ms);
+            }
+            Progress::Refused(reason) => return Err(reason.to_string()),
+            Progress::Check(check, pending) => {
+                assert_eq!(client.is_stranger(), client.identity().is_none());
+                let login = check.run(&PasswordCache::new()).map_err(|reason| reason.to_string())?;
+                return pending.settle(&login, state, now_ms).map_err(|reason| reason.to_string());
+            }
+        }
+    }
+}
+
+#[test]
+fn unauthenticated_client_may_only_authenticate() {
+    let state = users(&[]);
+    for range in chronik_net_codec::SUPPORTED {
+        let mut client = Client::new(gate(Protocol::SaslSsl, &[Mechanism::ScramSha512], 0));
+        assert!(client.is_stranger() && !client.may_pipeline());
+        let expected = match range.api {
+            ApiKey::ApiVersions => Admission::Versions,
+            ApiKey::SaslHandshake => Admission::Handshake,
+            _ => Admission::Close("the client sent a request before authenticating"),
+        };
+        assert_eq!(client.admit(key(range.api), &state, NOW_MS), expected, "{:?}", range.api);
+    }
+    let mut client = Client::new(gate(Protocol::SaslSsl, &[Mechanism::ScramSha512], 0));
+    assert!(matches!(client.admit(None, &state, NOW_MS), Admission::Close(_)));
+    assert!(matches!(client.admit(Some(999), &state, NOW_MS), Admission::Close(_)));
+    client.told_versions();
+    assert!(
+        matches!(client.admit(key(ApiKey::ApiVersions), &state, NOW_MS), Admission::Close(_)),
+        "a second ApiVersions request must close the connection"
+    );
+}
+
+#[test]
+fn only_the_correct_password_authenticates() {
+    let state = users(&[("alice", "secret")]);
+    for mechanism in [Mechanism::Plain, Mechanism::ScramSha256, Mechanism::ScramSha512] {
+        let new = || Client::new(gate(Protocol::SaslSsl, &[mechanism], 0));
+        let mut client = new();
+        assert_eq!(log_in(&mut client, &state, ("alice", "secret"), mechanism, NOW_MS), Ok(0));
+        assert!(!client.is_stranger());
+        assert_eq!(client.admit(key(ApiKey::Produce), &state, NOW_MS), Admission::Serve);
+        assert!(client.may_pipeline());
+        assert_eq!(client.identity().unwrap().principal.to_string(), "User:alice");
+        for wrong in [("alice", "Secret"), ("bob", "secret")] {
+            let mut client = new();
+            assert!(
+                log_in(&mut client, &state, wrong, mechanism, NOW_MS).is_err(),
+                "{wrong:?} by {mechanism}"
+            );
+            assert!(client.is_stranger());
+            assert!(matches!(client.admit(key(ApiKey::Produce), &state, NOW_MS), Admission::Close(_)));
+        }
+    }
+}
+
+#[test]
+fn disabled_mechanism_is_rejected_with_the_list_of_enabled_ones() {
+    let mut client = Client::new(gate(Protocol::SaslSsl, &[Mechanism::ScramSha512], 0));
+    for mechanism in ["PLAIN", "GSSAPI", "scram-sha-512", ""] {
+        let response = client.choose(mechanism, 1, NOW_MS);
+        assert_eq!(response, (ErrorCode::UnsupportedSaslMechanism, vec!["SCRAM-SHA-512"]));
+    }
+}
+
+#[test]
+fn raw_tokens_are_never_treated_as_requests() {
+    let state = users(&[("alice", "secret")]);
+    let mut client = Client::new(gate(Protocol::SaslSsl, &[Mechanism::Plain], 0));
+    assert_eq!(client.choose("PLAIN", 0, NOW_MS).0, ErrorCode::None);
+    // With an empty user name, the token starts with two zero bytes, which looks like the API key of Produce.
+    assert_eq!(client.admit(key(ApiKey::Produce), &state, NOW_MS), Admission::Token);
+    assert!(!client.may_pipeline());
+    let rejected = client.take_token(b"\0\0secret", &Known(&state), &state, NOW_MS);
+    assert!(matches!(rejected, Some(Progress::Refused(_))), "{rejected:?}");
+}
+
+#[test]
+fn plaintext_listener_serves_anonymous_clients_and_rejects_only_sasl() {
+    let state = users(&[]);
+    let mut client = Client::new(None);
+    assert!(!client.is_stranger() && client.may_pipeline());
+    assert_eq!(client.identity().unwrap().principal.to_string(), "User:ANONYMOUS");
+    assert_eq!(client.admit(key(ApiKey::SaslHandshake), &state, NOW_MS), Admission::Handshake);
+    assert_eq!(client.choose("PLAIN", 1, NOW_MS), (ErrorCode::IllegalSaslState, Vec::new()));
+    assert_eq!(client.admit(key(ApiKey::SaslAuthenticate), &state, NOW_MS), Admission::Authenticate);
+    assert!(client.take_token(b"x", &Known(&state), &state, NOW_MS).is_none());
+    assert_eq!(client.admit(key(ApiKey::Fetch), &state, NOW_MS), Admission::Serve);
+}
+
+#[test]
+fn session_expires_unless_the_same_user_reauthenticates() {
+    let state = users(&[("alice", "secret"), ("bob", "secret")]);
+    let mechanism = Mechanism::ScramSha256;
+    let new = || {
+        let mut client = Client::new(gate(Protocol::SaslSsl, &[mechanism, Mechanism::ScramSha512], 60_000));
+        assert_eq!(log_in(&mut client, &state, ("alice", "secret"), mechanism, NOW_MS), Ok(60_000));
+        client
+    };
+    let later_ms = NOW_MS + 50_000;
+
+    let mut left_out = new();
+    assert_eq!(left_out.admit(key(ApiKey::Fetch), &state, NOW_MS + 59_999), Admission::Serve);
+    assert!(matches!(left_out.admit(key(ApiKey::Fetch), &state, NOW_MS + 60_000), Admission::Close(_)));
+
+    let mut renewed = new();
+    assert_eq!(
+        renewed.choose(mechanism.name(), 1, NOW_MS + 500).0,
+        ErrorCode::IllegalSaslState,
+        "reauthentication within a second must be rejected"
+    );
+    assert_eq!(log_in(&mut renewed, &state, ("alice", "secret"), mechanism, later_ms), Ok(60_000));
+    assert_eq!(renewed.admit(key(ApiKey::Fetch), &state, NOW_MS + 100_000), Admission::Serve);
+
+    assert!(
+        log_in(&mut new(), &state, ("bob", "secret"), mechanism, later_ms).is_err(),
+        "reauthentication as another user must fail"
+    );
+    let other = Mechanism::ScramSha512;
+    assert!(
+        log_in(&mut new(), &state, ("alice", "secret"), other, later_ms).is_err(),
+        "reauthentication with another mechanism must fail"
+    );
+
+    let mut midway = new();
+    assert_eq!(midway.choose(mechanism.name(), 1, later_ms).0, ErrorCode::None);
+    assert!(!midway.may_pipeline());
+    assert!(matches!(midway.admit(key(ApiKey::Produce), &state, later_ms), Admission::Close(_)));
+}
+
+#[test]
+fn connection_closes_when_its_user_is_deleted_or_changes_password() {
+    let mut state = users(&[("alice", "secret"), ("bob", "secret")]);
+    let mechanism = Mechanism::ScramSha512;
+    let new = |state: &SecurityState| {
+        let mut client = Client::new(gate(Protocol::SaslPlaintext, &[mechanism], 0));
+        log_in(&mut client, state, ("alice", "secret"), mechanism, NOW_MS).unwrap();
+        client
+    };
+    let (mut one, mut two) = (new(&state), new(&state));
+    let bob = UserKey { user: "bob".to_owned(), mechanism };
+    state.set_credential(&bob, None);
+    assert_eq!(
+        one.admit(key(ApiKey::Fetch), &state, NOW_MS),
+        Admission::Serve,
+        "deleting another user must not close the connection"
+    );
+    let alice = UserKey { user: "alice".to_owned(), mechanism };
+    let mut changed = state.clone();
+    changed.set_credential(&alice, Some(&Credential::of_password(mechanism, "other", 4_096)));
+    assert!(matches!(one.admit(key(ApiKey::Fetch), &changed, NOW_MS), Admission::Close(_)));
+    state.set_credential(&alice, None);
+    assert!(matches!(two.admit(key(ApiKey::Fetch), &state, NOW_MS), Admission::Close(_)));
+}
+
+#[test]
+fn certificate_authenticates_only_on_listeners_without_sasl() {
+    let identity =
+        || Identity::of_certificate(chronik_security::principal::Principal::user("CN=a"), Some(NOW_MS));
+    let state = users(&[]);
+    let mut client = Client::new(gate(Protocol::Ssl, &[], 0));
+    assert!(client.is_stranger());
+    client.certified(identity());
+    assert_eq!(client.admit(key(ApiKey::Fetch), &state, NOW_MS - 1), Admission::Serve);
+    assert!(
+        matches!(client.admit(key(ApiKey::Fetch), &state, NOW_MS), Admission::Close(_)),
+        "the certificate has expired"
+    );
+    let mut client = Client::new(gate(Protocol::SaslSsl, &[Mechanism::Plain], 0));
+    client.certified(identity());
+    assert!(client.is_stranger());
+}
+
+/// Authentication must fail if the password changes during the exchange. Otherwise a client that had started
+/// to authenticate could use a revoked password for as long as it stays connected.
+#[test]
+fn password_changed_during_authentication_is_rejected() {
+    for mechanism in [Mechanism::Plain, Mechanism::ScramSha256] {
+        for changed in [users(&[]), users(&[("alice", "another")])] {
+            let state = users(&[("alice", "secret")]);
+            let mut client = Client::new(gate(Protocol::SaslSsl, &[mechanism], 0));
+            assert_eq!(client.choose(mechanism.name(), 1, NOW_MS).0, ErrorCode::None);
+            let mut exchange = ClientExchange::new(mechanism, "alice", "secret");
+            let first = client.take_token(&exchange.first(), &Known(&state), &state, NOW_MS);
+            let rejected = match first.expect("an exchange is under way") {
+                Progress::More(response) => {
+                    let last =
+                        exchange.step(&response).unwrap().expect("the client has another token to send");
+                    matches!(
+                        client.take_token(&last, &Known(&changed), &changed, NOW_MS),
+                        Some(Progress::Refused(_))
+                    )
+                }
+                Progress::Check(check, pending) => {
+                    let login =
+                        check.run(&PasswordCache::new()).expect("the password was correct when it arrived");
+                    pending.settle(&login, &changed, NOW_MS).is_err()
+                }
+                other => panic!("{other:?}"),
+            };
+            assert!(rejected, "{mechanism}");
+            assert!(matches!(client.admit(key(ApiKey::Produce), &changed, NOW_MS), Admission::Close(_)));
+        }
+    }
+}

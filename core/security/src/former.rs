@@ -1,0 +1,10 @@
+//! Names that earlier releases exported, kept for existing callers. Each module here is mounted in the module whose
+//! path it spells. Only re-exports and wrappers, which chronik's own code does not use.
+
+pub(crate) mod root {
+    pub use crate::{authentication as login, connection_rate as arrivals, reloaders as keepers};
+}
+
+pub(crate) mod reloaders {
+    pub use crate::reloaders::CertificateReloaders as Keepers;
+}

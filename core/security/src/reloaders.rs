@@ -1,0 +1,148 @@
+//! Loads a node's certificates at startup, and reloads them when their files change.
+//!
+//! Owned by the main thread. Shards get the current certificates through [`NodeSecurity`] and the peer
+//! network.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use chronik_core_config::server::security::{LinksMode, SecurityConfig};
+use chronik_net::peer::security::LinkTls;
+use chronik_security::sasl::bearer;
+use chronik_security::sasl::delegation::Secret;
+use chronik_security::tls::{Keeper, LinkIdentity, MappingRules, Reloaded, ServerIdentity, TlsError};
+
+use super::{Gate, NodeSecurity};
+
+/// A security configuration error that prevents startup. Each message is one line.
+#[derive(Debug, thiserror::Error)]
+pub enum SecurityError {
+    /// A certificate cannot be used.
+    #[error("{place}: {source}")]
+    Certificate {
+        /// The listener or endpoint that uses the certificate.
+        place: String,
+        /// The underlying error.
+        source: TlsError,
+    },
+    /// The principal mapping rules are invalid.
+    #[error("ssl.principal.mapping.rules: {0}")]
+    Mapping(String),
+    /// OAuth bearer token validation cannot be set up.
+    #[error("[oauth]: {0}")]
+    Bearer(#[from] bearer::SettingsError),
+    /// The delegation token secret cannot be loaded.
+    #[error("users.token_secret: {0}")]
+    TokenSecret(String),
+}
+
+/// The reloaders for a node's certificate files.
+pub struct CertificateReloaders {
+    listeners: Vec<(String, Keeper<ServerIdentity>)>,
+    admin: Option<Keeper<ServerIdentity>>,
+    console: Option<Keeper<ServerIdentity>>,
+    links: Option<Keeper<LinkIdentity>>,
+}
+
+impl CertificateReloaders {
+    /// Loads the node's certificates, keys and secrets.
+    ///
+    /// # Errors
+    /// The first item that cannot be used.
+    pub fn open(config: &SecurityConfig) -> Result<(Self, NodeSecurity), SecurityError> {
+        let (mut listeners, mut gates) = (Vec::new(), BTreeMap::new());
+        let open = |settings| Keeper::with_passwords(settings, &config.passwords);
+        for (name, listener) in &config.listeners {
+            let location = || format!("listener {name}");
+            let reloader = listener.tls.clone().map(open).transpose();
+            let reloader =
+                reloader.map_err(|source| SecurityError::Certificate { place: location(), source })?;
+            let gate = Gate {
+                protocol: listener.protocol,
+                mechanisms: listener.mechanisms.clone(),
+                identity: reloader.as_ref().map(Keeper::current),
+                mapping: MappingRules::parse(&listener.mapping).map_err(SecurityError::Mapping)?,
+                reauthenticate_ms: listener.reauthenticate_ms,
+            };
+            gates.insert(name.clone(), Arc::new(gate));
+            listeners.extend(reloader.map(|reloader| (location(), reloader)));
+        }
+        let admin = config.admin.clone().map(open).transpose();
+        let admin =
+            admin.map_err(|source| SecurityError::Certificate { place: "admin endpoint".into(), source })?;
+        let console = config.console.clone().map(open).transpose();
+        let console =
+            console.map_err(|source| SecurityError::Certificate { place: "console".into(), source })?;
+        let files = config.links.files.clone().filter(|_| config.links.mode != LinksMode::Plain);
+        let links = files.map(|files| Keeper::for_links_with_passwords(files, &config.passwords)).transpose();
+        let links =
+            links.map_err(|source| SecurityError::Certificate { place: "[tls] links".into(), source })?;
+        // When fetching the OAuth signing keys, trust the node's configured CAs in addition to the system's.
+        let trusted = config.trusted.clone();
+        let start = |settings| bearer::Keys::start_with_passwords(settings, trusted, &config.passwords);
+        let bearer = config.bearer.clone().map(start).transpose()?;
+        let mut security = NodeSecurity::new(gates, config.authorization.clone(), bearer);
+        let secret = config.token_secret.as_deref().map(Secret::read);
+        security.token_secret = secret.transpose().map_err(SecurityError::TokenSecret)?;
+        security.sets_users_without_tls = config.sets_users_without_tls;
+        security.limits.clone_from(&config.limits);
+        Ok((Self { listeners, admin, console, links }, security))
+    }
+
+    /// Returns the TLS identity of the admin endpoint.
+    #[must_use]
+    pub fn admin(&self) -> Option<Arc<arc_swap::ArcSwap<ServerIdentity>>> {
+        self.admin.as_ref().map(Keeper::current)
+    }
+
+    /// Returns the TLS identity of the web console.
+    #[must_use]
+    pub fn console(&self) -> Option<Arc<arc_swap::ArcSwap<ServerIdentity>>> {
+        self.console.as_ref().map(Keeper::current)
+    }
+
+    /// Returns the TLS identity that this node presents to peers.
+    #[must_use]
+    pub fn links_identity(&self) -> Option<Arc<arc_swap::ArcSwap<LinkIdentity>>> {
+        self.links.as_ref().map(Keeper::current)
+    }
+
+    /// Returns the TLS server and client configurations for peer connections.
+    #[must_use]
+    pub fn links(&self) -> Option<LinkTls> {
+        let identity = self.links.as_ref()?.current().load_full();
+        Some(LinkTls { server: identity.server.clone(), client: identity.client.clone() })
+    }
+
+    /// Reloads the certificates whose files have changed, or all of them if `is_forced` is set.
+    pub fn look(&mut self, is_forced: bool) {
+        for (location, reloader) in &mut self.listeners {
+            take_in(location, reloader, is_forced);
+        }
+        if let Some(reloader) = &mut self.admin {
+            take_in("admin endpoint", reloader, is_forced);
+        }
+        if let Some(reloader) = &mut self.console {
+            take_in("console", reloader, is_forced);
+        }
+        if let Some(reloader) = &mut self.links {
+            take_in("links", reloader, is_forced);
+        }
+    }
+}
+
+fn take_in<T>(location: &str, reloader: &mut Keeper<T>, is_forced: bool) {
+    match if is_forced { Some(reloader.reload()) } else { reloader.look() } {
+        None => {}
+        Some(Ok(Reloaded { expires_at_s, warnings })) => {
+            tracing::info!(place = location, expires_at_s, "certificate reloaded: new connections use it");
+            warnings.iter().for_each(|warning| tracing::warn!(place = location, "{warning}"));
+        }
+        Some(Err(error)) => {
+            tracing::error!(place = location, %error, "certificate not loaded: the old one stays in use");
+        }
+    }
+}
+
+#[doc(hidden)]
+pub use crate::former::reloaders::*;

@@ -1,0 +1,32 @@
+//! The credentials that authentication is checked against, for both the Kafka protocol and HTTP.
+
+use chronik_core_metadata::security::SecurityState;
+use chronik_security::sasl::{Credential, Decoy, Mechanism, TokenCredential, Verifiers, bearer};
+
+use super::NodeSecurity;
+
+/// This node's settings and the users of the cluster.
+pub struct Known<'a> {
+    /// The settings.
+    pub security: &'a NodeSecurity,
+    /// The users, from the latest known security state.
+    pub state: &'a SecurityState,
+}
+
+impl Verifiers for Known<'_> {
+    fn credential(&self, mechanism: Mechanism, user: &str) -> Option<Credential> {
+        self.state.credential(user, mechanism).cloned()
+    }
+
+    fn delegation_token(&self, id: &str, mechanism: Mechanism) -> Option<TokenCredential> {
+        self.security.token_secret.as_ref()?.credential(self.state.tokens.get(id)?, mechanism)
+    }
+
+    fn bearer(&self) -> Option<&bearer::Keys> {
+        self.security.bearer.as_ref()
+    }
+
+    fn decoy(&self) -> Decoy<'_> {
+        self.state.decoy()
+    }
+}

@@ -1,0 +1,198 @@
+//! Prepares a batch before it is proposed: validation, timestamps, compression and offsets.
+//!
+//! Does no I/O. The order matters: every check that can reject a batch runs before an offset is assigned, and
+//! the producer's sequence is checked last. A rejected batch therefore changes no state.
+
+use bytes::{Bytes, BytesMut};
+use chronik_net_codec::ErrorCode;
+use chronik_wal::batch::{BatchError, BatchInfo, ProduceLimits, TimestampType};
+use chronik_wal::compress::DecompressCaps;
+use chronik_wal::producer_state::ProducerCheck;
+use chronik_wal::types::{KafkaOffset, RaftIndex, Term};
+use chronik_wal::{batch, records};
+
+use super::Partition;
+use super::request::{HeaderTrust, Now, ProduceOutcome};
+
+/// The result of checking a produced batch.
+pub enum Checked {
+    /// The batch can be proposed.
+    Append(Accepted),
+    /// The batch is already in the log. The original response is repeated.
+    Duplicate {
+        /// The base offset of the original batch.
+        base_offset: KafkaOffset,
+        /// The broker's timestamp, or −1.
+        log_append_time_ms: i64,
+    },
+    /// The batch is already proposed. The request waits for that entry.
+    InFlight {
+        /// The entry's index.
+        index: RaftIndex,
+        /// Its term.
+        term: Term,
+        /// The base offset of the original batch.
+        base_offset: KafkaOffset,
+        /// The broker's timestamp, or −1.
+        log_append_time_ms: i64,
+    },
+    /// The batch is rejected.
+    Refused(ProduceOutcome),
+    /// The batch does not match the producer's state, and is returned to the caller. A leader that was
+    /// replaced without noticing may have stale state, so it confirms its leadership before it rejects the
+    /// batch.
+    OutOfSequence {
+        /// The batch.
+        records: BytesMut,
+        /// The error for the producer.
+        error: ErrorCode,
+    },
+    /// The batch begins a transaction in this partition, and must wait for verification by the coordinator.
+    NotAdmitted(BytesMut),
+}
+
+/// A valid batch, with its offset and leader epoch written into it.
+pub struct Accepted {
+    /// The bytes to propose.
+    pub data: Bytes,
+    /// Its header as proposed.
+    pub info: BatchInfo,
+    /// The broker's timestamp, or −1.
+    pub log_append_time_ms: i64,
+}
+
+impl Partition {
+    /// Checks a batch from a client and makes it ready to be proposed at `next_offset` in `term`.
+    pub fn check_append(
+        &mut self,
+        mut records: BytesMut,
+        header: HeaderTrust,
+        begins_at_zero: bool,
+        next_offset: KafkaOffset,
+        term: Term,
+        now: Now,
+    ) -> Checked {
+        let limits = self.limits(now.wall_ms);
+        let validated = match header {
+            HeaderTrust::Checked | HeaderTrust::Mirrored(_) => batch::peek(&records),
+            HeaderTrust::Known | HeaderTrust::Claimed => batch::validate_trusting_header(&records, &limits),
+        };
+        let info = match validated {
+            Ok(info) => info,
+            Err(error) => return Checked::Refused(refusal(&error)),
+        };
+        if self.is_early(&info, now.mono_ms) {
+            return Checked::Refused(ProduceOutcome::refused(ErrorCode::NotLeaderOrFollower));
+        }
+        // A producer that gets a new epoch for each transaction must start each one at sequence 0, even if
+        // the producer is unknown here.
+        let begins_late = begins_at_zero
+            && info.base_sequence != 0
+            && !self.producers.knows_epoch(info.producer_id, info.producer_epoch);
+        match self.check_sequence(&info) {
+            Ok(None) if begins_late => {
+                return Checked::OutOfSequence { records, error: ErrorCode::OutOfOrderSequenceNumber };
+            }
+            Ok(None) if !self.producers.may_append(&info) => return Checked::NotAdmitted(records),
+            Ok(None) => self.gaps.close(info.producer_id),
+            Ok(Some(response)) => return response,
+            Err(error) => return Checked::OutOfSequence { records, error },
+        }
+        match self.convert_to_topic_format(&mut records, &info, &limits) {
+            Ok(log_append_time_ms) => {
+                batch::assign(&mut records, next_offset, term.leader_epoch());
+                match batch::peek(&records) {
+                    Ok(info) => {
+                        Checked::Append(Accepted { data: records.freeze(), info, log_append_time_ms })
+                    }
+                    Err(error) => Checked::Refused(refusal(&error)),
+                }
+            }
+            Err(error) => Checked::Refused(refusal(&error)),
+        }
+    }
+
+    /// Converts the batch to the topic's compression codec and timestamp type. Returns the broker's
+    /// timestamp, or −1.
+    fn convert_to_topic_format(
+        &self,
+        records: &mut BytesMut,
+        info: &BatchInfo,
+        limits: &ProduceLimits,
+    ) -> Result<i64, BatchError> {
+        let wanted = self.config.codec().filter(|(codec, _)| info.compression().ok() != Some(*codec));
+        if let Some((codec, levels)) = wanted {
+            *records = records::recompress(records, codec, &levels, &DecompressCaps::default())?;
+            let limit = limits.max_message_bytes;
+            if records.len() > limit {
+                return Err(BatchError::TooLarge { size: records.len(), limit });
+            }
+        } else {
+            // Some clients send a wrong max timestamp; Kafka stores the right one.
+            batch::store_max_timestamp(records, info);
+        }
+        if self.config.timestamp_type == TimestampType::CreateTime {
+            return Ok(-1);
+        }
+        batch::stamp_log_append_time(records, limits.wall_ms);
+        Ok(limits.wall_ms)
+    }
+
+    /// Returns `Some` if the batch must be decompressed and validated before it is proposed. The value holds
+    /// the limits to validate against.
+    pub fn must_open(&self, records: &[u8], header: HeaderTrust, wall_ms: i64) -> Option<ProduceLimits> {
+        let limits = self.limits(wall_ms);
+        let is_right = header != HeaderTrust::Claimed;
+        batch::must_open(records, &limits, is_right).then_some(limits)
+    }
+
+    fn limits(&self, wall_ms: i64) -> ProduceLimits {
+        ProduceLimits {
+            max_message_bytes: self.config.max_message_bytes as usize,
+            timestamp_type: self.config.timestamp_type,
+            timestamp_before_max_ms: self.config.timestamp_before_max_ms,
+            timestamp_after_max_ms: self.config.timestamp_after_max_ms,
+            wall_ms,
+            key_required: self.config.cleanup_compact,
+        }
+    }
+
+    /// Returns whether earlier batches of the producer may still arrive.
+    fn is_early(&mut self, info: &BatchInfo, mono_ms: u64) -> bool {
+        self.gaps.are_expected(mono_ms)
+            && self.producers.is_ahead(info)
+            && self.gaps.may_close(info.producer_id, mono_ms)
+    }
+
+    fn check_sequence(&self, info: &BatchInfo) -> Result<Option<Checked>, ErrorCode> {
+        let stamped = self.config.timestamp_type == TimestampType::LogAppendTime;
+        let append_time = |timestamp| if stamped { timestamp } else { -1 };
+        match self.producers.check(info) {
+            ProducerCheck::New | ProducerCheck::NotAdmitted => Ok(None),
+            ProducerCheck::OutsideTransaction => {
+                Ok(Some(Checked::Refused(ProduceOutcome::refused(ErrorCode::InvalidTxnState))))
+            }
+            ProducerCheck::Duplicate { base_offset, timestamp } => {
+                let log_append_time_ms = append_time(timestamp);
+                Ok(Some(Checked::Duplicate { base_offset, log_append_time_ms }))
+            }
+            ProducerCheck::DuplicateInFlight { index, term, base_offset, timestamp } => {
+                let log_append_time_ms = append_time(timestamp);
+                Ok(Some(Checked::InFlight { index, term, base_offset, log_append_time_ms }))
+            }
+            ProducerCheck::OutOfOrder { .. } => Err(ErrorCode::OutOfOrderSequenceNumber),
+            ProducerCheck::InvalidEpoch { .. } => Err(ErrorCode::InvalidProducerEpoch),
+        }
+    }
+}
+
+/// Returns the outcome for an invalid batch.
+#[must_use]
+pub fn refusal(error: &BatchError) -> ProduceOutcome {
+    let code = ErrorCode::from_code(error.kafka_code()).unwrap_or(ErrorCode::UnknownServerError);
+    let mut outcome = ProduceOutcome::refused(code);
+    outcome.message = Some(error.to_string());
+    outcome.record_errors =
+        error.record_errors().iter().map(|record| (record.index, record.message.clone())).collect();
+    outcome
+}

@@ -1,0 +1,61 @@
+//! The ISR of one partition, as its leader sees it. Stored here, computed in `replication/in_sync.rs`.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use chronik_wal::types::{NodeId, PeerId, RaftIndex};
+
+/// The leader's record of a follower's progress.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Follower {
+    /// The last time at which the follower is known to have had the whole log.
+    pub caught_up_ms: Option<u64>,
+    /// The end of the log at the last check; `seen_ms` is the time of that check.
+    seen_end: RaftIndex,
+    seen_ms: u64,
+}
+
+impl Follower {
+    /// Creates the record of a follower that is assumed to have been caught up at `at_ms`. `None` means that
+    /// it has yet to catch up.
+    pub fn caught_up_at(at_ms: Option<u64>) -> Self {
+        Self { caught_up_ms: at_ms, ..Self::default() }
+    }
+
+    /// Records the follower's matched index and the leader's log end at one check.
+    pub fn update(&mut self, matched: RaftIndex, end: RaftIndex, now_ms: u64) {
+        if matched >= end {
+            self.caught_up_ms = Some(now_ms);
+        } else if self.seen_end > RaftIndex(0) && matched >= self.seen_end {
+            // The follower now has everything that the log held at the previous check, so it counts as caught
+            // up as of that check.
+            self.caught_up_ms = self.caught_up_ms.max(Some(self.seen_ms));
+        }
+        (self.seen_end, self.seen_ms) = (end, now_ms);
+    }
+}
+
+/// The ISR of one partition; empty unless this replica is the leader.
+#[derive(Debug, Default)]
+pub struct InSync {
+    /// The progress of each follower.
+    pub followers: BTreeMap<PeerId, Follower>,
+    /// The nodes of the ISR.
+    pub nodes: Arc<[NodeId]>,
+    /// Number of voters when the ISR was computed.
+    pub voter_count: usize,
+}
+
+impl InSync {
+    /// Returns the in-sync nodes, in assignment order.
+    #[must_use]
+    pub fn nodes(&self) -> &Arc<[NodeId]> {
+        &self.nodes
+    }
+
+    /// Returns the size of the ISR, including the leader.
+    #[must_use]
+    pub fn count(&self) -> usize {
+        self.nodes.len()
+    }
+}

@@ -1,0 +1,213 @@
+//! Decides what a fetch may read: checks epochs and offset bounds, and locates the bytes.
+//!
+//! Does no I/O. Record bytes are never copied. Records from the tail are the same `Bytes` that were proposed.
+//! Records from files are read by a helper thread, and are slices of either a memory-mapped segment or a
+//! buffer that was read without the page cache.
+
+use bytes::Bytes;
+use chronik_net_codec::ErrorCode;
+use chronik_wal::batch::{BatchInfo, peek};
+use chronik_wal::entry::EntryKind;
+use chronik_wal::planted::{Bug, is_planted};
+use chronik_wal::records::find_timestamp;
+use chronik_wal::tail::{Tail, TailRead};
+use chronik_wal::types::{KafkaOffset, LeaderEpoch, NodeId, Term};
+
+use super::Partition;
+use super::request::{FetchItem, FetchOutcome, Isolation};
+
+/// A `read_committed` fetch stops reading a partition after this many abort markers. This bounds the list of
+/// aborted transactions in the response.
+const ABORTED_PER_FETCH_MAX: usize = 1_000;
+
+/// The source of a fetch's records.
+pub enum Source {
+    /// There is nothing to read, or the fetch is rejected. The outcome is complete.
+    Done(FetchOutcome),
+    /// Records from memory: the outcome is complete.
+    Memory(FetchOutcome),
+    /// The records are in the files only: read from `from` up to `below`, then complete the outcome.
+    Files {
+        /// The outcome without its records.
+        outcome: FetchOutcome,
+        /// The first offset wanted.
+        from: KafkaOffset,
+        /// The first offset that may not be read.
+        below: KafkaOffset,
+    },
+    /// The records are in the object store only: read up to the offset, then complete the outcome.
+    Remote(FetchOutcome, KafkaOffset),
+}
+
+/// The parameters for reading one fetch item.
+#[derive(Clone, Copy, Debug)]
+pub struct Reading {
+    /// The isolation level.
+    pub isolation: Isolation,
+    /// Maximum bytes to read.
+    pub max_bytes: usize,
+    /// Whether the first batch is returned even if it exceeds `max_bytes` (KIP-74).
+    pub at_least_one: bool,
+}
+
+/// The leader's view of the partition log.
+#[derive(Clone, Copy)]
+pub struct LeaderLog<'a> {
+    /// The leader's term.
+    pub term: Term,
+    /// The newest entries.
+    pub tail: &'a Tail,
+    /// The log end offset.
+    pub end: KafkaOffset,
+}
+
+impl Partition {
+    /// Serves one item of a fetch on the leader.
+    pub fn read(&self, item: &FetchItem, reading: &Reading, log: &LeaderLog<'_>) -> Source {
+        let Reading { isolation, max_bytes, at_least_one } = *reading;
+        let LeaderLog { term, tail, end: log_end_offset } = *log;
+        if let Err(code) = check_epoch(item.current_epoch, term) {
+            return Source::Done(FetchOutcome::refused(code));
+        }
+        if self.is_being_restored() {
+            return Source::Done(FetchOutcome::refused(ErrorCode::KafkaStorageError));
+        }
+        let mut outcome = self.bounds();
+        if let Some(diverging) = self.diverging(item, log_end_offset) {
+            outcome.diverging = Some(diverging);
+            return Source::Done(outcome);
+        }
+        if item.offset < self.log_start || item.offset > log_end_offset {
+            let mut rejected = self.bounds();
+            rejected.error = ErrorCode::OffsetOutOfRange;
+            rejected.high_watermark = KafkaOffset(-1);
+            rejected.last_stable_offset = KafkaOffset(-1);
+            return Source::Done(rejected);
+        }
+        let below = match isolation {
+            Isolation::ReadUncommitted => self.high_watermark,
+            Isolation::ReadCommitted => {
+                let stable = self.last_stable_offset();
+                self.producers
+                    .after_aborted(item.offset, ABORTED_PER_FETCH_MAX)
+                    .map_or(stable, |end| end.min(stable))
+            }
+        };
+        if item.offset >= below || (max_bytes == 0 && !at_least_one) {
+            return Source::Done(outcome);
+        }
+        if self.is_remote(item.offset) {
+            return Source::Remote(outcome, below);
+        }
+        if isolation == Isolation::ReadCommitted {
+            outcome.aborted = self.producers.aborted(item.offset, below);
+        }
+        match tail.read(item.offset, below, max_bytes, at_least_one) {
+            TailRead::Batches(batches, _) => {
+                outcome.records = batches;
+                Source::Memory(outcome)
+            }
+            TailRead::Empty => Source::Done(outcome),
+            TailRead::BelowTail => Source::Files { outcome, from: item.offset, below },
+        }
+    }
+
+    fn bounds(&self) -> FetchOutcome {
+        FetchOutcome {
+            error: ErrorCode::None,
+            high_watermark: self.high_watermark,
+            last_stable_offset: self.last_stable_offset(),
+            log_start_offset: self.log_start,
+            records: Vec::<Bytes>::new(),
+            aborted: Vec::new(),
+            diverging: None,
+            leader: None,
+            is_orphaned: false,
+            preferred: None,
+        }
+    }
+
+    /// Serves one item of a fetch on a follower (KIP-392). An offset above this replica's high watermark is
+    /// not reported as out of range, because another replica may have a higher high watermark
+    /// (core/docs/safety.md, rule 23).
+    pub fn read_follower(&self, item: &FetchItem, reading: &Reading, log: &LeaderLog<'_>) -> Source {
+        let log = LeaderLog { end: self.high_watermark, ..*log };
+        if item.offset > self.high_watermark && check_epoch(item.current_epoch, log.term).is_ok() {
+            return Source::Done(FetchOutcome::refused(ErrorCode::OffsetNotAvailable));
+        }
+        self.read(item, reading, &log)
+    }
+
+    /// Tells the client to read from another replica.
+    #[must_use]
+    pub fn read_elsewhere(&self, item: &FetchItem, term: Term, preferred: NodeId) -> FetchOutcome {
+        match check_epoch(item.current_epoch, term) {
+            Ok(()) => FetchOutcome { preferred: Some(preferred), ..self.bounds() },
+            Err(code) => FetchOutcome::refused(code),
+        }
+    }
+
+    /// The first offset that a read-committed consumer may not see: where the oldest open transaction begins,
+    /// or the high watermark.
+    #[must_use]
+    pub fn last_stable_offset(&self) -> KafkaOffset {
+        if is_planted(Bug::StableOffsetAhead) && self.producers.has_marker_in_flight() {
+            return self.high_watermark;
+        }
+        let first_open = self.producers.first_open().unwrap_or(self.high_watermark);
+        first_open.max(self.log_start).min(self.high_watermark)
+    }
+
+    /// Returns the batches in the tail that are committed, not yet in the files, and between the log start
+    /// and `end`.
+    pub fn batches_in_memory<'a>(
+        &'a self,
+        tail: Option<&'a Tail>,
+        end: KafkaOffset,
+    ) -> impl Iterator<Item = (BatchInfo, &'a [u8])> {
+        let written = self.files.written().index;
+        tail.into_iter()
+            .flat_map(|tail| tail.entries(tail.first_index(), tail.last_index().next(), u64::MAX))
+            .filter(move |entry| entry.index > written && entry.index <= self.applied)
+            .filter(|entry| entry.kind == EntryKind::Batch)
+            .filter_map(|entry| peek(&entry.data).ok().map(|info| (info, &entry.data[..])))
+            .filter(move |(info, _)| info.next_offset() > self.log_start && info.base_offset < end)
+    }
+
+    /// Returns the offset and timestamp of the first record at or after `timestamp`, among the batches that
+    /// are only in memory.
+    #[must_use]
+    pub fn find_time_in_memory(
+        &self,
+        tail: Option<&Tail>,
+        timestamp: i64,
+        end: KafkaOffset,
+    ) -> Option<(KafkaOffset, i64)> {
+        self.batches_in_memory(tail, end)
+            .filter(|(info, _)| info.max_timestamp >= timestamp)
+            .find_map(|(_, data)| find_timestamp(data, timestamp, self.log_start).ok().flatten())
+    }
+
+    /// Returns the point where the client's log diverges from this one, if the client has records of an epoch
+    /// that ended before its fetch offset.
+    fn diverging(&self, item: &FetchItem, log_end_offset: KafkaOffset) -> Option<(LeaderEpoch, KafkaOffset)> {
+        if item.last_fetched_epoch == LeaderEpoch::UNKNOWN {
+            return None;
+        }
+        let (epoch, end) = self.epochs.end_offset_for(item.last_fetched_epoch, log_end_offset);
+        let known = epoch != LeaderEpoch::UNKNOWN;
+        (known && (epoch < item.last_fetched_epoch || end < item.offset)).then_some((epoch, end))
+    }
+}
+
+/// Checks the client's leader epoch against the leader's (KIP-320).
+///
+/// # Errors
+/// FENCED_LEADER_EPOCH if the client's epoch is older, UNKNOWN_LEADER_EPOCH if it is newer.
+pub fn check_epoch(believed: LeaderEpoch, term: Term) -> Result<(), ErrorCode> {
+    let current = term.leader_epoch();
+    if believed == LeaderEpoch::UNKNOWN || believed == current {
+        return Ok(());
+    }
+    Err(if believed < current { ErrorCode::FencedLeaderEpoch } else { ErrorCode::UnknownLeaderEpoch })
+}

@@ -1,0 +1,128 @@
+//! How a partition tells consumers that it has changed, so that a fetch visits no idle partition.
+//!
+//! The partition's shard owns its [`Watchers`], and shares each consumer's [`Marks`] with that consumer's shard.
+//! Invariant: a change marks a registered consumer once, and unregisters it.
+
+use std::collections::BTreeSet;
+use std::sync::atomic::{Ordering, fence};
+use std::sync::{Arc, Weak};
+
+use chronik_wal::types::RaftGroupId;
+use crossbeam::queue::{ArrayQueue, SegQueue};
+
+use super::request::Call;
+
+/// The partitions of one consumer that have changed. Any shard may add to them.
+#[derive(Debug)]
+pub struct Marks {
+    changed: SegQueue<RaftGroupId>,
+    /// The part of a fetch that the next mark completes.
+    waiter: ArrayQueue<Call>,
+}
+
+impl Default for Marks {
+    fn default() -> Self {
+        Self { changed: SegQueue::new(), waiter: ArrayQueue::new(1) }
+    }
+}
+
+impl Marks {
+    /// Takes the next marked partition.
+    pub fn take_changed(&self) -> Option<RaftGroupId> {
+        self.changed.pop()
+    }
+
+    /// Lets the next mark complete `call`. Returns false if there is a mark already.
+    pub fn wait(&self, call: Call) -> bool {
+        self.waiter.force_push(call);
+        // ORDER: with the fence in `Watchers::mark`, either this side sees the mark or that side sees the waiter.
+        fence(Ordering::SeqCst);
+        self.changed.is_empty()
+    }
+
+    /// Withdraws the call that waits for the next mark.
+    pub fn stop_waiting(&self) {
+        self.waiter.pop();
+    }
+}
+
+/// Number of watchers that are found by a scan, which needs no allocation.
+const SCANNED_MAX: usize = 32;
+
+/// The consumers that have read a partition since it last changed.
+#[derive(Debug, Default)]
+pub struct Watchers {
+    list: Vec<Weak<Marks>>,
+    /// The addresses of the watchers after the first [`SCANNED_MAX`]. Never iterated, because they differ between runs.
+    indexed: BTreeSet<usize>,
+}
+
+impl Watchers {
+    /// Returns whether no consumer is registered.
+    pub fn is_empty(&self) -> bool {
+        self.list.is_empty()
+    }
+
+    /// Registers a consumer for the next change, unless it is registered already.
+    pub fn register(&mut self, marks: &Arc<Marks>) {
+        let address = Arc::as_ptr(marks).addr();
+        let address_of = |known: &Weak<Marks>| known.as_ptr().addr();
+        if self.list.iter().take(SCANNED_MAX).any(|known| address_of(known) == address)
+            || self.indexed.contains(&address)
+        {
+            return;
+        }
+        // A consumer leaves without notice, so departed ones are dropped before the list grows.
+        if self.list.len() == self.list.capacity() {
+            self.list.retain(|known| known.strong_count() > 0);
+            self.list.reserve(self.list.len());
+            self.indexed = self.list.iter().skip(SCANNED_MAX).map(address_of).collect();
+        }
+        if self.list.len() >= SCANNED_MAX {
+            self.indexed.insert(address);
+        }
+        self.list.push(Arc::downgrade(marks));
+    }
+
+    /// Marks and unregisters all watchers, and adds the fetches that wait for a mark to `woken`.
+    pub fn mark(&mut self, group: RaftGroupId, woken: &mut Vec<Call>) {
+        self.indexed.clear();
+        for marks in self.list.drain(..).filter_map(|marks| marks.upgrade()) {
+            marks.changed.push(group);
+            fence(Ordering::SeqCst);
+            woken.extend(marks.waiter.pop());
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_idle_partition_keeps_no_departed_or_repeated_watchers() {
+        let (staying, mut watchers) = (Arc::<Marks>::default(), Watchers::default());
+        for _ in 0..1_000 {
+            watchers.register(&staying);
+            watchers.register(&Arc::<Marks>::default());
+        }
+        assert!(watchers.list.len() <= 4);
+        watchers.mark(RaftGroupId(1), &mut Vec::new());
+        assert_eq!(staying.changed.len(), 1);
+    }
+
+    #[test]
+    fn each_of_many_watchers_gets_one_mark_while_others_come_and_go() {
+        let mut watchers = Watchers::default();
+        let staying: Vec<_> = (0..200).map(|_| Arc::<Marks>::default()).collect();
+        for round in 1..=2 {
+            for marks in staying.iter().cycle().take(5_000) {
+                watchers.register(&Arc::<Marks>::default());
+                watchers.register(marks);
+            }
+            assert!(watchers.list.len() <= 4 * staying.len());
+            watchers.mark(RaftGroupId(1), &mut Vec::new());
+            assert!(staying.iter().all(|marks| marks.changed.len() == round));
+        }
+    }
+}

@@ -1,0 +1,145 @@
+//! `cluster recover --unsafe`: shows what will be lost, asks for confirmation, and runs the recovery. The
+//! recovery itself is in `node/repair/recover/mod.rs`.
+
+use std::io::{self, BufRead, Write};
+
+use chronik_wal::disk::OsDisk;
+use chronik_wal::identity::{identity_path, refuse_kafka_directory};
+use chronik_wal::lock::DirectoryLock;
+use serde_json::json;
+
+use super::{Failure, Outcome};
+use crate::config::cli::RecoverArgs;
+use crate::node::repair::RepairError;
+use crate::node::repair::recover::{Survey, survey};
+
+/// Maximum number of partitions named. The reported count always includes all of them.
+const NAMED_MAX: usize = 20;
+
+const STORE_NOTE: &str = "the node will only read the object store, because the original cluster may still need its \
+                          objects; if that cluster is gone, run `chronik-server store take-over` to resume uploads\n";
+
+/// Runs the command.
+///
+/// # Errors
+/// If the recovery is not possible or not confirmed.
+pub(super) fn command(args: &RecoverArgs) -> Result<Outcome, Failure> {
+    let rejected = |error: RepairError| Failure::Refused(error.to_string());
+    refuse_kafka_directory(&OsDisk, &args.data_dir).map_err(|error| rejected(error.into()))?;
+    if !identity_path(&args.data_dir).exists() {
+        return Err(rejected(RepairError::NoData(args.data_dir.clone())));
+    }
+    let _lock = DirectoryLock::acquire(&args.data_dir).map_err(|error| rejected(error.into()))?;
+    let disk = OsDisk;
+    let recovery = survey(&disk, &args.data_dir).map_err(rejected)?;
+    // The warning always goes to standard error, even with --yes.
+    let _ = write!(io::stderr(), "{}", warning(recovery.survey()));
+    if !args.yes && !confirmed(recovery.survey(), &mut io::stdin().lock())? {
+        return Err(Failure::Refused("nothing was changed".to_owned()));
+    }
+    let store_note = if recovery.uses_store() { STORE_NOTE } else { "" };
+    let done = recovery.carry_out().map_err(rejected)?;
+    Ok(Outcome::done(summarize(&done) + store_note, json(&done, !store_note.is_empty())))
+}
+
+fn warning(survey: &Survey) -> String {
+    let node = survey.node;
+    let others: Vec<String> = survey.others.iter().map(ToString::to_string).collect();
+    let mut text = format!(
+        "WARNING: node {node} is about to continue ALONE as cluster {}.\n- The nodes [{}] are abandoned. \
+         Every record stored only on them is LOST, acknowledged or not.\n- Their data directories must \
+         never be used again: nodes started with them would form a second cluster with the same id. Empty \
+         the directories, then add the nodes again as new nodes (cluster add).\n- {} partition(s) continue \
+         on this node with one replica each; restore their replication factor with cluster add and a \
+         reassignment.\n",
+        survey.cluster_id,
+        others.join(", "),
+        survey.kept
+    );
+    if !survey.elsewhere.is_empty() {
+        let named = survey.elsewhere[..survey.elsewhere.len().min(NAMED_MAX)].join(", ");
+        text.push_str(&format!(
+            "- {} partition(s) have NO replica on this node and stay offline until they are deleted: \
+             {named}\n",
+            survey.elsewhere.len()
+        ));
+    }
+    for (partition, reason) in &survey.damaged {
+        text.push_str(&format!(
+            "- {partition} is also corrupt on this node and keeps only its valid data: {reason}\n"
+        ));
+    }
+    text
+}
+
+/// Returns the phrase that the user must type to confirm.
+fn phrase(survey: &Survey) -> String {
+    format!("node {} goes on alone", survey.node)
+}
+
+fn confirmed(survey: &Survey, input: &mut dyn BufRead) -> Result<bool, Failure> {
+    let wanted = phrase(survey);
+    let mut err = io::stderr();
+    write!(err, "Type '{wanted}' to confirm: ")?;
+    err.flush()?;
+    let mut typed = String::new();
+    input.read_line(&mut typed)?;
+    Ok(typed.trim() == wanted)
+}
+
+fn summarize(survey: &Survey) -> String {
+    format!(
+        "node {} is now the only node, with {} partition(s): start it, and empty the data directories of \
+         the other nodes before they rejoin\n",
+        survey.node, survey.kept
+    )
+}
+
+fn json(survey: &Survey, is_store_read_only: bool) -> serde_json::Value {
+    json!({
+        "node": survey.node.0,
+        "cluster_id": survey.cluster_id,
+        "given_up": survey.others.iter().map(|node| node.0).collect::<Vec<_>>(),
+        "partitions_kept": survey.kept,
+        "store_read_only": is_store_read_only,
+        "partitions_without_a_replica": survey.elsewhere,
+        "damaged": survey.damaged.iter().map(|(partition, _)| partition).collect::<Vec<_>>(),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use chronik_wal::types::NodeId;
+
+    use super::*;
+
+    fn lost_two() -> Survey {
+        Survey {
+            node: NodeId(1),
+            cluster_id: "cid".to_owned(),
+            others: vec![NodeId(2), NodeId(3)],
+            kept: 5,
+            elsewhere: vec!["t-4".to_owned()],
+            damaged: vec![("t-0".to_owned(), "a flipped bit".to_owned())],
+        }
+    }
+
+    #[test]
+    fn warning_lists_everything_that_is_lost() {
+        let text = warning(&lost_two());
+        for part in
+            ["ALONE", "[2, 3] are abandoned", "LOST", "NO replica on this node", "t-4", "a flipped bit"]
+        {
+            assert!(text.contains(part), "{part} is missing in\n{text}");
+        }
+    }
+
+    #[test]
+    fn only_the_whole_phrase_confirms() {
+        let survey = lost_two();
+        assert!(confirmed(&survey, &mut &b"node 1 goes on alone\n"[..]).unwrap());
+        for typed in ["yes\n", "node 2 goes on alone\n", "", "node 1 goes on\n"] {
+            assert!(!confirmed(&survey, &mut typed.as_bytes()).unwrap(), "{typed}");
+        }
+    }
+}

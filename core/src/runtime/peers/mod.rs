@@ -1,0 +1,561 @@
+//! Connects a shard to the other nodes: encodes [`PeerOut`]s as frames on peer connections ("links"), and
+//! decodes incoming frames into [`Event::Peer`].
+//!
+//! There is one [`PeerNetwork`] per node and one [`Peers`] per shard. [`Peers`] holds an outgoing connection
+//! to each other node, and the incoming connections that the acceptor assigned to this shard. Each frame
+//! names its target shard. The shard that receives a frame decodes it and forwards it through the target's
+//! mailbox. Each shard learns whether a node is up from its own connection to that node, and is told when a
+//! connection from that node closes.
+//!
+//! Reading order: `peers/wire/mod.rs` (frame contents), `peers/members/mod.rs` (which nodes to connect to), this file,
+//! `presence.rs` (whether a node is currently alive), `relay.rs` (the requests of a console).
+//!
+//! Invariants:
+//! - Sending never waits. If a connection's send queue is full, the frame is dropped and counted, and Raft
+//!   sends it again.
+//! - If the target mailbox is full, an incoming frame stays on its connection, in order.
+//! - A malformed frame body is harmless.
+
+pub(crate) use members::address;
+pub(crate) use presence::NodeProbe;
+
+mod members;
+mod presence;
+pub(crate) mod relay;
+mod wire;
+
+use std::cell::{Cell, OnceCell, RefCell};
+use std::collections::BTreeMap;
+use std::rc::{Rc, Weak};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, mpsc};
+
+use chronik_net::acceptor::Accepted;
+use chronik_net::peer::handshake::{
+    CLIENT_METRICS_FROM, COMPACTION_FROM, GROUPS_FROM, KAFKA_4_4_FROM, MIRRORS_FROM, SECURITY_FROM,
+    TIERING_FROM, TRANSACTIONS_FROM, WRITE_CACHING_FROM,
+};
+use chronik_net::peer::listener::MovedLink;
+use chronik_net::peer::security::{LinkSecurity, LinkTls};
+use chronik_net::peer::{
+    ClusterId, DownReason, Frame, FrameSink, Identity, IncomingLinks, Link, LinkEvent, NotSentReason,
+    PeerConfig, PeerInfo, RefusalCode, Registry,
+};
+use chronik_net::rt::clock;
+use chronik_net::rt::mailbox::{Full, Receiver, Sender};
+use chronik_net::rt::rate_limit::LogRateLimit;
+use chronik_wal::types::{NodeId, PeerId, ShardId};
+use uuid::Uuid;
+
+use self::members::Addresses;
+use crate::config::endpoint::Endpoint;
+use crate::config::timing::RaftTiming;
+use crate::metadata::command::KAFKA_4_4_USED;
+use crate::metadata::snapshot::Snapshot;
+use crate::runtime::pump::MailboxItem;
+use crate::runtime::router::{Inbound, Router};
+use crate::shard::Event;
+use crate::shard::message::{Message, PeerMessage, PeerOut};
+use crate::shard::report::{IncomingReport, LinkReport};
+
+thread_local! {
+    /// Rate limit for each shard's warnings about full send queues.
+    static QUEUE_FULL: LogRateLimit = LogRateLimit::default();
+}
+
+/// A notification for the main thread of a running node.
+#[derive(Debug)]
+pub enum Notice {
+    /// The cluster id has been committed.
+    Cluster(Arc<str>),
+    /// Reload the certificates.
+    Reload,
+    /// A signal requested shutdown.
+    Stop(&'static str),
+}
+
+/// Peer connection state shared by all shards of a node.
+#[derive(Debug)]
+pub struct PeerNetwork {
+    node: NodeId,
+    /// The incarnation id with which this process registers in the cluster metadata.
+    incarnation: Uuid,
+    registry: Arc<Registry>,
+    config: PeerConfig,
+    /// The Raft addresses of the peers in the node file, including this node's own.
+    configured: BTreeMap<NodeId, Endpoint>,
+    /// Whether a malformed frame has already been logged.
+    is_malformed_logged: AtomicBool,
+    /// The console's requests to other nodes.
+    relayed: relay::Pending,
+}
+
+impl PeerNetwork {
+    /// Creates the peer network of a node that is about to start.
+    #[must_use]
+    pub fn new(
+        incarnation: Uuid,
+        ours: &Identity,
+        configured: BTreeMap<NodeId, Endpoint>,
+        snapshot: &Snapshot,
+        security: LinkSecurity,
+        timing: RaftTiming,
+    ) -> Arc<Self> {
+        // The keepalive interval is not scaled, so that a node with a shorter timeout still receives
+        // keepalives in time.
+        let mut config = PeerConfig::default();
+        for ms in [&mut config.liveness.timeout_ms, &mut config.connect_ms, &mut config.handshake_ms] {
+            *ms = timing.scaled(*ms);
+        }
+        let registry =
+            Registry::secured(ours, members::members(&configured, snapshot, incarnation), security);
+        Arc::new(Self {
+            node: NodeId(ours.node),
+            incarnation,
+            registry,
+            config,
+            configured,
+            is_malformed_logged: AtomicBool::new(false),
+            relayed: relay::Pending::default(),
+        })
+    }
+
+    /// Sets the cluster id once it is durable. Later handshakes include it.
+    pub fn set_cluster(&self, id: &str) {
+        match ClusterId::new(id) {
+            Some(id) => self.registry.set_cluster(id),
+            None => tracing::error!(
+                id,
+                "the cluster id cannot be used in handshakes with other nodes, because it is not valid"
+            ),
+        }
+    }
+
+    /// Installs this node's new certificate. New connections present it.
+    pub fn renew(&self, tls: LinkTls) {
+        self.registry.security().replace(tls);
+    }
+
+    fn set_members(&self, snapshot: &Snapshot) {
+        self.registry.set_members(members::members(&self.configured, snapshot, self.incarnation));
+    }
+}
+
+/// Counts of lost frames.
+#[derive(Clone, Copy, Debug, Default)]
+struct PeerStats {
+    /// Frames that were not sent because the connection was down or its send queue was full.
+    unsent_frames: u64,
+    /// Received frames that could not be decoded.
+    malformed_frames: u64,
+}
+
+/// The state of a node as last reported to this shard.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum ReportedState {
+    /// The node is reachable.
+    Up,
+    /// The node is unreachable, or nothing has been reported yet.
+    Down,
+    /// The node's process is not running.
+    Gone,
+}
+
+struct Outgoing {
+    link: Link,
+    address: Arc<str>,
+}
+
+/// The peer connections of one shard.
+pub struct Peers {
+    /// A weak reference to `self`, for tasks that run as long as the executor does.
+    own: Weak<Self>,
+    shard: ShardId,
+    router: Rc<Router>,
+    network: Option<Arc<PeerNetwork>>,
+    notices: mpsc::Sender<Notice>,
+    outgoing: RefCell<BTreeMap<NodeId, Outgoing>>,
+    incoming: RefCell<Option<Rc<IncomingLinks<Sink>>>>,
+    /// The mailboxes of all shards, used to move incoming connections between shards.
+    mailboxes: RefCell<Vec<Sender<MailboxItem>>>,
+    addresses: RefCell<Addresses>,
+    /// The time at which an established connection last went down, by node.
+    went_ms: RefCell<BTreeMap<NodeId, u64>>,
+    /// The metadata snapshot from which the connections and members were derived.
+    adopted: RefCell<Option<Arc<Snapshot>>>,
+    stats: Cell<PeerStats>,
+    /// The handler of the requests of consoles.
+    serve: OnceCell<relay::Serve>,
+}
+
+impl Peers {
+    /// Starts the peer connections of the router's shard, using the nodes in the initial metadata snapshot.
+    /// If `network` is `None`, no connections are ever opened.
+    #[must_use]
+    pub fn start(
+        router: Rc<Router>,
+        network: Option<Arc<PeerNetwork>>,
+        notices: mpsc::Sender<Notice>,
+        snapshot: &Arc<Snapshot>,
+    ) -> Rc<Self> {
+        let peers = Rc::new_cyclic(|own| Self {
+            own: own.clone(),
+            shard: router.shard(),
+            router,
+            network,
+            notices,
+            outgoing: RefCell::default(),
+            incoming: RefCell::default(),
+            mailboxes: RefCell::default(),
+            addresses: RefCell::default(),
+            went_ms: RefCell::default(),
+            adopted: RefCell::default(),
+            stats: Cell::default(),
+            serve: OnceCell::new(),
+        });
+        if let Some(network) = &peers.network {
+            let sink = Rc::new(Sink { peers: peers.own.clone() });
+            let incoming = IncomingLinks::new(network.registry.clone(), network.config, sink);
+            *peers.incoming.borrow_mut() = Some(incoming);
+        }
+        peers.metadata(snapshot);
+        peers
+    }
+
+    /// Serves the sockets that the acceptor assigns to this shard, indefinitely.
+    pub async fn serve(self: Rc<Self>, sockets: Receiver<Accepted>) {
+        let incoming = self.incoming.borrow().clone();
+        if let Some(incoming) = incoming {
+            incoming.serve(sockets).await;
+        }
+    }
+
+    /// Enables moving each incoming connection to the shard that its frames are addressed to.
+    pub fn move_links_by(&self, mailboxes: &[Sender<MailboxItem>]) {
+        *self.mailboxes.borrow_mut() = mailboxes.to_vec();
+    }
+
+    /// Serves a connection that another shard has accepted.
+    pub fn take_in(&self, link: MovedLink) {
+        if let Some(incoming) = &*self.incoming.borrow() {
+            incoming.take_in(link);
+        }
+    }
+
+    /// Queues the messages from a shard step. They are sent when the pump yields.
+    pub fn send(&self, messages: Vec<PeerOut>) {
+        if messages.is_empty() {
+            return;
+        }
+        let outgoing = self.outgoing.borrow();
+        let mut unsent = 0;
+        for PeerOut { node, message } in messages {
+            let link = outgoing.get(&node).map(|outgoing| &outgoing.link);
+            let Some((link, shard_count)) = link.and_then(|link| Some((link, link.shard_count()?))) else {
+                unsent += 1;
+                continue;
+            };
+            let raft = match &message {
+                PeerMessage::Raft { group, message } => {
+                    Some((*group, PeerId(message.to), message.get_msg_type()))
+                }
+                _ => None,
+            };
+            wire::encode(message, shard_count, |frame| {
+                let Err(rejected) = link.try_send(frame) else { return };
+                unsent += 1;
+                match rejected.reason {
+                    NotSentReason::Invalid(error) => {
+                        tracing::error!(node = node.0, %error, "dropped a message that is too large for the peer connection");
+                    }
+                    NotSentReason::Full if QUEUE_FULL.with(LogRateLimit::is_due) => {
+                        tracing::warn!(
+                            node = node.0,
+                            "the send queue to a node is full; messages are dropped and sent again"
+                        );
+                    }
+                    reason => tracing::trace!(node = node.0, %reason, "a frame is dropped"),
+                }
+                if let Some((group, to, kind)) = raft {
+                    self.router.receive(Inbound::Event(Event::Unsent { group, to, kind }));
+                }
+            });
+        }
+        self.count(|stats| stats.unsent_frames += unsent);
+    }
+
+    /// Applies new metadata, in which nodes may have joined, left or changed address.
+    pub fn metadata(&self, snapshot: &Arc<Snapshot>) {
+        let before = self.adopted.borrow().clone();
+        let same_nodes = before.as_ref().is_some_and(|before| {
+            Arc::ptr_eq(&before.brokers, &snapshot.brokers)
+                && Arc::ptr_eq(&before.guests, &snapshot.guests)
+                && Arc::ptr_eq(&before.departures, &snapshot.departures)
+                && before.has_compacted == snapshot.has_compacted
+                && before.has_transactions == snapshot.has_transactions
+                && before.has_security == snapshot.has_security
+                && before.has_groups == snapshot.has_groups
+                && before.has_write_caching == snapshot.has_write_caching
+                && before.tiering_level == snapshot.tiering_level
+                && before.has_mirrors == snapshot.has_mirrors
+                && before.has_client_metrics == snapshot.has_client_metrics
+                && before.kafka_4_4_level == snapshot.kafka_4_4_level
+        });
+        let same_cluster = before.as_ref().is_some_and(|before| before.cluster_id == snapshot.cluster_id);
+        if same_nodes && same_cluster {
+            return;
+        }
+        *self.adopted.borrow_mut() = Some(snapshot.clone());
+        if self.shard == ShardId(0)
+            && !same_cluster
+            && let Some(id) = &snapshot.cluster_id
+        {
+            // The main thread outlives this shard.
+            let _ = self.notices.send(Notice::Cluster(id.clone()));
+        }
+        let Some(network) = &self.network else { return };
+        if snapshot.has_client_metrics {
+            network.registry.refuse_below(CLIENT_METRICS_FROM);
+        } else if snapshot.kafka_4_4_level >= KAFKA_4_4_USED {
+            network.registry.refuse_below(KAFKA_4_4_FROM);
+        } else if snapshot.has_mirrors {
+            network.registry.refuse_below(MIRRORS_FROM);
+        } else if snapshot.tiering_level > 0 {
+            network.registry.refuse_below(TIERING_FROM);
+        } else if snapshot.has_write_caching {
+            network.registry.refuse_below(WRITE_CACHING_FROM);
+        } else if snapshot.has_groups {
+            network.registry.refuse_below(GROUPS_FROM);
+        } else if snapshot.has_security {
+            network.registry.refuse_below(SECURITY_FROM);
+        } else if snapshot.has_transactions {
+            network.registry.refuse_below(TRANSACTIONS_FROM);
+        } else if snapshot.has_compacted {
+            network.registry.refuse_below(COMPACTION_FROM);
+        }
+        if self.shard == ShardId(0) {
+            network.set_members(snapshot);
+        }
+        let known = members::known_addresses(network.node, &network.configured, snapshot);
+        self.addresses.borrow_mut().learn(known);
+        self.dial(network);
+    }
+
+    /// Updates the outgoing connections to match the known nodes and addresses.
+    fn dial(&self, network: &PeerNetwork) {
+        let addresses = self.addresses.borrow().all();
+        let mut outgoing = self.outgoing.borrow_mut();
+        outgoing.retain(|node, outgoing| {
+            let stays = addresses.contains_key(node);
+            if !stays {
+                outgoing.link.stop();
+            }
+            stays
+        });
+        for (node, address) in &addresses {
+            match outgoing.get_mut(node) {
+                Some(outgoing) if outgoing.address == *address => {}
+                Some(outgoing) => {
+                    outgoing.link.set_address(address);
+                    outgoing.address.clone_from(address);
+                }
+                None => {
+                    let link = self.start_link(network, *node, address);
+                    if let Some(in_file) = network.configured.get(node) {
+                        link.set_alternative(&members::address(in_file));
+                    }
+                    outgoing.insert(*node, Outgoing { link, address: address.clone() });
+                }
+            }
+        }
+    }
+
+    fn start_link(&self, network: &PeerNetwork, node: NodeId, address: &str) -> Link {
+        let (peers, reported) = (self.own.clone(), Cell::new(ReportedState::Down));
+        let events = move |event| {
+            let Some(peers) = peers.upgrade() else { return };
+            if matches!(event, LinkEvent::Down { .. }) {
+                peers.forget_advertised_address(node);
+                if reported.get() == ReportedState::Up {
+                    peers.went_ms.borrow_mut().insert(node, clock::monotonic_ms());
+                }
+            }
+            if is_expulsion(&event) && peers.shard == ShardId(0) {
+                peers.router.send(peers.shard, Message::Event(Event::Expelled { by: node }));
+            }
+            if let LinkEvent::Up(peer) = &event {
+                peers.router.send(peers.shard, Message::Event(Event::NodeShards(node, peer.shard_count)));
+            }
+            let older = match &event {
+                LinkEvent::Up(peer) if peer.is_older() => Some(peer.version),
+                _ => None,
+            };
+            let now = match event {
+                LinkEvent::Up(_) => ReportedState::Up,
+                LinkEvent::Down { reason: DownReason::ConnectionRefused, .. } => ReportedState::Gone,
+                // Once the process is known to be down, other connection failures add no information.
+                LinkEvent::Down { .. } if reported.get() == ReportedState::Gone => ReportedState::Gone,
+                LinkEvent::Down { .. } => ReportedState::Down,
+            };
+            let before = reported.replace(now);
+            if before == now {
+                return;
+            }
+            if let Some(version) = older {
+                peers.router.send(peers.shard, Message::Event(Event::OlderNode(node, version)));
+            }
+            let event = match now {
+                ReportedState::Up => Event::NodeUp(node),
+                ReportedState::Down | ReportedState::Gone => {
+                    Event::NodeDown { node, refused: now == ReportedState::Gone }
+                }
+            };
+            peers.router.send(peers.shard, Message::Event(event));
+        };
+        let registry = network.registry.clone();
+        Link::start(registry, network.config, self.shard.0, node.0, address, rand::random, events)
+    }
+
+    /// Called when a node has connected to this one, so it is reachable now. `address` is the address it
+    /// advertised, if any.
+    pub fn heard(&self, node: NodeId, address: Option<Arc<str>>) {
+        let Some(network) = &self.network else { return };
+        let up = self.outgoing.borrow().get(&node).is_some_and(|to| to.link.shard_count().is_some());
+        if up || node == network.node {
+            return;
+        }
+        if let Some(address) = address {
+            self.addresses.borrow_mut().record_advertised(node, address);
+            self.dial(network);
+        }
+        if let Some(outgoing) = self.outgoing.borrow().get(&node) {
+            outgoing.link.hurry();
+        }
+    }
+
+    /// Forgets the address that a node advertised, because the node is not reachable there.
+    fn forget_advertised_address(&self, node: NodeId) {
+        if let Some(network) = &self.network
+            && self.addresses.borrow_mut().forget_address(node)
+        {
+            self.dial(network);
+        }
+    }
+
+    /// Resumes paused incoming connections if the shard accepts messages again.
+    pub fn resume(&self) {
+        if let Some(incoming) = &*self.incoming.borrow()
+            && incoming.has_paused()
+            && self.router.has_capacity(self.shard)
+        {
+            incoming.resume();
+        }
+    }
+
+    /// Returns the state of the peer connections, for the admin endpoint.
+    #[must_use]
+    pub fn report(&self) -> (Vec<LinkReport>, IncomingReport) {
+        let outgoing = self.outgoing.borrow();
+        let links = outgoing.iter().map(|(node, Outgoing { link, .. })| {
+            let stats = link.stats();
+            LinkReport {
+                node: *node,
+                is_up: link.shard_count().is_some(),
+                waiting: link.waiting(),
+                sent_frames: stats.sent_frames,
+                dropped_frames: stats.lost_frames + stats.refused_frames,
+                connections: stats.connections,
+            }
+        });
+        let incoming = self.incoming.borrow().as_ref().map(|incoming| incoming.stats()).unwrap_or_default();
+        let lost = self.stats.get();
+        let incoming = IncomingReport {
+            frames: incoming.received_frames,
+            dropped_frames: incoming.dropped_no_shard + lost.malformed_frames,
+            unsent_frames: lost.unsent_frames,
+        };
+        (links.collect(), incoming)
+    }
+
+    fn count(&self, change: impl FnOnce(&mut PeerStats)) {
+        let mut stats = self.stats.get();
+        change(&mut stats);
+        self.stats.set(stats);
+    }
+
+    fn malformed(&self, from: &PeerInfo, kind: u8, error: wire::Malformed) {
+        self.count(|stats| stats.malformed_frames += 1);
+        let was_logged =
+            self.network.as_ref().is_none_or(|n| n.is_malformed_logged.swap(true, Ordering::Relaxed));
+        if !was_logged {
+            tracing::warn!(node = from.node, kind, %error, "dropped a malformed frame from another node; further ones are counted but not logged");
+        }
+    }
+}
+
+/// Returns whether the other node reports that this node was removed from the cluster.
+fn is_expulsion(event: &LinkEvent) -> bool {
+    let LinkEvent::Down { reason: DownReason::RefusedByPeer(rejection), .. } = event else { return false };
+    rejection.code == RefusalCode::Removed
+}
+
+/// Receives the frames of incoming peer connections.
+struct Sink {
+    peers: Weak<Peers>,
+}
+
+impl FrameSink for Sink {
+    fn pass_on(&self, link: Box<MovedLink>) -> Result<(), Box<MovedLink>> {
+        let Some(peers) = self.peers.upgrade() else { return Err(link) };
+        let mailboxes = peers.mailboxes.borrow();
+        let target = usize::from(link.source_shard()).checked_rem(mailboxes.len());
+        let Some(target) = target.filter(|target| *target != usize::from(peers.shard.0)) else {
+            return Err(link);
+        };
+        match mailboxes[target].try_send(MailboxItem::Link(link)) {
+            Err(Full(MailboxItem::Link(link))) => Err(link),
+            _ => Ok(()),
+        }
+    }
+
+    fn deliver(&self, from: &PeerInfo, frame: Frame) -> Result<(), Frame> {
+        let Some(peers) = self.peers.upgrade() else { return Ok(()) };
+        let kind = frame.kind;
+        if relay::is_relayed(&frame) {
+            if let Err(error) = peers.receive_relayed(NodeId(from.node), frame) {
+                peers.malformed(from, kind, error);
+            }
+            return Ok(());
+        }
+        let target = ShardId(frame.target_shard);
+        if !peers.router.has_capacity(target) {
+            return Err(frame);
+        }
+        match wire::decode(frame) {
+            Ok(message) => {
+                let event = Event::Peer { from: NodeId(from.node), message };
+                peers.router.send(target, Message::Event(event));
+            }
+            Err(error) => peers.malformed(from, kind, error),
+        }
+        Ok(())
+    }
+
+    fn link_down(&self, from: &PeerInfo, _reason: &DownReason) {
+        let Some(peers) = self.peers.upgrade() else { return };
+        let (node, source, shard_count) = (NodeId(from.node), ShardId(from.source_shard), from.shard_count);
+        // With equal shard counts, only one shard has Raft groups in common with the sender.
+        let is_paired = peers.router.snapshot().shard_count == shard_count;
+        for shard in peers.router.shards().filter(|shard| !is_paired || *shard == source) {
+            peers.router.send(shard, Message::Event(Event::IncomingDown { node, source, shard_count }));
+        }
+    }
+
+    fn link_up(&self, from: &PeerInfo) {
+        let Some(peers) = self.peers.upgrade() else { return };
+        let node = NodeId(from.node);
+        peers.heard(node, from.address.clone());
+        // Each shard has its own connection to that node.
+        peers.router.broadcast_connected(node, from.address.as_ref());
+    }
+}

@@ -1,0 +1,148 @@
+//! The state of one request for a page: its parameters, its Kafka client, and the warnings that it collects.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use chronik_net_client::access::Access;
+use chronik_net_client::brokers::Brokers;
+use chronik_net_client::error::said;
+use chronik_net_codec::{ErrorCode, StrBytes};
+use maud::{Markup, html};
+
+use super::login::User;
+use super::params::Params;
+use super::records::Searches;
+use super::tunnel::NodeTunnel;
+use super::{NodeHandle, State};
+
+/// Time within which the requests of a page must complete.
+pub(super) const PAGE_TIME: Duration = Duration::from_secs(8);
+/// Time within which a change must complete.
+const CHANGE_TIME: Duration = Duration::from_secs(20);
+/// The timeout that a change's request carries, which ends first so that the broker's error is shown.
+pub(super) const CHANGE_TIMEOUT_MS: i32 = 15_000;
+
+/// The reason why a page or a change has failed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Problem {
+    /// The HTTP status.
+    pub(super) status: u16,
+    pub(super) text: String,
+}
+
+impl Problem {
+    pub(super) fn new(status: u16, text: impl Into<String>) -> Self {
+        Self { status, text: text.into() }
+    }
+
+    /// Converts a Kafka error code other than 0.
+    pub(super) fn check(code: i16, message: Option<&StrBytes>) -> Result<(), Self> {
+        let status = match ErrorCode::from_code(code) {
+            Some(ErrorCode::None) => return Ok(()),
+            Some(ErrorCode::UnknownTopicOrPartition | ErrorCode::GroupIdNotFound) => 404,
+            Some(error) if is_denial(error.name()) => 403,
+            Some(error) if error.retriable() => 503,
+            _ => 400,
+        };
+        Err(Self::new(status, said(code, message)))
+    }
+}
+
+fn is_denial(error: &str) -> bool {
+    error.contains("_AUTHORIZATION_FAILED")
+}
+
+impl From<chronik_net_client::Error> for Problem {
+    fn from(error: chronik_net_client::Error) -> Self {
+        let text = error.to_string();
+        Self::new(if is_denial(&text) { 403 } else { 503 }, text)
+    }
+}
+
+/// A change. Returns the address of the page that shows its result.
+pub(super) type Action = fn(&mut PageRequest<'_>) -> Result<String, Problem>;
+
+/// One request for a page.
+pub(super) struct PageRequest<'a> {
+    pub(super) params: Params,
+    /// The topic in the page's path, if any.
+    pub(super) topic: &'a str,
+    /// A Kafka client that acts as the user.
+    pub(super) brokers: Brokers,
+    pub(super) tunnel: Arc<NodeTunnel>,
+    pub(super) searches: &'a Searches,
+    /// The token for the page's forms.
+    pub(super) token: String,
+    pub(super) is_read_only: bool,
+    /// Sentences that say what is missing from the page.
+    pub(super) warnings: BTreeSet<String>,
+    /// The reason why the page's form has failed. The rest of the page is still shown.
+    pub(super) failure: Option<Problem>,
+}
+
+impl<'a> PageRequest<'a> {
+    pub(super) fn new(
+        state: &'a State,
+        node: &Arc<NodeHandle>,
+        user: &User,
+        from: IpAddr,
+        params: Params,
+        topic: &'a str,
+    ) -> Self {
+        let tunnel = Arc::new(NodeTunnel {
+            node: node.clone(),
+            user: user.identity.principal.name().to_owned(),
+            from,
+            throttles: state.throttles.clone(),
+            deadline: Mutex::new(Instant::now() + PAGE_TIME),
+            silent: Mutex::default(),
+        });
+        Self {
+            params,
+            topic,
+            brokers: Brokers::new(Access::tunnelled(tunnel.clone())),
+            tunnel,
+            searches: &state.searches,
+            token: state.sessions.token(&user.token_subject()),
+            is_read_only: state.config.is_read_only,
+            warnings: BTreeSet::new(),
+            failure: None,
+        }
+    }
+
+    /// Carries out a change, and leaves time to show a page afterwards.
+    pub(super) fn change(&mut self, action: Action) -> Result<String, Problem> {
+        self.tunnel.allow(CHANGE_TIME);
+        let done = action(self);
+        self.tunnel.allow(PAGE_TIME);
+        done
+    }
+
+    /// Returns a form that posts its fields to `action`, or to the current page if that is empty. A read-only
+    /// console shows no such form.
+    pub(super) fn form(&self, action: &str, fields: &Markup) -> Markup {
+        html! {
+            @if self.is_read_only {
+                p.muted { (super::layout::READ_ONLY) }
+            } @else {
+                form.fields method="post" action=[Some(action).filter(|action| !action.is_empty())] {
+                    input type="hidden" name="token" value=(self.token);
+                    (fields)
+                }
+            }
+        }
+    }
+
+    /// Checks that the user has typed the name of the thing to delete.
+    pub(super) fn confirm(&self, name: &str) -> Result<(), Problem> {
+        match self.params.get("confirm").trim() == name.trim() {
+            true => Ok(()),
+            false => Err(Problem::new(
+                400,
+                format!("Nothing was deleted. To confirm, type the name exactly: {name}"),
+            )),
+        }
+    }
+}

@@ -1,0 +1,219 @@
+//! The list of groups of all types, and the groups of one topic.
+//!
+//! The list is filtered and cut into pages first. Offsets and lag are requested only for the rows that are shown.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use chronik_core_metadata::names::check_topic_name;
+use chronik_net_client::error::said;
+use chronik_net_client::modern_group::{SHARE, Versioned};
+use chronik_net_codec::ApiKey;
+use chronik_net_codec::messages::list_groups_response::ListedGroup;
+use chronik_net_codec::messages::offset_fetch_request::OffsetFetchRequestGroup;
+use chronik_net_codec::messages::{
+    ListGroupsRequest, ListGroupsResponse, OffsetFetchRequest, OffsetFetchResponse,
+};
+use chronik_net_codec::modern::{DescribeShareOffsets, DescribeShareOffsetsGroup, Described, GroupStarts};
+use maud::{Markup, html};
+
+use super::topic::framed;
+use crate::format::{UNKNOWN, count, counted, known};
+use crate::layout::{Page, Tone, badge, done, empty, filter, matcher, menu, paginate, table};
+use crate::page_request::{PageRequest, Problem};
+use crate::params::{group_link, topic_link};
+use crate::queries::{ByPartition, LATEST};
+
+/// Number of groups whose offsets are requested at once.
+const GROUPS_PER_REQUEST: usize = 200;
+/// Number of a group's topics that its row names.
+const TOPICS_NAMED_MAX: usize = 3;
+
+const TYPES: [(&str, &str); 5] = [
+    ("", "All types"),
+    ("classic", "Classic"),
+    ("consumer", "Consumer"),
+    ("share", "Share"),
+    ("streams", "Streams"),
+];
+
+/// A group and its coordinator.
+struct Listed {
+    node: i32,
+    group: ListedGroup,
+}
+
+/// The committed offsets, or a share group's start offsets, by group.
+type Offsets = BTreeMap<String, ByPartition>;
+
+pub(super) fn list(page_request: &mut PageRequest<'_>) -> Result<Page, Problem> {
+    let mut groups = all(page_request)?;
+    let (matches, kind) = (matcher(&page_request.params), page_request.params.get("type"));
+    groups.retain(|one| {
+        matches(&one.group.group_id) && (kind.is_empty() || one.group.group_type.as_str() == kind)
+    });
+    let (number, is_filtered) = (groups.len(), page_request.params.has("q") || !kind.is_empty());
+    let pager = paginate(&mut groups, &page_request.params, &["q", "type"]);
+    let offsets = offsets(page_request, &groups);
+    let rows = rows(page_request, &groups, &offsets)?;
+    let types = html! { label { span.hidden { "Type" } (menu(&page_request.params, "type", &TYPES)) } };
+    let body = html! {
+        @if page_request.params.has("deleted") { (done("The group was deleted.")) }
+        (filter(&page_request.params, "Group id", &types))
+        @if number > 0 {
+            (rows) (pager)
+        } @else if is_filtered {
+            (empty("No group matches the filter", &html! { "The filter matches any part of an id, in any case." }))
+        } @else {
+            (empty("No groups yet", &html! { "A group appears when a consumer joins it, for example with " code { "chronik-server consume TOPIC --group NAME" } "." }))
+        }
+    };
+    Ok(Page::new("Groups", &html! { span.muted { (counted(number, "group")) } }, &html! {}, body))
+}
+
+pub(super) fn of_topic(page_request: &mut PageRequest<'_>) -> Result<Page, Problem> {
+    page_request.own_topic()?;
+    let (mut groups, mut readers) = (all(page_request)?, BTreeSet::new());
+    for chunk in groups.chunks(GROUPS_PER_REQUEST) {
+        let reading = offsets(page_request, chunk)
+            .into_iter()
+            .filter(|(_, offsets)| offsets.keys().any(|key| key.0 == page_request.topic));
+        readers.extend(reading.map(|(group, _)| group));
+    }
+    groups.retain(|one| readers.contains(one.group.group_id.as_str()));
+    let pager = paginate(&mut groups, &page_request.params, &[]);
+    let mut offsets = offsets(page_request, &groups);
+    offsets.values_mut().for_each(|offsets| offsets.retain(|key, _| key.0 == page_request.topic));
+    let body = match groups.is_empty() {
+        true => empty(
+            "No group reads this topic",
+            &html! { "A group appears here once it has committed an offset for the topic." },
+        ),
+        false => html! { (rows(page_request, &groups, &offsets)?) (pager) },
+    };
+    Ok(framed(page_request, "Groups", body))
+}
+
+/// Returns the groups that the user may describe, sorted by id.
+fn all(page_request: &mut PageRequest<'_>) -> Result<Vec<Listed>, Problem> {
+    let mut groups = Vec::new();
+    for node in page_request.nodes()?.up() {
+        let response: Option<ListGroupsResponse> =
+            page_request.send_to_node(node, ApiKey::ListGroups, &ListGroupsRequest::default());
+        let Some(response) = response else { continue };
+        if response.error_code != 0 {
+            page_request.warn_missing(&format!("node {node}: {}", said(response.error_code, None)));
+        }
+        groups.extend(response.groups.into_iter().map(|group| Listed { node, group }));
+    }
+    groups.sort_by(|one, other| one.group.group_id.cmp(&other.group.group_id));
+    groups.dedup_by(|one, other| one.group.group_id == other.group.group_id);
+    Ok(groups)
+}
+
+/// Returns the offsets of these groups, as far as their coordinators provide them.
+fn offsets(page_request: &mut PageRequest<'_>, groups: &[Listed]) -> Offsets {
+    let mut batches: BTreeMap<(i32, bool), Vec<&ListedGroup>> = BTreeMap::new();
+    for Listed { node, group } in groups {
+        batches.entry((*node, group.group_type.as_str() == SHARE)).or_default().push(group);
+    }
+    let mut offsets = Offsets::new();
+    let mut add = |group: &str, topic: &str, partition: i32, offset: i64| {
+        if offset >= 0 {
+            offsets.entry(group.to_owned()).or_default().insert((topic.to_owned(), partition), offset);
+        }
+    };
+    for ((node, is_share), groups) in batches {
+        if is_share {
+            let is_requested = groups.iter().map(|one| DescribeShareOffsetsGroup {
+                group_id: one.group_id.as_str().into(),
+                topics: None,
+            });
+            let request = Versioned::<_, 0>(DescribeShareOffsets { groups: is_requested.collect() });
+            let response: Option<Versioned<Described<GroupStarts>, 0>> =
+                page_request.send_to_node(node, ApiKey::DescribeShareGroupOffsets, &request);
+            for group in response.iter().flat_map(|response| &response.0.groups) {
+                for topic in &group.topics {
+                    topic.partitions.iter().for_each(|row| {
+                        add(&group.group_id, &topic.topic_name, row.partition, row.start_offset)
+                    });
+                }
+            }
+            continue;
+        }
+        let is_requested = |one: &&ListedGroup| {
+            OffsetFetchRequestGroup::default().with_group_id(one.group_id.clone()).with_topics(None)
+        };
+        let request = OffsetFetchRequest::default().with_groups(groups.iter().map(is_requested).collect());
+        let response: Option<OffsetFetchResponse> =
+            page_request.send_to_node(node, ApiKey::OffsetFetch, &request);
+        for group in response.iter().flat_map(|response| &response.groups) {
+            for topic in &group.topics {
+                topic.partitions.iter().for_each(|row| {
+                    add(&group.group_id, &topic.name, row.partition_index, row.committed_offset)
+                });
+            }
+        }
+    }
+    offsets
+}
+
+/// Returns the end offsets of all partitions of the topics in `partitions`.
+pub(super) fn ends<'a>(
+    page_request: &mut PageRequest<'_>,
+    partitions: impl Iterator<Item = &'a (String, i32)>,
+) -> Result<ByPartition, Problem> {
+    // A member's assignment may name anything.
+    let names = partitions.map(|(topic, _)| topic.as_str()).filter(|name| check_topic_name(name).is_ok());
+    let names: Vec<&str> = names.collect::<BTreeSet<_>>().into_iter().collect();
+    let topics = page_request.topics(Some(&names))?;
+    Ok(page_request.offsets(&topics, LATEST, false))
+}
+
+/// Returns a group's total lag, if it has offsets and the ends of all its partitions are known.
+pub(super) fn total_lag(offsets: &ByPartition, ends: &ByPartition) -> Option<i64> {
+    let add = |sum: i64, (key, offset): (_, &i64)| {
+        Some(sum.saturating_add(ends.get(key)?.saturating_sub(*offset).max(0)))
+    };
+    offsets.iter().try_fold(0, add).filter(|_| !offsets.is_empty())
+}
+
+pub(super) fn state(state: &str) -> Markup {
+    let tone = match state {
+        "Stable" => Tone::Good,
+        "Empty" | "Dead" => Tone::Plain,
+        _ => Tone::Warn,
+    };
+    badge(tone, state)
+}
+
+pub(super) fn type_name(kind: &str) -> &str {
+    TYPES[1..].iter().find(|(value, _)| *value == kind).map_or(kind, |(_, name)| name)
+}
+
+fn rows(page_request: &mut PageRequest<'_>, groups: &[Listed], offsets: &Offsets) -> Result<Markup, Problem> {
+    let (ends, none) = (ends(page_request, offsets.values().flat_map(BTreeMap::keys))?, ByPartition::new());
+    Ok(table(
+        "Groups",
+        &["Group", "State", "Type", "Topics", "#Coordinator", "#Lag"],
+        &html! {
+            @for Listed { node, group } in groups {
+                @let offsets = offsets.get(group.group_id.as_str()).unwrap_or(&none);
+                @let topics: BTreeSet<&String> = offsets.keys().map(|(topic, _)| topic).collect();
+                tr {
+                    td.name { a href=(group_link(&group.group_id)) { bdi { (group.group_id.as_str()) } @if group.group_id.is_empty() { i { "empty id" } } } }
+                    td { (state(&group.group_state)) }
+                    td { (type_name(&group.group_type)) }
+                    td {
+                        @for (number, topic) in topics.iter().take(TOPICS_NAMED_MAX).enumerate() {
+                            @if number > 0 { ", " } a href=(topic_link(topic, "")) { (topic) }
+                        }
+                        @if topics.len() > TOPICS_NAMED_MAX { " and " (count(topics.len() - TOPICS_NAMED_MAX)) " more" }
+                        @if topics.is_empty() { (UNKNOWN) }
+                    }
+                    td.num { (node) }
+                    td.num { (known(total_lag(offsets, &ends), count)) }
+                }
+            }
+        },
+    ))
+}

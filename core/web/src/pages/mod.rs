@@ -1,0 +1,60 @@
+//! The pages of the console, and the table that maps paths to them. A form posts to the path of its own page.
+
+mod cluster;
+mod configs;
+mod group;
+mod groups;
+mod mirrors;
+mod records;
+mod security;
+mod send;
+mod tiering;
+mod topic;
+mod topics;
+mod transactions;
+
+use chronik_core_metadata::names::check_topic_name;
+
+use super::layout::Page;
+use super::page_request::{Action, PageRequest, Problem};
+
+/// Renders a page.
+type Render = fn(&mut PageRequest<'_>) -> Result<Page, Problem>;
+
+/// The handlers of a path.
+pub(super) struct Route<'a> {
+    /// The path of the navigation entry that the page belongs to.
+    pub(super) section: &'static str,
+    /// The topic in the path, if any.
+    pub(super) topic: &'a str,
+    pub(super) page: Render,
+    pub(super) action: Option<Action>,
+}
+
+pub(super) fn route(path: &str) -> Route<'_> {
+    let in_topics = path.strip_prefix("/topics/").map(|rest| rest.split_once('/').unwrap_or((rest, "")));
+    let (topic, tab) = in_topics.filter(|(topic, _)| check_topic_name(topic).is_ok()).unzip();
+    let (section, page, action): (_, Render, Option<Action>) = match (path, tab) {
+        ("/", _) => ("/", cluster::page, None),
+        ("/topics", _) => ("/topics", topics::list, None),
+        ("/new-topic", _) => ("/topics", topics::creation, Some(topics::create)),
+        (_, Some("")) => ("/topics", records::list, None),
+        (_, Some("record")) => ("/topics", records::one, None),
+        (_, Some("send")) => ("/topics", send::page, Some(send::send)),
+        (_, Some("partitions")) => ("/topics", topic::partitions, Some(topic::add_partitions)),
+        (_, Some("configs")) => ("/topics", configs::page, Some(configs::change)),
+        (_, Some("groups")) => ("/topics", groups::of_topic, None),
+        (_, Some("delete")) => ("/topics", topic::deletion, Some(topic::delete)),
+        ("/groups", _) => ("/groups", groups::list, None),
+        ("/group", _) => ("/groups", group::page, None),
+        ("/group/reset", _) => ("/groups", group::preview, Some(group::reset)),
+        ("/group/delete", _) => ("/groups", group::deletion, Some(group::delete)),
+        ("/transactions", _) => ("/transactions", transactions::page, None),
+        ("/security", _) => ("/security", security::users, None),
+        ("/security/acls", _) => ("/security", security::acls, None),
+        ("/mirrors", _) => ("/mirrors", mirrors::page, None),
+        ("/tiering", _) => ("/tiering", tiering::page, None),
+        _ => ("", |_| Err(Problem::new(404, "There is no page at this address.")), None),
+    };
+    Route { section, topic: topic.unwrap_or_default(), page, action }
+}

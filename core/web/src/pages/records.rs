@@ -1,0 +1,280 @@
+//! The records of a topic, and the page of one record.
+//!
+//! The position of a search is part of its address. `rest` has the offsets that remain to be searched, and `since`
+//! has the ends that a following browser has already seen.
+
+use std::time::Instant;
+
+use chronik_net_client::position::Place;
+use maud::{Markup, html};
+
+use super::topic::framed;
+use crate::format::{counted, size};
+use crate::layout::{Page, done, empty, menu};
+use crate::page_request::{PageRequest, Problem};
+use crate::params::{Params, topic_link};
+use crate::queries::{EARLIEST, LATEST, Topic};
+use crate::records::fetch::TopicLog;
+use crate::records::scan::{Detail, Filter, Scanner};
+use crate::records::search::{Found, Ranges, Search, TIME_MAX};
+use crate::records::view;
+use crate::records::view::Encoding;
+
+/// Number of records on a page.
+const RECORDS_PER_PAGE: usize = 50;
+/// Maximum number of partitions in one search, whose position must fit into an address.
+const PARTITIONS_MAX: usize = 1_000;
+/// The parameters that describe a search.
+const SEARCH: [&str; 7] = ["from", "at", "partition", "q", "regex", "committed", "as"];
+const STARTS: [(&str, &str); 4] =
+    [("", "Newest"), ("oldest", "Oldest"), ("offset", "From offset"), ("time", "From time")];
+
+pub(super) fn list(page_request: &mut PageRequest<'_>) -> Result<Page, Problem> {
+    let topic = page_request.own_topic()?;
+    let results = results(page_request, topic).unwrap_or_else(|problem| {
+        page_request.failure = Some(problem);
+        html! {}
+    });
+    let params = &page_request.params;
+    let sent = params
+        .get("sent")
+        .split_once(':')
+        .and_then(|(index, offset)| Some((index.parse::<i32>().ok()?, offset.parse::<i64>().ok()?)));
+    let body = html! {
+        @if params.has("created") { (done("The topic was created.")) }
+        @if let Some((index, offset)) = sent { (done(&format!("The record was stored in partition {index} at offset {offset}."))) }
+        (search_form(params))
+        (results)
+    };
+    Ok(framed(page_request, "Records", body))
+}
+
+fn search_form(params: &Params) -> Markup {
+    let check = |name, text| html! { label.check { input type="checkbox" name=(name) checked[params.has(name)]; (text) } };
+    html! {
+        form.card.search role="search" {
+            div.toolbar {
+                label { "Start" (menu(params, "from", &STARTS)) }
+                label.at { "Offset, time (UTC) or age" input name="at" value=(params.get("at")) placeholder="120, 2026-01-31T12:00 or 15m"; }
+                label.short { "Partition" input name="partition" value=(params.get("partition")) inputmode="numeric" placeholder="All"; }
+                label { "Show as" (menu(params, "as", &Encoding::OPTIONS)) }
+                label.grow { "Filter" input type="search" name="q" value=(params.get("q")) placeholder="Text in the key, value or headers"; }
+                button { "Search" }
+            }
+            div.toolbar { (check("regex", "Regular expression")) (check("committed", "Only committed transactions")) }
+        }
+    }
+}
+
+fn results(page_request: &mut PageRequest<'_>, mut topic: Topic) -> Result<Markup, Problem> {
+    let params = page_request.params.clone();
+    let filter = Filter::new(params.get("q"), params.has("regex"))?;
+    select_partition(&params, &mut topic)?;
+    let is_backward = !STARTS[1..].iter().any(|(value, _)| *value == params.get("from"));
+    let mut ranges = ranges(page_request, &topic)?;
+    let unanswered = |index: &i32| {
+        topic.partitions.iter().any(|row| row.partition_index == *index) && !ranges.contains_key(index)
+    };
+    // A partition whose leader has not responded stays to be searched on the next page.
+    let postponed: Ranges =
+        parse_position(params.get("rest"))?.into_iter().filter(|(index, _)| unanswered(index)).collect();
+    let is_empty = is_backward && ranges.values().all(std::ops::Range::is_empty);
+    let ends: Ranges = ranges
+        .iter()
+        .filter(|(_, range)| !range.is_empty())
+        .map(|(index, range)| (*index, range.end..range.end))
+        .collect();
+    if params.has("rest") {
+        let rest = parse_position(params.get("rest"))?;
+        ranges.retain(|index, range| {
+            let Some(rest) = rest.get(index) else { return false };
+            *range = range.start.max(rest.start)..range.end.min(rest.end);
+            true
+        });
+    }
+    for (index, seen) in parse_position(params.get("since"))? {
+        ranges.entry(index).and_modify(|range| range.start = range.start.max(seen.end));
+    }
+    let mut scanner = Scanner::new(filter, Detail::ROW, Instant::now() + TIME_MAX);
+    let mut found = search(page_request, &topic, ranges, &mut scanner, is_backward, RECORDS_PER_PAGE)?;
+    found.rest.extend(postponed);
+    let has_failed = |index: &i32| found.failures.iter().any(|(failed, _)| failed == index);
+    let ends = ends.into_iter().filter(|(index, _)| !has_failed(index));
+    // A partition that could not be read this time keeps the end that the browser has seen.
+    let seen: Ranges = parse_position(params.get("since"))?.into_iter().chain(ends).collect();
+    let follow =
+        (is_backward && !params.has("rest")).then(|| params.link(&SEARCH, &[("since", &position(&seen))]));
+    let paused_at = found.paused_at.unwrap_or(0).to_string();
+    let more = (!found.rest.is_empty())
+        .then(|| params.link(&SEARCH, &[("rest", &position(&found.rest)), ("turn", &paused_at)]));
+    Ok(html! {
+        div.status {
+            span.muted #count {
+                (counted(found.hits.len(), "record"))
+                @if params.has("q") { " among the " (counted(scanner.records, "record")) " examined (" (size(scanner.bytes)) ")" }
+            }
+            @if follow.is_some() { button #follow type="button" aria-pressed="false" hidden { "Follow" } }
+        }
+        div.records {
+            div.columns aria-hidden="true" { span { "Time (UTC)" } span { "Partition" } span { "Offset" } span { "Key" } span { "Value" } }
+            div #rows data-follow=[follow] data-skipped[!found.rest.keys().all(has_failed)] { (view::rows(page_request.topic, &found.hits, Encoding::parse(params.get("as")))) }
+            @if found.hits.is_empty() {
+                div #nothing {
+                    @if is_empty { (empty("No records yet", &html! { "Send a record, or follow the topic while a producer starts." })) }
+                    @else { (empty("No records found", &html! { "No record of the examined offsets matches the search." })) }
+                }
+            }
+        }
+        @if let Some(more) = more {
+            div.pager {
+                @if found.paused_at.is_some() { span { "The search has paused at its limit of 64 MiB or 5 s. Further records may be out of time order." } }
+                a.button href=(more) rel="next" {
+                    @if found.paused_at.is_some() { "Continue the search" } @else if is_backward { "Older records" } @else { "Newer records" }
+                }
+            }
+        }
+    })
+}
+
+/// Removes all partitions but the requested one.
+fn select_partition(params: &Params, topic: &mut Topic) -> Result<(), Problem> {
+    let last = topic.partitions.last().map_or(0, |row| row.partition_index);
+    let wanted = params.number("partition", 0, last)?;
+    topic.partitions.retain(|row| wanted.is_none_or(|wanted| row.partition_index == wanted));
+    Ok(())
+}
+
+/// Returns the offsets from the requested start to the end of each partition.
+fn ranges(page_request: &mut PageRequest<'_>, topic: &Topic) -> Result<Ranges, Problem> {
+    let (mut timestamp, mut least) = (EARLIEST, 0);
+    match (page_request.params.get("from"), page_request.params.get("at").trim().parse()) {
+        ("offset", Ok(Place::Offset(offset))) => least = offset,
+        ("offset", _) => {
+            return Err(Problem::new(
+                400,
+                format!("The offset must be a whole number from 0 to {}.", i64::MAX),
+            ));
+        }
+        // A further page has its own offsets. An age would mean a later time by now.
+        ("time", _) if !page_request.params.has("rest") => {
+            match Place::parse_in_utc(page_request.params.get("at")) {
+                Ok(Place::Time(ms) | Place::Offset(ms)) => timestamp = ms.max(0),
+                _ => {
+                    return Err(Problem::new(
+                        400,
+                        "The time must look like 2026-01-31T12:00, or be an age such as 15m, 2h or 1d.",
+                    ));
+                }
+            }
+        }
+        _ => {}
+    }
+    let is_committed = page_request.params.has("committed");
+    let [starts, ends] = [timestamp, LATEST]
+        .map(|timestamp| page_request.offsets(std::slice::from_ref(topic), timestamp, is_committed));
+    // The offset for a time is negative if no record is that recent.
+    let range = |(key, end): (&(String, i32), &i64)| {
+        let start = Some(*starts.get(key)?).filter(|start| *start >= 0).unwrap_or(*end);
+        Some((key.1, least.max(start)..*end))
+    };
+    let mut ranges: Ranges = ends.iter().filter_map(range).collect();
+    if let Some((&first_left_out, _)) =
+        ranges.iter().filter(|(_, range)| !range.is_empty()).nth(PARTITIONS_MAX)
+    {
+        ranges.split_off(&first_left_out);
+        page_request.warn_missing(&format!(
+            "a search covers {PARTITIONS_MAX} partitions; select those from {first_left_out} on one by one"
+        ));
+    }
+    Ok(ranges)
+}
+
+fn search(
+    page_request: &mut PageRequest<'_>,
+    topic: &Topic,
+    ranges: Ranges,
+    scanner: &mut Scanner,
+    is_backward: bool,
+    count: usize,
+) -> Result<Found, Problem> {
+    let _permit = page_request.searches.permit()?;
+    let leaders = topic.partitions.iter().map(|row| (row.partition_index, row.leader_id.0)).collect();
+    let log = &mut TopicLog {
+        tunnel: &page_request.tunnel,
+        topic: page_request.topic,
+        leaders,
+        is_committed: page_request.params.has("committed"),
+    };
+    let found = Search {
+        log,
+        scanner,
+        is_backward,
+        count,
+        first: page_request.params.get("turn").parse().unwrap_or(0),
+    }
+    .run(ranges);
+    match found.failures.first() {
+        Some((_, problem)) if problem.status == 403 => return Err(problem.clone()),
+        Some((index, problem)) => page_request.warn_missing(&format!(
+            "{} could not be read, among them partition {index} ({})",
+            counted(found.failures.len(), "partition"),
+            problem.text
+        )),
+        None => {}
+    }
+    Ok(found)
+}
+
+/// Encodes offset ranges for an address, with characters that need no escaping.
+fn position(ranges: &Ranges) -> String {
+    ranges
+        .iter()
+        .map(|(index, range)| format!("{index}.{}.{}", range.start, range.end))
+        .collect::<Vec<_>>()
+        .join("_")
+}
+
+fn parse_position(text: &str) -> Result<Ranges, Problem> {
+    let range = |text: &str| {
+        let mut numbers = text.split('.');
+        Some((numbers.next()?.parse().ok()?, numbers.next()?.parse().ok()?..numbers.next()?.parse().ok()?))
+    };
+    let ranges: Option<Ranges> = text.split_terminator('_').map(range).collect();
+    ranges
+        .ok_or_else(|| Problem::new(400, "The position in this address is invalid. Start the search again."))
+}
+
+pub(super) fn one(page_request: &mut PageRequest<'_>) -> Result<Page, Problem> {
+    let topic = page_request.own_topic()?;
+    let last = topic.partitions.last().map_or(0, |row| row.partition_index);
+    let index = page_request.params.number("partition", 0, last)?.unwrap_or(0);
+    let offset = page_request.params.number("offset", 0, i64::MAX - 1)?.unwrap_or(0);
+    let mut own = topic.clone();
+    own.partitions.retain(|row| row.partition_index == index);
+    let is_stored = ranges(page_request, &own)?.get(&index).is_some_and(|range| range.contains(&offset));
+    let wanted = Ranges::from_iter(is_stored.then_some((index, offset..offset + 1)));
+    let found = search(
+        page_request,
+        &topic,
+        wanted,
+        &mut Scanner::new(Filter::All, Detail::PAGE, Instant::now() + TIME_MAX),
+        false,
+        1,
+    )?;
+    let Some(hit) = found.hits.first() else {
+        return Err(Problem::new(
+            404,
+            format!("Partition {index} of '{}' has no record at offset {offset}.", page_request.topic),
+        ));
+    };
+    let body = html! {
+        form.toolbar action=(topic_link(page_request.topic, "/record")) {
+            label.short { "Partition" input name="partition" value=(index) inputmode="numeric"; }
+            label { "Offset" input name="offset" value=(offset) inputmode="numeric"; }
+            label { "Show as" (menu(&page_request.params, "as", &Encoding::OPTIONS)) }
+            button { "Show" }
+        }
+        section.card.detail { (view::details(hit, Encoding::parse(page_request.params.get("as")))) }
+    };
+    Ok(framed(page_request, "Records", body))
+}

@@ -1,0 +1,111 @@
+//! The list of topics, and the form that creates one.
+
+use std::thread::sleep;
+use std::time::Duration;
+
+use chronik_net_client::requests::topic_name;
+use chronik_net_codec::ApiKey;
+use chronik_net_codec::messages::create_topics_request::{CreatableTopic, CreatableTopicConfig};
+use chronik_net_codec::messages::{CreateTopicsRequest, CreateTopicsResponse};
+use maud::html;
+
+use super::topic::{record_span, replication_factor, state};
+use crate::format::{count, counted, known, size};
+use crate::layout::{Page, Tone, badge, done, empty, filter, matcher, paginate, table};
+use crate::page_request::{CHANGE_TIMEOUT_MS, PageRequest, Problem};
+use crate::params::topic_link;
+use crate::queries::{EARLIEST, LATEST, name_of, total};
+
+/// How often, and at which interval, a change checks whether the new partitions have leaders.
+const LEADER_CHECKS_MAX: usize = 60;
+const LEADER_CHECK_PAUSE: Duration = Duration::from_millis(50);
+
+pub(super) fn list(page_request: &mut PageRequest<'_>) -> Result<Page, Problem> {
+    let (nodes, mut topics) = (page_request.nodes()?, page_request.topics(None)?);
+    let (matches, shows_internal) = (matcher(&page_request.params), page_request.params.has("internal"));
+    topics.retain(|topic| (shows_internal || !topic.is_internal) && matches(name_of(topic)));
+    let number = topics.len();
+    let pager = paginate(&mut topics, &page_request.params, &["q", "internal"]);
+    let [starts, ends] = [EARLIEST, LATEST].map(|timestamp| page_request.offsets(&topics, timestamp, false));
+    let sizes = page_request.sizes(&nodes, &topics);
+    let rows = html! {
+        @for topic in &topics { tr {
+            td.name {
+                a href=(topic_link(name_of(topic), "")) { (name_of(topic)) }
+                @if topic.is_internal { " " (badge(Tone::Plain, "Internal")) }
+            }
+            td { (state(&topic.partitions)) }
+            td.num { (count(topic.partitions.len())) }
+            td.num { (replication_factor(topic)) }
+            td.num { (record_span(topic, &starts, &ends)) }
+            td.num { (known(total(topic, &sizes), size)) }
+        } }
+    };
+    let internal = html! { label.check { input type="checkbox" name="internal" checked[shows_internal]; "Internal topics" } };
+    let body = html! {
+        @if page_request.params.has("deleted") { (done("The topic was deleted.")) }
+        (filter(&page_request.params, "Topic name", &internal))
+        @if number > 0 {
+            (table("Topics", &["Name", "State", "#Partitions", "#Replicas", "#Records", "#On disk"], &rows))
+            (pager)
+        } @else if page_request.params.has("q") {
+            (empty("No topic matches the filter", &html! { "The filter matches any part of a name, in any case." }))
+        } @else {
+            (empty("No topics yet", &html! { "A topic holds the records that producers send. Create the first one, or run " code { "chronik-server topic create NAME" } "." }))
+        }
+    };
+    let beside = html! {
+        span.muted { (counted(number, "topic")) }
+        @if !page_request.is_read_only { a.button.primary href="/new-topic" { "Create topic" } }
+    };
+    Ok(Page::new("Topics", &beside, &html! {}, body))
+}
+
+pub(super) fn creation(page_request: &mut PageRequest<'_>) -> Result<Page, Problem> {
+    let value = |name| page_request.params.get(name);
+    let fields = html! {
+        label { "Name" input name="name" value=(value("name")) required autofocus maxlength="249" spellcheck="false"; }
+        div.pair {
+            label { "Partitions" input name="partitions" value=(value("partitions")) inputmode="numeric" placeholder="Cluster default"; }
+            label { "Replicas" input name="replicas" value=(value("replicas")) inputmode="numeric" placeholder="Cluster default"; }
+        }
+        label {
+            span { "Configs " small { "one name=value per line" } }
+            textarea name="configs" rows="4" placeholder="retention.ms=86400000" spellcheck="false" { (value("configs")) }
+        }
+        button.primary { "Create topic" }
+    };
+    Ok(Page::titled("Create a topic", html! { section.card.narrow { (page_request.form("", &fields)) } }))
+}
+
+pub(super) fn create(page_request: &mut PageRequest<'_>) -> Result<String, Problem> {
+    let name = page_request.params.get("name").trim().to_owned();
+    let config = |(name, value): (&str, &str)| {
+        CreatableTopicConfig::default()
+            .with_name(name.to_owned().into())
+            .with_value(Some(value.trim().to_owned().into()))
+    };
+    let topic = CreatableTopic::default()
+        .with_name(topic_name(&name))
+        .with_num_partitions(page_request.params.number("partitions", 1, i32::MAX)?.unwrap_or(-1))
+        .with_replication_factor(page_request.params.number("replicas", 1, i16::MAX)?.unwrap_or(-1))
+        .with_configs(page_request.params.pairs("configs")?.into_iter().map(config).collect());
+    let request = CreateTopicsRequest::default().with_topics(vec![topic]).with_timeout_ms(CHANGE_TIMEOUT_MS);
+    let response: CreateTopicsResponse = page_request.send(ApiKey::CreateTopics, &request)?;
+    response.topics.iter().try_for_each(|row| Problem::check(row.error_code, row.error_message.as_ref()))?;
+    wait_for_leaders(page_request, &name, 1);
+    Ok(topic_link(&name, "?created=1"))
+}
+
+/// Waits briefly until a topic has at least `least` partitions and all have leaders, so that the next page shows
+/// no transient warning.
+pub(super) fn wait_for_leaders(page_request: &mut PageRequest<'_>, topic: &str, least: usize) {
+    for _ in 0..LEADER_CHECKS_MAX {
+        let Ok(topics) = page_request.topics(Some(&[topic])) else { return };
+        let partitions = topics.first().map_or(&[][..], |topic| &topic.partitions);
+        if partitions.len() >= least && partitions.iter().all(|row| row.leader_id.0 >= 0) {
+            return;
+        }
+        sleep(LEADER_CHECK_PAUSE);
+    }
+}

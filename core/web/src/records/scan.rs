@@ -1,0 +1,243 @@
+//! Finds the matching records in fetched batches, and copies the parts of them that are shown. Pure.
+//!
+//! Invariant: a batch that cannot be read becomes a [`Hit`] that says why. No record is skipped silently.
+
+use std::collections::BTreeSet;
+use std::ops::{ControlFlow, Range};
+use std::time::Instant;
+
+use chronik_text::size::human_size;
+use chronik_wal::batch::{BatchError, BatchInfo, batches, peek};
+use chronik_wal::compress::DecompressCaps;
+use chronik_wal::records::{Marker, Record, Records};
+use memchr::memmem::Finder;
+use regex::bytes::{Regex, RegexBuilder};
+
+use super::fetch::{BATCH_BYTES_MAX, Fetched};
+use crate::page_request::Problem;
+
+/// Maximum size of a decompressed batch. One scan also stops once it has decompressed this much.
+const CAPS: DecompressCaps = DecompressCaps { bytes_max: 8 << 20, ratio_max: usize::MAX };
+
+/// Maximum length of a filter, and maximum size of a compiled regular expression.
+const PATTERN_BYTES_MAX: usize = 1_000;
+const REGEX_BYTES_MAX: usize = 64 << 10;
+/// Number of bytes of a record, at most, that a regular expression is matched against.
+const REGEX_INPUT_BYTES_MAX: usize = 64 << 10;
+
+/// The test for a record's key, value and headers.
+pub(crate) enum Filter {
+    All,
+    Text(Box<Finder<'static>>),
+    Regex(Regex),
+}
+
+impl Filter {
+    pub(crate) fn new(pattern: &str, is_regex: bool) -> Result<Self, Problem> {
+        match pattern {
+            "" => Ok(Self::All),
+            _ if pattern.len() > PATTERN_BYTES_MAX => {
+                Err(Problem::new(400, format!("The filter is longer than {PATTERN_BYTES_MAX} bytes.")))
+            }
+            _ if !is_regex => Ok(Self::Text(Box::new(Finder::new(pattern).into_owned()))),
+            // With Unicode, a single `\w` would use most of the size limit.
+            _ => match RegexBuilder::new(pattern).unicode(false).size_limit(REGEX_BYTES_MAX).build() {
+                Ok(regex) => Ok(Self::Regex(regex)),
+                Err(error) => {
+                    Err(Problem::new(400, format!("The regular expression cannot be used: {error}")))
+                }
+            },
+        }
+    }
+
+    fn matches(&self, record: &Record<'_>) -> bool {
+        let headers = record.headers.flat_map(|(name, value)| [Some(name), value]);
+        let mut fields = record.key.into_iter().chain(headers.flatten()).chain(record.value);
+        let mut left = REGEX_INPUT_BYTES_MAX;
+        match self {
+            Self::All => true,
+            Self::Text(finder) => fields.any(|field| finder.find(field).is_some()),
+            Self::Regex(regex) => fields.any(|field| {
+                let (input, had_budget) = (&field[..field.len().min(left)], left > 0);
+                left = left.saturating_sub(input.len().max(1));
+                had_budget && regex.is_match(input)
+            }),
+        }
+    }
+}
+
+/// The amount of a record that is kept.
+#[derive(Clone, Copy)]
+pub(crate) struct Detail {
+    field_bytes: usize,
+    headers: usize,
+    header_bytes: usize,
+}
+
+impl Detail {
+    /// For a row of a list.
+    pub(crate) const ROW: Self = Self { field_bytes: 2 << 10, headers: 10, header_bytes: 128 };
+    /// For the page of one record.
+    pub(crate) const PAGE: Self = Self { field_bytes: 64 << 10, headers: 200, header_bytes: 1 << 10 };
+}
+
+/// The beginning of a key, a value or a header.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Field {
+    pub(super) start: Vec<u8>,
+    /// The length of the whole field.
+    pub(super) length: usize,
+}
+
+impl Field {
+    pub(super) fn new(bytes: &[u8], kept: usize) -> Self {
+        Self { start: bytes[..bytes.len().min(kept)].to_vec(), length: bytes.len() }
+    }
+}
+
+/// A record that matches, or a batch that cannot be read.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Hit {
+    pub(super) partition: i32,
+    /// The offset of the record, or the offsets of the batch.
+    pub(crate) offsets: Range<i64>,
+    pub(super) timestamp: i64,
+    pub(super) key: Option<Field>,
+    pub(super) value: Option<Field>,
+    pub(super) headers: Vec<(Field, Option<Field>)>,
+    pub(super) header_count: usize,
+    pub(super) codec: u8,
+    pub(super) is_transactional: bool,
+    /// The reason why the batch cannot be read.
+    pub(super) unreadable: Option<String>,
+}
+
+/// The settings and the counters of a search's scans.
+pub(crate) struct Scanner {
+    pub(crate) filter: Filter,
+    pub(crate) detail: Detail,
+    pub(crate) deadline: Instant,
+    /// Bytes fetched and bytes decompressed so far.
+    pub(crate) bytes: usize,
+    /// Number of records examined so far.
+    pub(crate) records: usize,
+}
+
+impl Scanner {
+    pub(crate) fn new(filter: Filter, detail: Detail, deadline: Instant) -> Self {
+        Self { filter, detail, deadline, bytes: 0, records: 0 }
+    }
+
+    /// Passes the hits among `wanted` to `take`, in offset order. Returns the offsets that were examined completely,
+    /// or `None` if nothing was fetched.
+    pub(super) fn scan(
+        &mut self,
+        partition: i32,
+        fetched: &Fetched,
+        wanted: &Range<i64>,
+        take: &mut dyn FnMut(Hit) -> ControlFlow<()>,
+    ) -> Option<Range<i64>> {
+        self.bytes += fetched.batches.len();
+        let (first, bytes_max) = (peek(&fetched.batches).ok()?, self.bytes + CAPS.bytes_max);
+        let hit_of = |info: &BatchInfo| Hit {
+            partition,
+            offsets: info.base_offset.0.max(wanted.start)..info.next_offset().0.min(wanted.end),
+            timestamp: info.max_timestamp,
+            codec: info.compression_code(),
+            is_transactional: info.is_transactional(),
+            ..Hit::default()
+        };
+        let mut examined = first.base_offset.0..first.next_offset().0;
+        if first.size_bytes > fetched.batches.len() && examined.start < wanted.end {
+            let (size, limit) = (human_size(first.size_bytes as u64), human_size(BATCH_BYTES_MAX.into()));
+            let reason = format!("The batch has {size}, and the console reads batches of up to {limit}.");
+            let _ = take(Hit { unreadable: Some(reason), ..hit_of(&first) });
+        }
+        let mut aborted = Aborted::new(&fetched.aborted);
+        for (info, batch) in batches(&fetched.batches).flatten() {
+            if info.base_offset.0 >= wanted.end || self.bytes >= bytes_max {
+                return Some(examined.start..info.base_offset.0);
+            }
+            examined.end = info.next_offset().0;
+            if aborted.covers(&info, batch) || info.is_control() {
+                continue;
+            }
+            let stopped_at = self.scan_batch(batch, &hit_of(&info), take).unwrap_or_else(|error| {
+                // Decompression may have run up to its limit.
+                self.bytes += CAPS.bytes_max;
+                let unreadable = Some(format!("The batch cannot be read: {error}."));
+                take(Hit { unreadable, ..hit_of(&info) }).is_break().then_some(examined.end)
+            });
+            if let Some(end) = stopped_at {
+                return Some(examined.start..end);
+            }
+        }
+        Some(examined)
+    }
+
+    /// Returns the offset before which the scan has stopped, if it has.
+    fn scan_batch(
+        &mut self,
+        batch: &[u8],
+        common: &Hit,
+        take: &mut dyn FnMut(Hit) -> ControlFlow<()>,
+    ) -> Result<Option<i64>, BatchError> {
+        let records = Records::open(batch, &CAPS)?;
+        self.bytes += if common.codec == 0 { 0 } else { records.body().len() };
+        for record in &records {
+            let record = record?;
+            if !common.offsets.contains(&record.offset.0) {
+                continue;
+            }
+            self.records += 1;
+            let is_enough = self.filter.matches(&record) && take(self.hit(&record, common)).is_break();
+            if is_enough || (matches!(self.filter, Filter::Regex(_)) && Instant::now() >= self.deadline) {
+                return Ok(Some(record.offset.0 + 1));
+            }
+        }
+        Ok(None)
+    }
+
+    fn hit(&self, record: &Record<'_>, common: &Hit) -> Hit {
+        let Detail { field_bytes, headers, header_bytes } = self.detail;
+        let header = |bytes| Field::new(bytes, header_bytes);
+        Hit {
+            offsets: record.offset.0..record.offset.0 + 1,
+            timestamp: record.timestamp,
+            key: record.key.map(|key| Field::new(key, field_bytes)),
+            value: record.value.map(|value| Field::new(value, field_bytes)),
+            headers: record
+                .headers
+                .take(headers)
+                .map(|(name, value)| (header(name), value.map(header)))
+                .collect(),
+            header_count: record.headers.len(),
+            ..common.clone()
+        }
+    }
+}
+
+/// Tracks which producers are within an aborted transaction, as a `read_committed` consumer does.
+struct Aborted {
+    /// The transactions that have not begun yet, the earliest last.
+    ahead: Vec<(i64, i64)>,
+    producers: BTreeSet<i64>,
+}
+
+impl Aborted {
+    fn new(transactions: &[(i64, i64)]) -> Self {
+        let mut ahead = transactions.to_vec();
+        ahead.sort_by_key(|(_, first_offset)| std::cmp::Reverse(*first_offset));
+        Self { ahead, producers: BTreeSet::new() }
+    }
+
+    fn covers(&mut self, info: &BatchInfo, batch: &[u8]) -> bool {
+        while let Some((producer, _)) = self.ahead.pop_if(|(_, first)| *first <= info.last_offset().0) {
+            self.producers.insert(producer);
+        }
+        if info.is_control() && Marker::read(batch).is_some_and(|marker| !marker.commits) {
+            self.producers.remove(&info.producer_id);
+        }
+        info.is_transactional() && self.producers.contains(&info.producer_id)
+    }
+}

@@ -1,0 +1,159 @@
+//! Searches the partitions of a topic, forwards or backwards, and merges their hits by timestamp.
+//!
+//! Kafka can read only forwards, and offsets have holes. A backward search therefore reads a window of offsets that
+//! ends where the last one began. The window must fit into one fetch, so it shrinks if it does not, and grows if it
+//! had few records. The first window has one offset, so that every search makes progress.
+//!
+//! Invariants:
+//! - A search ends by offsets, never by a count of records.
+//! - Continuing with [`Found::rest`] returns every hit exactly once.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::ops::{ControlFlow, Range};
+use std::time::{Duration, Instant};
+
+use super::fetch::Log;
+use super::scan::{Hit, Scanner};
+use crate::page_request::Problem;
+
+/// A search stops once it has fetched and decompressed this many bytes, or has run for this long.
+const BYTES_MAX: usize = 64 << 20;
+pub(crate) const TIME_MAX: Duration = Duration::from_secs(5);
+
+/// Number of bytes that one fetch from each partition requests in total, and the bounds for one partition.
+const ROUND_BYTES: usize = 4 << 20;
+const FETCH_BYTES: Range<usize> = 16 << 10..1 << 20;
+
+/// The offsets to search, by partition.
+pub(crate) type Ranges = BTreeMap<i32, Range<i64>>;
+
+/// The result of a search.
+#[derive(Debug, Default)]
+pub(crate) struct Found {
+    pub(crate) hits: Vec<Hit>,
+    /// The offsets that remain to be searched.
+    pub(crate) rest: Ranges,
+    /// The partition that was to be read next when the search reached its limit of bytes or time. Hits of that
+    /// partition and of others may then belong before those that were found.
+    pub(crate) paused_at: Option<i32>,
+    /// The partitions that could not be read, with the reason.
+    pub(crate) failures: Vec<(i32, Problem)>,
+}
+
+/// The state of one partition.
+struct Lane {
+    partition: i32,
+    /// The offsets that have not been examined.
+    unread: Range<i64>,
+    /// The hits that have not been merged, the next one first.
+    hits: VecDeque<Hit>,
+    /// The number of offsets in the next window of a backward search.
+    window: i64,
+    has_failed: bool,
+}
+
+impl Lane {
+    fn needs_reading(&self) -> bool {
+        self.hits.is_empty() && !self.unread.is_empty() && !self.has_failed
+    }
+}
+
+/// The parameters of a search.
+pub(crate) struct Search<'a> {
+    pub(crate) log: &'a mut dyn Log,
+    pub(crate) scanner: &'a mut Scanner,
+    pub(crate) is_backward: bool,
+    /// The number of hits to find.
+    pub(crate) count: usize,
+    /// The partition to read first, so that pages that all reach the limit still cover every partition.
+    pub(crate) first: i32,
+}
+
+impl Search<'_> {
+    pub(crate) fn run(mut self, ranges: Ranges) -> Found {
+        // Each partition keeps only its share of the hits, which limits the memory of a search.
+        let lane_count = ranges.values().filter(|range| !range.is_empty()).count().max(1);
+        let kept = (2 * self.count).div_ceil(lane_count).min(self.count);
+        let bytes = (ROUND_BYTES / lane_count).clamp(FETCH_BYTES.start, FETCH_BYTES.end) as u32;
+        let lane = |(partition, unread)| Lane {
+            partition,
+            unread,
+            hits: VecDeque::new(),
+            window: 1,
+            has_failed: false,
+        };
+        let (mut lanes, mut found): (Vec<Lane>, _) =
+            (ranges.into_iter().map(lane).collect(), Found::default());
+        lanes.sort_by_key(|lane| lane.partition < self.first);
+        while found.hits.len() < self.count {
+            // The next hit is known only when every partition has offered one.
+            for lane in lanes.iter_mut().filter(|lane| lane.needs_reading()) {
+                if self.scanner.bytes >= BYTES_MAX || Instant::now() >= self.scanner.deadline {
+                    found.paused_at.get_or_insert(lane.partition);
+                    break;
+                }
+                let read = if self.is_backward {
+                    self.read_backward(lane, kept, bytes)
+                } else {
+                    self.read_forward(lane, kept, bytes)
+                };
+                lane.has_failed = read.is_err();
+                found.failures.extend(read.err().map(|problem| (lane.partition, problem)));
+            }
+            if found.paused_at.is_none() && lanes.iter().any(Lane::needs_reading) {
+                continue;
+            }
+            let offers = lanes.iter_mut().filter_map(|lane| Some((lane.hits.front()?.timestamp, lane)));
+            let next = if self.is_backward {
+                offers.max_by_key(|offer| offer.0)
+            } else {
+                offers.min_by_key(|offer| offer.0)
+            };
+            let Some((_, lane)) = next else { break };
+            found.hits.extend(lane.hits.pop_front());
+        }
+        for Lane { partition, unread, hits, .. } in lanes {
+            let rest = match hits.front() {
+                Some(next) if self.is_backward => unread.start..next.offsets.end,
+                Some(next) => next.offsets.start..unread.end,
+                None => unread,
+            };
+            found.rest.extend((!rest.is_empty()).then_some((partition, rest)));
+        }
+        found
+    }
+
+    fn read_forward(&mut self, lane: &mut Lane, kept: usize, bytes: u32) -> Result<(), Problem> {
+        let fetched = self.log.fetch(lane.partition, lane.unread.start, bytes)?;
+        let examined = self.scanner.scan(lane.partition, &fetched, &lane.unread, &mut |hit| {
+            lane.hits.push_back(hit);
+            if lane.hits.len() < kept { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        });
+        lane.unread.start = examined.map_or(0, |examined| examined.end).max(lane.unread.start);
+        Ok(())
+    }
+
+    fn read_backward(&mut self, lane: &mut Lane, kept: usize, bytes: u32) -> Result<(), Problem> {
+        let Range { start, end } = lane.unread;
+        let from = end.saturating_sub(lane.window).max(start);
+        let (fetched, records) = (self.log.fetch(lane.partition, from, bytes)?, self.scanner.records);
+        let examined = self.scanner.scan(lane.partition, &fetched, &lane.unread, &mut |hit| {
+            lane.hits.truncate(kept - 1);
+            lane.hits.push_front(hit);
+            ControlFlow::Continue(())
+        });
+        let Some(examined) = examined else { return Ok(()) };
+        if examined.end < end {
+            lane.hits.clear();
+            self.scanner.records = records;
+            lane.window = examined.end.saturating_sub(from).min(lane.window * 3 / 4).max(1);
+        } else if let Some(oldest) = lane.hits.back().filter(|_| lane.hits.len() == kept) {
+            lane.unread.end = oldest.offsets.start;
+            lane.window = lane.window.max(kept as i64);
+        } else {
+            lane.unread.end = examined.start.min(from);
+            lane.window = lane.window.saturating_mul(4).min(i64::MAX / 4);
+        }
+        Ok(())
+    }
+}

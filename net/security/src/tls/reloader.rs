@@ -1,0 +1,300 @@
+//! Reloads certificates without a restart. The node calls [`Keeper::look`] once a minute, and
+//! [`Keeper::reload`] when an operator requests it. Each new connection uses the identity that is current
+//! when the connection starts.
+//!
+//! Changes are detected by file contents rather than timestamps or inodes, because Kubernetes updates secrets
+//! by swapping a symbolic link to their directory. The key and the certificate are written one after the
+//! other, so they may briefly not match. The old identity then stays in use, and the files are checked again
+//! later.
+
+use std::sync::Arc;
+
+use arc_swap::ArcSwap;
+use rustls_pki_types::UnixTime;
+
+use super::error::TlsError;
+use super::files::{Files, TlsSettings};
+use super::links::{self, LinkIdentity};
+use super::pem::Contents;
+use super::server::{self, ServerIdentity};
+use super::stores::Passwords;
+
+/// The result of a successful reload, for logging.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Reloaded {
+    /// Expiry time of the new certificate, in seconds since 1970.
+    pub expires_at_s: i64,
+    /// Warnings about settings that work but may be unintended.
+    pub warnings: Vec<String>,
+}
+
+type Build<T> = Box<dyn Fn(&Contents, Option<&T>) -> Result<(T, Reloaded), TlsError> + Send>;
+
+/// Keeps an identity up to date with its files. If the files are invalid, the old identity stays in use.
+pub struct Keeper<T = ServerIdentity> {
+    files: Files,
+    passwords: Passwords,
+    build: Build<T>,
+    current: Arc<ArcSwap<T>>,
+    /// Fingerprint of the file contents that `current` was built from.
+    fingerprint: [u8; 32],
+    /// The last reported error, so that it is not reported again every minute.
+    fault: Option<TlsError>,
+}
+
+impl Keeper<ServerIdentity> {
+    /// Loads a listener's identity for the first time.
+    pub fn new(settings: TlsSettings) -> Result<Self, TlsError> {
+        Self::with_passwords(settings, &Passwords::default())
+    }
+
+    /// Like [`Self::new`], for files that may have passwords.
+    pub fn with_passwords(settings: TlsSettings, passwords: &Passwords) -> Result<Self, TlsError> {
+        let files = settings.files.clone();
+        Self::of(files, passwords, move |contents, old| {
+            let new = server::from_contents(&settings, contents, UnixTime::now())?;
+            if let Some(old) = old {
+                succeeds(&settings, old, &new)?;
+            }
+            let reported = Reloaded { expires_at_s: new.expires_at_s, warnings: new.warnings.clone() };
+            Ok((new, reported))
+        })
+    }
+}
+
+impl Keeper<LinkIdentity> {
+    /// Loads the identity for a node's peer connections for the first time.
+    pub fn for_links(files: Files) -> Result<Self, TlsError> {
+        Self::for_links_with_passwords(files, &Passwords::default())
+    }
+
+    /// Like [`Self::for_links`], for files that may have passwords.
+    pub fn for_links_with_passwords(files: Files, passwords: &Passwords) -> Result<Self, TlsError> {
+        let paths = files.clone();
+        Self::of(files, passwords, move |contents, _| {
+            let new = links::from_contents(&paths, contents, UnixTime::now())?;
+            let reported = Reloaded { expires_at_s: new.expires_at_s, warnings: new.warnings.clone() };
+            Ok((new, reported))
+        })
+    }
+}
+
+impl<T> Keeper<T> {
+    fn of(
+        files: Files,
+        passwords: &Passwords,
+        build: impl Fn(&Contents, Option<&T>) -> Result<(T, Reloaded), TlsError> + Send + 'static,
+    ) -> Result<Self, TlsError> {
+        let contents = Contents::read(&files, passwords)?;
+        let (first, _) = build(&contents, None)?;
+        Ok(Self {
+            files,
+            passwords: passwords.clone(),
+            build: Box::new(build),
+            current: Arc::new(ArcSwap::from_pointee(first)),
+            fingerprint: contents.fingerprint(),
+            fault: None,
+        })
+    }
+
+    /// Returns the shared handle to the current identity. The handle stays valid across reloads.
+    #[must_use]
+    pub fn current(&self) -> Arc<ArcSwap<T>> {
+        Arc::clone(&self.current)
+    }
+
+    /// Reloads the files if their contents have changed. Returns `None` if there is nothing to report: the
+    /// files are unchanged, or still have the same error.
+    pub fn look(&mut self) -> Option<Result<Reloaded, TlsError>> {
+        let response = Contents::read(&self.files, &self.passwords).and_then(|contents| {
+            if contents.fingerprint() == self.fingerprint {
+                return Ok(None);
+            }
+            self.take_over(&contents).map(Some)
+        });
+        match response {
+            Ok(news) => {
+                self.fault = None;
+                news.map(Ok)
+            }
+            Err(fault) if self.fault.as_ref() == Some(&fault) => None,
+            Err(fault) => {
+                self.fault = Some(fault.clone());
+                Some(Err(fault))
+            }
+        }
+    }
+
+    /// Reloads the files unconditionally and always returns the result. Cached sessions are dropped.
+    pub fn reload(&mut self) -> Result<Reloaded, TlsError> {
+        let response =
+            Contents::read(&self.files, &self.passwords).and_then(|contents| self.take_over(&contents));
+        self.fault = response.as_ref().err().cloned();
+        response
+    }
+
+    fn take_over(&mut self, contents: &Contents) -> Result<Reloaded, TlsError> {
+        let (new, reported) = (self.build)(contents, Some(&self.current.load()))?;
+        self.current.store(Arc::new(new));
+        self.fingerprint = contents.fingerprint();
+        Ok(reported)
+    }
+}
+
+/// Checks that the new certificate may replace the old one. A changed subject or a missing host name is
+/// rejected by default, because it is more often caused by a wrong file than by an intended change.
+fn succeeds(settings: &TlsSettings, old: &ServerIdentity, new: &ServerIdentity) -> Result<(), TlsError> {
+    let location = settings.files.certificate.display();
+    if !settings.allow_dn_changes && old.subject != new.subject {
+        let wrong = format!("is now for '{}', not for '{}'", new.subject, old.subject);
+        return Err(TlsError::new(
+            location,
+            wrong,
+            "set ssl.allow.dn.changes=true if this is intended, or restart",
+        ));
+    }
+    let lost = old.names.iter().find(|name| !new.names.contains(name));
+    if let Some(lost) = lost.filter(|_| !settings.allow_san_changes) {
+        let wrong = format!("is no longer for the host '{lost}'");
+        return Err(TlsError::new(
+            location,
+            wrong,
+            "set ssl.allow.san.changes=true if this is intended, or restart",
+        ));
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tls::tests::{Fixture, HOST, connect, revocations, talk};
+    use crate::tls::{ClientAuth, Issued};
+
+    fn node(fixture: &Fixture, hosts: &[&str]) -> Issued {
+        let hosts: Vec<String> = hosts.iter().map(ToString::to_string).collect();
+        fixture.authority.node(&hosts, 3).unwrap()
+    }
+
+    /// Returns the certificate that the server presents to a new client.
+    fn seen(fixture: &Fixture, current: &ArcSwap<ServerIdentity>) -> Vec<u8> {
+        let (client, _) = connect(&fixture.client(None), &current.load().config).unwrap();
+        client.peer_certificates().unwrap()[0].to_vec()
+    }
+
+    #[test]
+    fn new_files_serve_new_clients_and_leave_the_others_alone() {
+        let fixture = Fixture::new();
+        let mut reloader = Keeper::new(fixture.settings(ClientAuth::None)).unwrap();
+        let current = reloader.current();
+        let before = seen(&fixture, &current);
+        let (mut client, mut server) = connect(&fixture.client(None), &current.load().config).unwrap();
+        assert_eq!(reloader.look(), None);
+
+        fixture.issue(&node(&fixture, &[HOST, "10.0.0.1", "more.example"]));
+        let reported = reloader.look().unwrap().unwrap();
+        assert_eq!(reported.expires_at_s, current.load().expires_at_s);
+        assert_eq!(reloader.look(), None);
+        assert_ne!(seen(&fixture, &current), before);
+        assert_eq!(talk(&mut client, &mut server, b"still here"), b"still here");
+    }
+
+    #[test]
+    fn no_connection_fails_while_certificates_are_replaced() {
+        let fixture = Fixture::new();
+        let mut reloader = Keeper::new(fixture.settings(ClientAuth::None)).unwrap();
+        let (current, client) = (reloader.current(), fixture.client(None));
+        std::thread::scope(|scope| {
+            for _ in 0..2 {
+                scope.spawn(|| {
+                    for _ in 0..50 {
+                        let (mut client, mut server) = connect(&client, &current.load().config).unwrap();
+                        talk(&mut server, &mut client, b"x");
+                    }
+                });
+            }
+            for _ in 0..10 {
+                fixture.issue(&node(&fixture, &[HOST, "10.0.0.1"]));
+                assert!(reloader.look().unwrap().is_ok());
+            }
+        });
+    }
+
+    #[test]
+    fn half_written_files_keep_the_old_identity_until_they_fit() {
+        let fixture = Fixture::new();
+        let mut reloader = Keeper::new(fixture.settings(ClientAuth::None)).unwrap();
+        let current = reloader.current();
+        let before = seen(&fixture, &current);
+        let new = node(&fixture, &[HOST, "10.0.0.1"]);
+
+        fixture.write("node.pem", &new.certificate_pem);
+        let fault = reloader.look().unwrap().unwrap_err().to_string();
+        assert!(fault.contains("is not the key of the certificate"), "{fault}");
+        assert_eq!(reloader.look(), None, "the same error is reported once");
+        assert!(reloader.reload().is_err(), "an explicit reload always reports it");
+        fixture.write("node.key", "");
+        assert!(reloader.look().unwrap().unwrap_err().to_string().contains("is empty"));
+        assert_eq!(seen(&fixture, &current), before);
+
+        fixture.write("node.key", &new.key_pem);
+        assert!(reloader.look().unwrap().is_ok());
+        assert_ne!(seen(&fixture, &current), before);
+    }
+
+    #[test]
+    fn another_subject_or_fewer_hosts_must_be_allowed() {
+        let fixture = Fixture::new();
+        let mut settings = fixture.settings(ClientAuth::None);
+        let mut careful = Keeper::new(settings.clone()).unwrap();
+        fixture.issue(&node(&fixture, &[HOST]));
+        let fault = careful.look().unwrap().unwrap_err().to_string();
+        assert!(
+            fault.contains("no longer for the host '10.0.0.1'; set ssl.allow.san.changes=true"),
+            "{fault}"
+        );
+        fixture.issue(&node(&fixture, &["new.example", HOST, "10.0.0.1"]));
+        let fault = careful.look().unwrap().unwrap_err().to_string();
+        assert!(fault.contains("is now for 'CN=new.example', not for 'CN=node1.example'"), "{fault}");
+
+        (settings.allow_dn_changes, settings.allow_san_changes) = (true, true);
+        let mut easy = Keeper::new(settings).unwrap();
+        fixture.issue(&node(&fixture, &["other.example"]));
+        assert!(easy.look().unwrap().is_ok());
+    }
+
+    #[test]
+    fn a_revocation_ends_stored_sessions() {
+        let fixture = Fixture::new();
+        fixture.write("revoked.pem", &revocations(&fixture.authority, &[]));
+        let mut settings = fixture.settings(ClientAuth::Required);
+        settings.files.revoked = Some(fixture.path("revoked.pem"));
+        let mut reloader = Keeper::new(settings).unwrap();
+        let mallory = fixture.authority.client("mallory", 1).unwrap();
+        let client = fixture.client(Some(&mallory));
+        let dial = || {
+            let (mut client, mut server) = connect(&client, &reloader.current.load().config)?;
+            talk(&mut server, &mut client, b"x");
+            Ok::<_, rustls::Error>(server.handshake_kind())
+        };
+        dial().unwrap();
+        assert_eq!(dial(), Ok(Some(rustls::HandshakeKind::Resumed)));
+        fixture.write("revoked.pem", &revocations(&fixture.authority, &[&mallory]));
+        assert!(reloader.look().unwrap().is_ok());
+        let error = connect(&client, &reloader.current.load().config).unwrap_err();
+        assert!(error.to_string().contains("Revoked"), "{error}");
+    }
+
+    #[test]
+    fn links_are_renewed_for_both_directions() {
+        let fixture = Fixture::new();
+        let mut reloader = Keeper::for_links(fixture.files()).unwrap();
+        let old = reloader.current().load_full();
+        fixture.issue(&node(&fixture, &[HOST]));
+        assert!(reloader.look().unwrap().is_ok());
+        let new = reloader.current().load_full();
+        let (client, server) = connect(&new.client, &old.server).unwrap();
+        assert_ne!(client.peer_certificates(), server.peer_certificates());
+        assert!(connect(&old.client, &new.server).is_ok());
+    }
+}

@@ -1,0 +1,154 @@
+//! The safety timer: a periodic timer that wakes a shard on glommio, so that no wake-up is delayed by more
+//! than the timer's interval. chronik's own event loop needs no such timer, and only measures how late its
+//! ordinary timers fire.
+//!
+//! glommio can put its thread to sleep (park) although tasks are runnable (core/docs/design.md, Runtime). The
+//! safety timer ends any such sleep. It fires every [`ACTIVE_INTERVAL_MS`] while the shard has outstanding
+//! work, and for a short time afterwards. Otherwise it fires every [`QUIET_INTERVAL_MS`], so that an idle
+//! shard uses almost no CPU but never hangs forever. [`super::executor::run_shards`] starts one timer on each
+//! glommio shard, and all of the timer's state is shard-local.
+
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
+use std::time::Duration;
+
+use futures_lite::future;
+
+use super::event::Event;
+use super::executor::{sleep, spawn};
+use super::{clock, event_loop};
+
+/// Interval while work is outstanding: half of the maximum wake-up delay of 20 ms.
+pub const ACTIVE_INTERVAL_MS: u64 = 10;
+/// Interval on an idle shard, as a backstop against unforeseen faults.
+pub const QUIET_INTERVAL_MS: u64 = 1_000;
+/// Number of consecutive short intervals without outstanding work after which the timer switches to the long
+/// interval. Switching back requires running a task, and a busy shard should not pay that cost for each
+/// request.
+const IDLE_INTERVALS: u32 = 10;
+/// Threshold for `rescues`. A mailbox wake-up is counted if it was signalled more than this long before a
+/// tick, but was delivered only after that tick.
+const PROMPT_NS: u64 = 1_000_000;
+
+#[derive(Default)]
+struct Timekeeper {
+    outstanding: Cell<usize>,
+    /// Set by any activity since the last tick.
+    touched: Cell<bool>,
+    quiet: Cell<bool>,
+    /// Deadline of the current timer, in monotonic nanoseconds.
+    due_ns: Cell<u64>,
+    rescues: Cell<u64>,
+    ticks: Cell<u64>,
+    worst_tick_late_ns: Cell<u64>,
+    restart: Event,
+}
+
+thread_local! {
+    static TIMEKEEPER: RefCell<Option<Rc<Timekeeper>>> = const { RefCell::new(None) };
+}
+
+fn with<R>(act: impl FnOnce(&Rc<Timekeeper>) -> R) -> Option<R> {
+    TIMEKEEPER.with(|cell| cell.borrow().as_ref().map(act))
+}
+
+/// Counters of the shard's safety timer.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct SafetyStats {
+    /// Ticks of the timer.
+    pub ticks: u64,
+    /// Number of mailbox wake-ups that were delivered only after a tick, although they were signalled more
+    /// than a millisecond before it. This is an upper bound on the number of wake-ups that the runtime lost,
+    /// because it also includes wake-ups that were late because the shard got no CPU time.
+    pub rescues: u64,
+    /// Maximum delay of a tick in nanoseconds. It shows how long the shard's loop was blocked, by a task that
+    /// did not yield or by lack of CPU.
+    pub worst_tick_late_ns: u64,
+}
+
+/// Counters of the calling shard's timer.
+#[must_use]
+pub fn stats() -> SafetyStats {
+    if let Some(worst_tick_late_ns) = event_loop::worst_late_ns() {
+        return SafetyStats { worst_tick_late_ns, ..SafetyStats::default() };
+    }
+    with(|timekeeper| SafetyStats {
+        ticks: timekeeper.ticks.get(),
+        rescues: timekeeper.rescues.get(),
+        worst_tick_late_ns: timekeeper.worst_tick_late_ns.get(),
+    })
+    .unwrap_or_default()
+}
+
+/// Guard that keeps the shard's safety timer at its short interval.
+#[derive(Debug)]
+pub struct Outstanding {
+    _private: (),
+}
+
+/// Marks the shard as having outstanding work until the returned guard is dropped. Examples are a request in
+/// flight, an I/O operation, or an awaited reply from another shard.
+#[must_use]
+pub fn outstanding() -> Outstanding {
+    with(|timekeeper| {
+        timekeeper.outstanding.set(timekeeper.outstanding.get() + 1);
+        timekeeper.touch();
+    });
+    Outstanding { _private: () }
+}
+
+impl Drop for Outstanding {
+    fn drop(&mut self) {
+        with(|timekeeper| timekeeper.outstanding.set(timekeeper.outstanding.get().saturating_sub(1)));
+    }
+}
+
+impl Timekeeper {
+    fn touch(&self) {
+        self.touched.set(true);
+        if self.quiet.get() {
+            self.restart.notify();
+        }
+    }
+}
+
+/// Records that a mailbox woke at `now_ns` after being signalled at `signalled_ns`.
+pub(super) fn note_wake(signalled_ns: u64, now_ns: u64) {
+    with(|timekeeper| {
+        timekeeper.touch();
+        let due_ns = timekeeper.due_ns.get();
+        if signalled_ns + PROMPT_NS < due_ns && due_ns <= now_ns {
+            timekeeper.rescues.set(timekeeper.rescues.get() + 1);
+        }
+    });
+}
+
+/// Starts the timer of the calling shard; it ends with the executor.
+pub(super) fn start() {
+    let timekeeper = Rc::new(Timekeeper::default());
+    TIMEKEEPER.with(|cell| *cell.borrow_mut() = Some(timekeeper.clone()));
+    spawn(run(timekeeper));
+}
+
+async fn run(timekeeper: Rc<Timekeeper>) {
+    let mut calm_intervals = 0;
+    loop {
+        let quiet = calm_intervals >= IDLE_INTERVALS;
+        timekeeper.quiet.set(quiet);
+        let interval_ms = if quiet { QUIET_INTERVAL_MS } else { ACTIVE_INTERVAL_MS };
+        timekeeper.due_ns.set(clock::monotonic_ns() + interval_ms * 1_000_000);
+        let tick = async {
+            sleep(Duration::from_millis(interval_ms)).await;
+        };
+        if quiet {
+            future::or(tick, timekeeper.restart.wait()).await;
+        } else {
+            tick.await;
+        }
+        timekeeper.ticks.set(timekeeper.ticks.get() + 1);
+        let late_ns = clock::monotonic_ns().saturating_sub(timekeeper.due_ns.get());
+        timekeeper.worst_tick_late_ns.set(timekeeper.worst_tick_late_ns.get().max(late_ns));
+        let active = timekeeper.touched.take() || timekeeper.outstanding.get() > 0;
+        calm_intervals = if active { 0 } else { calm_intervals.saturating_add(1) };
+    }
+}

@@ -1,0 +1,50 @@
+//! Tracks which nodes have been healthy for so long that their metadata must be fresh.
+
+use chronik_wal::types::RaftGroupId;
+
+use crate::sim::node::Node;
+use crate::sim::world::World;
+
+/// Time within which healthy nodes must have exchanged messages, regardless of faults on other nodes.
+const STEADY_US: u64 = 8_000_000;
+
+/// The time since which a node has been healthy, and the node's start count at that time (to detect
+/// restarts).
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Steady {
+    since_us: u64,
+    run: u64,
+}
+
+impl World {
+    /// Resets the healthy period of each node that has a fault or has restarted.
+    pub(crate) fn note_troubles(&mut self) {
+        let now_us = self.now_us();
+        for (number, node) in self.nodes.iter().enumerate() {
+            let is_ok = node.is_up()
+                && !node.paused
+                && (node.disks == 0 || votes_on_metadata(node))
+                && !self.network.is_cut_somewhere(number)
+                && !self.active_faults.has_bad_disk(number);
+            let steady = &mut self.steady[number];
+            if !is_ok || steady.run != node.starts {
+                *steady = Steady { since_us: now_us, run: node.starts };
+            }
+        }
+    }
+
+    /// Whether this node belongs to a majority of nodes that have been healthy for `STEADY_US`.
+    pub(crate) fn must_be_recent(&self, node: usize) -> bool {
+        let is_steady = |steady: &Steady| steady.since_us + STEADY_US <= self.now_us();
+        let count = self.steady.iter().filter(|steady| is_steady(steady)).count();
+        is_steady(&self.steady[node]) && count > self.plan.nodes / 2
+    }
+}
+
+/// Whether a running node is a voter in the metadata quorum. A node with a new disk does not count toward a
+/// majority until it has become a voter.
+fn votes_on_metadata(node: &Node) -> bool {
+    let (driver, group) = (node.hosts[0].shard.driver(), RaftGroupId::METADATA);
+    let own = driver.state(group).zip(driver.configuration(group));
+    own.is_some_and(|(state, configuration)| configuration.get_voters().contains(&state.peer.0))
+}
