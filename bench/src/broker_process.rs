@@ -36,21 +36,21 @@ pub struct BrokerProcess {
 impl BrokerProcess {
     /// Reads the information about process `pid`.
     pub fn read(pid: u32) -> Self {
-        let of_process = |name: &str| PathBuf::from(format!("/proc/{pid}/{name}"));
-        let command_line = arguments(&fs::read(of_process("cmdline")).unwrap_or_default());
-        let open = open_files(&of_process("fd"));
-        let is_java = fs::read_link(of_process("exe")).is_ok_and(|path| path.ends_with("java"));
+        let proc_path = |name: &str| PathBuf::from(format!("/proc/{pid}/{name}"));
+        let command_line = arguments(&fs::read(proc_path("cmdline")).unwrap_or_default());
+        let open = open_files(&proc_path("fd"));
+        let is_java = fs::read_link(proc_path("exe")).is_ok_and(|path| path.ends_with("java"));
         let version = match is_java {
             true => {
                 let paths = open.iter().filter_map(|(_, path)| path.to_str());
                 kafka_version(command_line.iter().flat_map(|text| text.split(':')).chain(paths))
             }
-            false => version_of_executable(&of_process("exe")),
+            false => version_of_executable(&proc_path("exe")),
         };
         let directory =
-            data_directory(&command_line).and_then(|path| absolute(&of_process("cwd"), Path::new(path)));
+            data_directory(&command_line).and_then(|path| absolute(&proc_path("cwd"), Path::new(path)));
         // The process may have its own mount namespace, so its paths are resolved against its own mounts.
-        let mounts = fs::read_to_string(of_process("mountinfo")).unwrap_or_default();
+        let mounts = fs::read_to_string(proc_path("mountinfo")).unwrap_or_default();
         let file_system =
             data_file(&open, directory.as_deref()).and_then(|path| file_system_of(&mounts, path));
         Self { version, file_system }
@@ -95,15 +95,15 @@ fn data_directory(command_line: &[String]) -> Option<&str> {
 fn data_file<'a>(open: &'a [(u32, PathBuf)], data_directory: Option<&Path>) -> Option<&'a Path> {
     let files = || open.iter().filter(|(number, _)| *number >= STANDARD_STREAMS).map(|(_, path)| &**path);
     let in_directory = |path: &&Path| data_directory.is_some_and(|directory| path.starts_with(directory));
-    let with_ending = |path: &&Path| {
-        let ending = path.extension().and_then(|ending| ending.to_str());
-        path.is_absolute() && matches!(ending, Some("log" | "wal"))
+    let has_data_extension = |path: &&Path| {
+        let file_extension = path.extension().and_then(|file_extension| file_extension.to_str());
+        path.is_absolute() && matches!(file_extension, Some("log" | "wal"))
     };
     let segment = |path: &&Path| {
         let stem = path.file_stem().and_then(|stem| stem.to_str()).unwrap_or_default();
-        with_ending(path) && stem.len() == 20 && stem.bytes().all(|byte| byte.is_ascii_digit())
+        has_data_extension(path) && stem.len() == 20 && stem.bytes().all(|byte| byte.is_ascii_digit())
     };
-    files().find(in_directory).or_else(|| files().find(segment)).or_else(|| files().find(with_ending))
+    files().find(in_directory).or_else(|| files().find(segment)).or_else(|| files().find(has_data_extension))
 }
 
 /// Extracts Apache Kafka's version from the names of its jars: `kafka_2.13-4.3.1.jar` (which includes the

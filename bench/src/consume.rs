@@ -14,7 +14,7 @@ use std::thread::JoinHandle;
 use anyhow::Result;
 
 use crate::cli::Options;
-use crate::intake::{Intake, Unread};
+use crate::intake::{RecordHandler, Unread};
 use crate::run::{Event, Run, spawn};
 use crate::source::{Polled, Received, Source};
 use crate::topic::Watermarks;
@@ -26,9 +26,9 @@ pub fn start(options: &Options, run: &Arc<Run>, partitions: i32) -> Result<Vec<J
     let begin = |(index, mut source): (usize, Source)| {
         let (validate, run, unread) = (options.validate, Arc::clone(run), unread.clone());
         let work = move || {
-            let mut intake = Intake::new(&run, validate, unread);
-            let result = read(&mut source, &mut intake, &run);
-            let checker = intake.finish();
+            let mut handler = RecordHandler::new(&run, validate, unread);
+            let result = read(&mut source, &mut handler, &run);
+            let checker = handler.finish();
             run.notify(Event::Done(result));
             checker
         };
@@ -52,17 +52,17 @@ fn sources(options: &Options, run: &Run, partitions: i32) -> Result<(Vec<Source>
     Ok((sources, Some(unread)))
 }
 
-fn read(source: &mut Source, intake: &mut Intake, run: &Run) -> Result<()> {
+fn read(source: &mut Source, handler: &mut RecordHandler, run: &Run) -> Result<()> {
     while !run.stopped() {
         let take = |record: Received<'_>| {
-            intake.record(record.now_ns, record.partition, record.timestamp_ms, record.value)
+            handler.record(record.now_ns, record.partition, record.timestamp_ms, record.value)
         };
-        let goes_on = match source.poll(take)? {
+        let should_continue = match source.poll(take)? {
             Polled::Taken => true,
             Polled::Rejected => false,
-            Polled::Nothing => intake.idle(run.clock.now_ns())?,
+            Polled::Nothing => handler.idle(run.clock.now_ns())?,
         };
-        if !goes_on {
+        if !should_continue {
             break;
         }
     }

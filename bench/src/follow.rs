@@ -64,8 +64,8 @@ pub fn read_back(options: &Options, run: u64, starts: &[i64]) -> Result<Option<C
     let until = Until::Offsets(Arc::new(next_offsets(options, starts.len() as i32)?));
     let mut checker = Checker::new(Some(run));
     let client = if options.uses_native_admin() { Client::Native } else { Client::Librdkafka };
-    let alone = Options { client, consumers: Some(1), ..options.clone() };
-    for follower in prepare(&alone, Clock::start(), starts)? {
+    let single_consumer_options = Options { client, consumers: Some(1), ..options.clone() };
+    for follower in prepare(&single_consumer_options, Clock::start(), starts)? {
         let check = |record: Option<&Received<'_>>| {
             if let Some(record) = record {
                 checker.record(record.partition, record.value);

@@ -13,14 +13,14 @@ use crate::stats::{Part, Recorder};
 use crate::validation::Checker;
 
 /// Idle time after which a topic counts as finished, if all records that existed at the start have been read.
-const IDLE_END_NS: u64 = 1_000_000_000;
+const IDLE_TIMEOUT_NS: u64 = 1_000_000_000;
 /// Idle time after which a topic counts as finished, if fewer records were read than its offsets indicated. A
 /// limit is needed because the offsets also count records that compaction removed. It is long because a
 /// broker that is slow or is moving partitions may return nothing for a while.
-const UNREAD_END_NS: u64 = 10_000_000_000;
+const UNREAD_IDLE_TIMEOUT_NS: u64 = 10_000_000_000;
 /// Idle time after which a topic counts as finished for a consumer group member, which does not know how many
 /// records to expect.
-const MEMBER_END_NS: u64 = 3_000_000_000;
+const MEMBER_IDLE_TIMEOUT_NS: u64 = 3_000_000_000;
 /// Maximum time to wait for the first record.
 const FIRST_RECORD_TIMEOUT_NS: u64 = 30_000_000_000;
 
@@ -43,7 +43,7 @@ impl Unread {
 }
 
 /// Record handling state of one consumer thread.
-pub struct Intake {
+pub struct RecordHandler {
     run: Arc<Run>,
     /// `None` for a consumer group member.
     unread: Option<Arc<Unread>>,
@@ -55,7 +55,7 @@ pub struct Intake {
     last_ns: u64,
 }
 
-impl Intake {
+impl RecordHandler {
     /// Creates an empty intake. `unread` counts the records that all threads together have to read. Records
     /// are validated if `validate` is set.
     pub fn new(run: &Arc<Run>, validate: bool, unread: Option<Arc<Unread>>) -> Self {
@@ -91,7 +91,7 @@ impl Intake {
 
     /// Handles a poll that returned no records. Returns false if the run is over.
     pub fn idle(&mut self, now_ns: u64) -> Result<bool> {
-        let idle_end_ns = self.report();
+        let idle_timeout_ns = self.report();
         if !self.run.has_started() {
             if now_ns > FIRST_RECORD_TIMEOUT_NS {
                 let seconds = FIRST_RECORD_TIMEOUT_NS / 1_000_000_000;
@@ -105,7 +105,7 @@ impl Intake {
         if now_ns >= window.end_ns {
             return Ok(false);
         }
-        if now_ns.saturating_sub(self.last_ns) > idle_end_ns {
+        if now_ns.saturating_sub(self.last_ns) > idle_timeout_ns {
             // Other threads may still have records to read. The run ends when all threads have stopped.
             self.run.end_at_last_record();
             return Ok(false);
@@ -118,9 +118,9 @@ impl Intake {
     fn report(&mut self) -> u64 {
         let count = std::mem::take(&mut self.unreported_count);
         match self.unread.as_ref().map(|unread| unread.report(count)) {
-            None => MEMBER_END_NS,
-            Some(1..) => UNREAD_END_NS,
-            Some(_) => IDLE_END_NS,
+            None => MEMBER_IDLE_TIMEOUT_NS,
+            Some(1..) => UNREAD_IDLE_TIMEOUT_NS,
+            Some(_) => IDLE_TIMEOUT_NS,
         }
     }
 
@@ -174,17 +174,17 @@ mod tests {
     #[test]
     fn first_record_starts_the_run_and_idle_timeout_ends_it() {
         let (run, events) = run("chronik-bench -w 0s -d 60s");
-        let mut intake = Intake::new(&run, true, None);
+        let mut handler = RecordHandler::new(&run, true, None);
         let early_ns = run.clock.now_ns();
-        assert!(intake.idle(early_ns).unwrap() && !run.has_started());
-        assert!(intake.idle(FIRST_RECORD_TIMEOUT_NS + 1).is_err());
-        let mut intake = Intake::new(&run, true, None);
+        assert!(handler.idle(early_ns).unwrap() && !run.has_started());
+        assert!(handler.idle(FIRST_RECORD_TIMEOUT_NS + 1).is_err());
+        let mut handler = RecordHandler::new(&run, true, None);
         let now_ns = run.clock.now_ns();
-        assert!(intake.record(now_ns, 0, 5, b"foreign"));
+        assert!(handler.record(now_ns, 0, 5, b"foreign"));
         assert!(run.has_started());
-        assert!(intake.idle(now_ns + MEMBER_END_NS).unwrap());
-        assert!(!intake.idle(now_ns + 2 * MEMBER_END_NS).unwrap());
-        assert_eq!(intake.finish().unwrap().against_gaps().damaged, 1);
+        assert!(handler.idle(now_ns + MEMBER_IDLE_TIMEOUT_NS).unwrap());
+        assert!(!handler.idle(now_ns + 2 * MEMBER_IDLE_TIMEOUT_NS).unwrap());
+        assert_eq!(handler.finish().unwrap().against_gaps().damaged, 1);
         let samples = events.try_iter().filter(|event| matches!(event, Event::Sample(_))).count();
         assert_eq!(samples, 1);
     }
@@ -193,23 +193,23 @@ mod tests {
     fn idle_timeout_is_longer_while_records_remain_unread() {
         let (run, _events) = run("chronik-bench -w 0s -d 60s");
         let unread = Unread::new(3);
-        let intake = || Intake::new(&run, false, Some(Arc::clone(&unread)));
-        let (mut one, mut two, mut three) = (intake(), intake(), intake());
+        let handler = || RecordHandler::new(&run, false, Some(Arc::clone(&unread)));
+        let (mut one, mut two, mut three) = (handler(), handler(), handler());
         let now_ns = run.clock.now_ns();
         assert!(one.record(now_ns, 0, 0, b"") && two.record(now_ns, 1, 0, b""));
         // Each intake started counting its idle time no later than this.
-        let began_ns = run.clock.now_ns();
+        let started_ns = run.clock.now_ns();
         assert!(
-            one.idle(began_ns + 2 * IDLE_END_NS).unwrap(),
+            one.idle(started_ns + 2 * IDLE_TIMEOUT_NS).unwrap(),
             "this intake still counts two records as unread"
         );
-        assert!(two.record(now_ns, 1, 0, b"") && two.idle(began_ns).unwrap(), "all records have been read");
-        assert!(!one.idle(began_ns + 2 * IDLE_END_NS).unwrap());
+        assert!(two.record(now_ns, 1, 0, b"") && two.idle(started_ns).unwrap(), "all records have been read");
+        assert!(!one.idle(started_ns + 2 * IDLE_TIMEOUT_NS).unwrap());
         unread.report(-1);
-        assert!(three.idle(began_ns).unwrap());
-        assert!(three.idle(began_ns + UNREAD_END_NS).unwrap());
+        assert!(three.idle(started_ns).unwrap());
+        assert!(three.idle(started_ns + UNREAD_IDLE_TIMEOUT_NS).unwrap());
         assert!(
-            !three.idle(run.clock.now_ns() + 2 * UNREAD_END_NS).unwrap(),
+            !three.idle(run.clock.now_ns() + 2 * UNREAD_IDLE_TIMEOUT_NS).unwrap(),
             "records that never arrive are assumed to be compacted"
         );
     }
@@ -217,10 +217,10 @@ mod tests {
     #[test]
     fn records_beyond_the_count_are_not_taken() {
         let (run, _events) = run("chronik-bench -w 0s -d 60s -n 2");
-        let mut intake = Intake::new(&run, false, None);
+        let mut handler = RecordHandler::new(&run, false, None);
         let now_ns = run.clock.now_ns();
         // The first record opens the window, and all records fall inside it.
-        let taken = (0..4).filter(|_| intake.record(now_ns, 0, 0, b"")).count();
+        let taken = (0..4).filter(|_| handler.record(now_ns, 0, 0, b"")).count();
         assert_eq!(taken, 2);
     }
 }

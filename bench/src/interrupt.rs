@@ -16,7 +16,7 @@ use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::flag;
 
 /// Maximum delay before a signal is noticed between two runs.
-const NOTICED_WITHIN: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Exit code of an interrupted program, by shell convention.
 pub const EXIT_INTERRUPTED: u8 = 130;
@@ -24,20 +24,22 @@ pub const EXIT_INTERRUPTED: u8 = 130;
 struct Interrupt {
     is_requested: Arc<AtomicBool>,
     /// Whether the next signal terminates the program.
-    kills: Arc<AtomicBool>,
+    should_terminate: Arc<AtomicBool>,
 }
 
 static INTERRUPT: OnceLock<Interrupt> = OnceLock::new();
 
 /// Installs the signal handlers. From then on the first signal only sets the flag that [`is_requested`] returns.
-pub fn expect() -> Result<()> {
+pub fn install_handlers() -> Result<()> {
     if INTERRUPT.get().is_some() {
         return Ok(());
     }
-    let interrupt =
-        Interrupt { is_requested: Arc::new(AtomicBool::new(false)), kills: Arc::new(AtomicBool::new(false)) };
+    let interrupt = Interrupt {
+        is_requested: Arc::new(AtomicBool::new(false)),
+        should_terminate: Arc::new(AtomicBool::new(false)),
+    };
     for signal in [SIGINT, SIGTERM] {
-        flag::register_conditional_default(signal, Arc::clone(&interrupt.kills))
+        flag::register_conditional_default(signal, Arc::clone(&interrupt.should_terminate))
             .and_then(|_| flag::register(signal, Arc::clone(&interrupt.is_requested)))
             .context("cannot install signal handlers")?;
     }
@@ -45,7 +47,7 @@ pub fn expect() -> Result<()> {
     let _ = INTERRUPT.set(interrupt);
     let notice = || {
         while !is_requested() {
-            thread::sleep(NOTICED_WITHIN);
+            thread::sleep(POLL_INTERVAL);
         }
     };
     thread::Builder::new().name("interrupt".to_owned()).spawn(notice).context("cannot start a thread")?;
@@ -57,9 +59,9 @@ pub fn expect() -> Result<()> {
 pub fn is_requested() -> bool {
     INTERRUPT.get().is_some_and(|interrupt| {
         let is_requested = interrupt.is_requested.load(Ordering::Acquire);
-        // `kills` is never reset to false. Otherwise a thread that read the flag just before the signal could
+        // `should_terminate` is never reset to false. Otherwise a thread that read the flag just before the signal could
         // undo another thread's update.
-        interrupt.kills.fetch_or(is_requested, Ordering::Release);
+        interrupt.should_terminate.fetch_or(is_requested, Ordering::Release);
         is_requested
     })
 }

@@ -22,7 +22,7 @@ const QUANTILES: [(&str, f64); 4] = [("0.5", 0.5), ("0.9", 0.9), ("0.99", 0.99),
 
 /// Labels of the counters.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct Counted {
+struct CounterLabels {
     phase: &'static str,
     part: &'static str,
 }
@@ -35,15 +35,15 @@ struct Quantile {
 
 /// The metrics served at `/metrics`.
 #[derive(Debug, Default)]
-pub struct Live {
-    messages: Family<Counted, Counter>,
-    bytes: Family<Counted, Counter>,
-    failures: Family<Counted, Counter>,
+pub struct LiveMetrics {
+    messages: Family<CounterLabels, Counter>,
+    bytes: Family<CounterLabels, Counter>,
+    failures: Family<CounterLabels, Counter>,
     messages_per_second: Gauge<f64, AtomicU64>,
     latency_seconds: Family<Quantile, Gauge<f64, AtomicU64>>,
 }
 
-impl Live {
+impl LiveMetrics {
     /// Creates the metrics and serves them on `port`.
     pub fn serve(port: u16) -> Result<Self> {
         let live = Self::default();
@@ -83,10 +83,10 @@ impl Live {
             Part::Main => "main",
             Part::Secondary => "beside",
         };
-        let counted = Counted { phase, part };
-        self.messages.get_or_create(&counted).inc_by(sample.message_count);
-        self.bytes.get_or_create(&counted).inc_by(sample.byte_count);
-        self.failures.get_or_create(&counted).inc_by(sample.failure_count);
+        let counter_labels = CounterLabels { phase, part };
+        self.messages.get_or_create(&counter_labels).inc_by(sample.message_count);
+        self.bytes.get_or_create(&counter_labels).inc_by(sample.byte_count);
+        self.failures.get_or_create(&counter_labels).inc_by(sample.failure_count);
     }
 
     /// Updates the gauges from a completed interval.
@@ -106,7 +106,7 @@ mod tests {
 
     #[test]
     fn a_short_interval_has_its_true_rate() {
-        let live = Live::default();
+        let live = LiveMetrics::default();
         let mut sample = Totals::default().measured;
         sample.message_count = 500;
         live.interval(Span { start_ns: 3_000_000_000, end_ns: 3_250_000_000 }, &sample);

@@ -81,7 +81,7 @@ use anyhow::{Context, Result};
 use clap::{ArgMatches, CommandFactory, FromArgMatches};
 
 use crate::cli::Options;
-use crate::live::Live;
+use crate::live::LiveMetrics;
 use crate::outputs::Outputs;
 
 /// Exit code when messages failed, nothing was measured, or validation found a problem.
@@ -112,7 +112,7 @@ fn bench(mut options: Options, command_line: &ArgMatches) -> Result<bool> {
     let options = &options;
     let planned = options.scenario.as_deref().map(|path| scenario::read(path, command_line)).transpose()?;
     let mut outputs = Outputs::prepare(options, planned.as_deref())?;
-    let live = options.prometheus_port.map(Live::serve).transpose()?;
+    let live = options.prometheus_port.map(LiveMetrics::serve).transpose()?;
     let Some(planned) = planned else {
         outputs.add(String::new(), modes::execute(options, live.as_ref())?)?;
         return outputs.finish();

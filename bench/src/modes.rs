@@ -13,7 +13,7 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use crate::cli::{Client, Mode, Options};
 use crate::follow::Until;
 use crate::interrupt;
-use crate::live::Live;
+use crate::live::LiveMetrics;
 use crate::notes;
 use crate::proc::Usage;
 use crate::produce::Outcome;
@@ -35,7 +35,7 @@ const SECONDS_PER_REQUEST: u64 = 10;
 const RESERVED_FILES: u64 = 200;
 
 /// Executes one run, from creating its topic to deleting it.
-pub fn execute(options: &Options, live: Option<&Live>) -> Result<Report> {
+pub fn execute(options: &Options, live: Option<&LiveMetrics>) -> Result<Report> {
     options.check()?;
     if let Some(process_id) = options.broker_pid {
         Usage::read(process_id)
@@ -51,12 +51,12 @@ pub fn execute(options: &Options, live: Option<&Live>) -> Result<Report> {
     }
     let partitions = topic::prepare(options)?;
     let measured = match options.mode {
-        Mode::Produce => produced(options, partitions, live),
+        Mode::Produce => run_produce(options, partitions, live),
         Mode::Metadata => start_consumers(options, partitions, live),
         Mode::Connections => connections(options, partitions, live),
         Mode::Handshakes => handshakes(options, partitions, live),
         Mode::Consume => read(options, partitions, live),
-        Mode::RoundTrip => sent_and_received(options, partitions, live),
+        Mode::RoundTrip => run_round_trip(options, partitions, live),
         Mode::EndToEnd => end_to_end(options, partitions, live),
         Mode::Backlog => backlog(options, partitions, live),
         Mode::Topics | Mode::Scenario => {
@@ -80,7 +80,7 @@ struct Started<'a> {
 }
 
 impl<'a> Started<'a> {
-    fn new(options: &'a Options, live: Option<&'a Live>) -> Self {
+    fn new(options: &'a Options, live: Option<&'a LiveMetrics>) -> Self {
         let (sender, events) = mpsc::channel();
         let run = Run::new(options, sender);
         let reporter = Reporter::new(options, &run, live);
@@ -88,12 +88,12 @@ impl<'a> Started<'a> {
     }
 
     fn wait(self, thread_count: usize) -> Result<Measurement> {
-        interrupt::expect()?;
+        interrupt::install_handlers()?;
         self.reporter.wait(&self.events, thread_count)
     }
 }
 
-fn produced(options: &Options, partitions: i32, live: Option<&Live>) -> Result<Report> {
+fn run_produce(options: &Options, partitions: i32, live: Option<&LiveMetrics>) -> Result<Report> {
     let started = Started::new(options, live);
     let run = Arc::clone(&started.run);
     let starts = match options.validate {
@@ -129,7 +129,7 @@ fn start_producers(
     }
 }
 
-fn read(options: &Options, partitions: i32, live: Option<&Live>) -> Result<Report> {
+fn read(options: &Options, partitions: i32, live: Option<&LiveMetrics>) -> Result<Report> {
     let started = Started::new(options, live);
     let threads = consume::start(options, &started.run, partitions)?;
     let measurement = started.wait(threads.len())?;
@@ -137,7 +137,7 @@ fn read(options: &Options, partitions: i32, live: Option<&Live>) -> Result<Repor
     Ok(Report::new(options, partitions, &measurement, Vec::new(), findings, Vec::new()))
 }
 
-fn sent_and_received(options: &Options, partitions: i32, live: Option<&Live>) -> Result<Report> {
+fn run_round_trip(options: &Options, partitions: i32, live: Option<&LiveMetrics>) -> Result<Report> {
     let started = Started::new(options, live);
     let threads = match options.client {
         Client::Librdkafka => round_trip::start(options, &started.run, partitions)?,
@@ -149,7 +149,7 @@ fn sent_and_received(options: &Options, partitions: i32, live: Option<&Live>) ->
     Ok(Report::new(options, partitions, &measurement, Vec::new(), findings, errors))
 }
 
-fn start_consumers(options: &Options, partitions: i32, live: Option<&Live>) -> Result<Report> {
+fn start_consumers(options: &Options, partitions: i32, live: Option<&LiveMetrics>) -> Result<Report> {
     let started = Started::new(options, live);
     let threads = match options.client {
         Client::Librdkafka => metadata::start(options, &started.run)?,
@@ -161,7 +161,7 @@ fn start_consumers(options: &Options, partitions: i32, live: Option<&Live>) -> R
 }
 
 /// Runs connections mode: each task holds one connection and periodically requests the topic's metadata.
-fn connections(options: &Options, partitions: i32, live: Option<&Live>) -> Result<Report> {
+fn connections(options: &Options, partitions: i32, live: Option<&LiveMetrics>) -> Result<Report> {
     let rate =
         options.rate_limit.unwrap_or_else(|| (u64::from(options.concurrency) / SECONDS_PER_REQUEST).max(1));
     let paced = Options { rate_limit: Some(rate), client: Client::Native, ..options.clone() };
@@ -175,7 +175,7 @@ fn connections(options: &Options, partitions: i32, live: Option<&Live>) -> Resul
 }
 
 /// Runs handshakes mode: each task opens connections one after another.
-fn handshakes(options: &Options, partitions: i32, live: Option<&Live>) -> Result<Report> {
+fn handshakes(options: &Options, partitions: i32, live: Option<&LiveMetrics>) -> Result<Report> {
     let ours = Options { client: Client::Native, ..options.clone() };
     allow_open_files(u64::from(options.concurrency) + RESERVED_FILES)?;
     let started = Started::new(&ours, live);
@@ -205,7 +205,7 @@ fn allow_open_files(count: u64) -> Result<()> {
 
 /// Runs end-to-end mode. The consumers connect before the first message is sent, and continue until they have
 /// read every acknowledged message.
-fn end_to_end(options: &Options, partitions: i32, live: Option<&Live>) -> Result<Report> {
+fn end_to_end(options: &Options, partitions: i32, live: Option<&LiveMetrics>) -> Result<Report> {
     let started = Started::new(options, live);
     let run = Arc::clone(&started.run);
     let source = Arc::new(topic::Watermarks::of(options, partitions)?);
@@ -227,7 +227,7 @@ fn end_to_end(options: &Options, partitions: i32, live: Option<&Live>) -> Result
 
 /// Runs backlog mode: writes the backlog as fast as possible, then reads it. If a rate is given, producers
 /// continue to write at that rate during the read.
-fn backlog(options: &Options, partitions: i32, live: Option<&Live>) -> Result<Report> {
+fn backlog(options: &Options, partitions: i32, live: Option<&LiveMetrics>) -> Result<Report> {
     let starts = topic::next_offsets(options, partitions)?;
     let filling = Options { rate_limit: None, warmup_duration: Duration::ZERO, ..options.clone() };
     let filled = Started::new(&filling, live);
@@ -267,7 +267,7 @@ fn backlog(options: &Options, partitions: i32, live: Option<&Live>) -> Result<Re
     Ok(report)
 }
 
-fn many_topics(options: &Options, live: Option<&Live>) -> Result<Report> {
+fn many_topics(options: &Options, live: Option<&LiveMetrics>) -> Result<Report> {
     let no_warm_up = Options { warmup_duration: Duration::ZERO, message_count: None, ..options.clone() };
     let started = Started::new(&no_warm_up, live);
     let run = Arc::clone(&started.run);

@@ -9,7 +9,7 @@ const RATE_REACHED: f64 = 0.95;
 
 /// How a measurement ended.
 #[derive(Clone, Copy, Debug)]
-pub struct Ending {
+pub struct RunOutcome {
     /// Number of messages completed during the measurement.
     pub messages: u64,
     /// Duration of the measurement in seconds.
@@ -27,29 +27,29 @@ pub fn before(options: &Options) -> Option<String> {
          {ceiling} messages per second; {}",
         options.concurrency,
         options.linger_ms,
-        instead(options, rate)
+        advice_for(options, rate)
     ))
 }
 
 /// Returns the notes for a finished run.
-pub fn after(options: &Options, ending: Ending) -> Vec<String> {
-    let interrupted = ending
+pub fn after(options: &Options, outcome: RunOutcome) -> Vec<String> {
+    let interrupted = outcome
         .is_interrupted
-        .then(|| format!("interrupted after {:.1} s of {:?}", ending.elapsed_seconds, options.duration));
-    let nothing = (ending.messages == 0).then(|| match options.warmup_duration {
+        .then(|| format!("interrupted after {:.1} s of {:?}", outcome.elapsed_seconds, options.duration));
+    let nothing = (outcome.messages == 0).then(|| match options.warmup_duration {
         Duration::ZERO => "nothing was measured".to_owned(),
         warmup => format!("nothing was measured after the --warmup-duration of {warmup:?}"),
     });
-    interrupted.into_iter().chain(nothing.or_else(|| behind(options, ending))).collect()
+    interrupted.into_iter().chain(nothing.or_else(|| behind_schedule_note(options, outcome))).collect()
 }
 
 /// Returns a note if an open-loop run fell behind its schedule. Latency is measured from the intended times,
 /// so it then grows without bound.
-fn behind(options: &Options, ending: Ending) -> Option<String> {
+fn behind_schedule_note(options: &Options, outcome: RunOutcome) -> Option<String> {
     // In backlog mode the rate applies to the producers that write during the read, not to the read that is
     // measured.
     let rate = options.rate_limit.filter(|_| options.mode != Mode::Backlog)?;
-    let reached = ending.messages as f64 / ending.elapsed_seconds.max(1e-9);
+    let reached = outcome.messages as f64 / outcome.elapsed_seconds.max(1e-9);
     if reached >= RATE_REACHED * rate as f64 || options.message_count.is_some() {
         return None;
     }
@@ -58,7 +58,7 @@ fn behind(options: &Options, ending: Ending) -> Option<String> {
             "with {} task(s) and --linger-ms {}, the maximum is {ceiling} messages per second; {}",
             options.concurrency,
             options.linger_ms,
-            instead(options, rate)
+            advice_for(options, rate)
         ),
         _ => format!("lower --rate-limit, or raise --concurrency above {}", options.concurrency),
     };
@@ -68,7 +68,7 @@ fn behind(options: &Options, ending: Ending) -> Option<String> {
     ))
 }
 
-fn instead(options: &Options, rate: u64) -> String {
+fn advice_for(options: &Options, rate: u64) -> String {
     let needed = (u128::from(rate) * u128::from(options.linger_ms)).div_ceil(1_000);
     format!("raise --concurrency above {needed}, or lower --linger-ms")
 }
@@ -95,15 +95,15 @@ mod tests {
     }
 
     fn after_a_second(line: &str, messages: u64) -> Vec<String> {
-        after(&options(line), Ending { messages, elapsed_seconds: 1.0, is_interrupted: false })
+        after(&options(line), RunOutcome { messages, elapsed_seconds: 1.0, is_interrupted: false })
     }
 
     #[test]
     fn warns_before_and_after_a_run_with_too_few_tasks_for_linger_and_rate() {
         let line = "-c 64 --linger-ms 5 --rate-limit 20000";
-        let before_it = before(&options(line)).unwrap();
-        let after_it = after_a_second(line, 12_000).concat();
-        for text in [&before_it, &after_it] {
+        let notes_before = before(&options(line)).unwrap();
+        let notes_after = after_a_second(line, 12_000).concat();
+        for text in [&notes_before, &notes_after] {
             assert!(
                 text.contains("with 64 task(s) and --linger-ms 5, the maximum is 12800 messages per second"),
                 "{text}"
@@ -112,8 +112,8 @@ mod tests {
             assert!(!text.contains('\n'));
         }
         assert!(
-            after_it.starts_with("behind schedule: reached 12000 of 20000 messages per second"),
-            "{after_it}"
+            notes_after.starts_with("behind schedule: reached 12000 of 20000 messages per second"),
+            "{notes_after}"
         );
         assert!(after_a_second(line, 19_900).is_empty());
     }
@@ -144,7 +144,7 @@ mod tests {
         assert_eq!(after_a_second("-d 5s -w 0", 0), ["nothing was measured"]);
         let warm = after_a_second("-d 5s -w 3s", 0);
         assert_eq!(warm, ["nothing was measured after the --warmup-duration of 3s"]);
-        let ending = Ending { messages: 9, elapsed_seconds: 1.25, is_interrupted: true };
-        assert_eq!(after(&options("-d 5s"), ending), ["interrupted after 1.2 s of 5s"]);
+        let outcome = RunOutcome { messages: 9, elapsed_seconds: 1.25, is_interrupted: true };
+        assert_eq!(after(&options("-d 5s"), outcome), ["interrupted after 1.2 s of 5s"]);
     }
 }

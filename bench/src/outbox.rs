@@ -91,7 +91,7 @@ impl Permits {
     }
 
     /// Takes a permit if one is free. Only the pacer calls this.
-    pub fn take(&self) -> bool {
+    pub fn try_acquire(&self) -> bool {
         let free = self.free.load(Ordering::Acquire);
         if free > 0 {
             self.free.fetch_sub(1, Ordering::AcqRel);
@@ -100,7 +100,7 @@ impl Permits {
     }
 
     /// Returns a permit and wakes the pacer if it is waiting.
-    pub fn give_back(&self) {
+    pub fn release(&self) {
         self.free.fetch_add(1, Ordering::AcqRel);
         if self.waiting.swap(false, Ordering::AcqRel)
             && let Some(pacer) = self.pacer.get()
@@ -141,13 +141,13 @@ pub fn pace(outbox: &mut Outbox, schedule: &mut Schedule, window: Window, permit
             thread::sleep(Duration::from_nanos(next_ns - now_ns).min(PACER_SLEEP_MAX));
             continue;
         }
-        if !permits.take() {
+        if !permits.try_acquire() {
             permits.wait();
             continue;
         }
         let Some(intended_ns) = schedule.take_due(now_ns) else { continue };
         if !run.admit(window, intended_ns) {
-            permits.give_back();
+            permits.release();
             break;
         }
         rejected += u64::from(send_blocking(outbox, &run, intended_ns, permits));
@@ -162,7 +162,7 @@ fn send_blocking(outbox: &mut Outbox, run: &Run, intended_ns: u64, permits: &Per
             Sent::Queued => return false,
             Sent::Full if !run.stopped() => thread::sleep(QUEUE_FULL_PAUSE),
             Sent::Full | Sent::Rejected => {
-                permits.give_back();
+                permits.release();
                 return true;
             }
         }
@@ -176,16 +176,16 @@ mod tests {
     #[test]
     fn permits_limit_outstanding_messages_and_wake_the_pacer() {
         let permits = Permits::new(2);
-        assert!(permits.take() && permits.take() && !permits.take());
+        assert!(permits.try_acquire() && permits.try_acquire() && !permits.try_acquire());
         let given = Arc::clone(&permits);
-        let helper = thread::spawn(move || given.give_back());
-        while !permits.take() {
+        let helper = thread::spawn(move || given.release());
+        while !permits.try_acquire() {
             permits.wait();
         }
         helper.join().unwrap();
         assert_eq!(permits.taken_count(), 2);
-        permits.give_back();
-        permits.give_back();
+        permits.release();
+        permits.release();
         assert_eq!(permits.taken_count(), 0);
     }
 }

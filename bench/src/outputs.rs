@@ -12,7 +12,7 @@ use anyhow::{Context, Result, bail};
 use chronik_text::terminal::printable_lines;
 
 use crate::cli::Options;
-use crate::report::compare::{Comparison, Earlier, Planned};
+use crate::report::compare::{Baseline, Comparison, Planned};
 use crate::report::{Named, Report, compare, csv, json, page, table};
 use crate::scenario;
 
@@ -20,7 +20,7 @@ use crate::scenario;
 pub struct Outputs<'a> {
     options: &'a Options,
     is_scenario: bool,
-    earlier: Option<Earlier>,
+    earlier: Option<Baseline>,
     runs: Vec<Named>,
     comparisons: Vec<Option<Comparison>>,
 }
@@ -35,7 +35,7 @@ impl<'a> Outputs<'a> {
             csv::check_header(path)?;
         }
         let planned = scenario.map_or(Planned::Single(options), Planned::Scenario);
-        let earlier = options.compare.as_deref().map(|path| Earlier::read(path, planned)).transpose()?;
+        let earlier = options.compare.as_deref().map(|path| Baseline::read(path, planned)).transpose()?;
         let is_scenario = scenario.is_some();
         Ok(Self { options, is_scenario, earlier, runs: Vec::new(), comparisons: Vec::new() })
     }

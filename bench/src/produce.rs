@@ -27,7 +27,7 @@ use crate::validation::{Checker, SequenceSet};
 
 /// Timeout of one poll for deliveries. Callbacks run immediately, so this only limits how late the end of the
 /// run is noticed.
-const POLL: Duration = Duration::from_millis(20);
+const POLL_TIMEOUT: Duration = Duration::from_millis(20);
 
 /// Result of one client, collected from its delivery reports or, in round-trip mode, from the messages that
 /// it consumed.
@@ -77,7 +77,7 @@ impl Client {
             }
         }
         match &mut self.sending {
-            Sending::Open(permits) => permits.give_back(),
+            Sending::Open(permits) => permits.release(),
             Sending::Closed { idle, outstanding, .. } => {
                 *outstanding -= 1;
                 *idle += 1;
@@ -125,7 +125,7 @@ impl Client {
 
     /// Counts all outstanding messages as failed. Called when librdkafka has not reported on them within
     /// `timeout` after the last send.
-    fn give_up(&mut self, timeout: Duration) {
+    fn fail_outstanding(&mut self, timeout: Duration) {
         let (count, now_ns) = (self.outstanding_count(), self.run.clock.now_ns());
         (0..count).for_each(|_| self.recorder.fail(now_ns));
         self.errors
@@ -245,7 +245,7 @@ fn receive_deliveries(
     let mut drain_deadline = None;
     with_client(Client::fill);
     loop {
-        producer.poll(POLL);
+        producer.poll(POLL_TIMEOUT);
         let rejected = match pacer.take_if(|handle| handle.is_finished()) {
             Some(handle) => handle.join().unwrap_or(0),
             None => 0,
@@ -266,15 +266,15 @@ fn receive_deliveries(
             return;
         }
         if Instant::now() > deadline {
-            with_client(|client| client.give_up(timeout));
+            with_client(|client| client.fail_outstanding(timeout));
             return;
         }
     }
 }
 
-fn with_client<T>(act: impl FnOnce(&mut Client) -> T) -> T {
+fn with_client<T>(action: impl FnOnce(&mut Client) -> T) -> T {
     CLIENT.with_borrow_mut(|client| {
-        act(client.as_mut().expect("the client is set for the lifetime of the thread"))
+        action(client.as_mut().expect("the client is set for the lifetime of the thread"))
     })
 }
 
@@ -292,7 +292,7 @@ mod tests {
         let run = Run::new(&options, sender);
         let window = run.begin();
         let permits = Permits::new(3);
-        assert!(permits.take() && permits.take());
+        assert!(permits.try_acquire() && permits.try_acquire());
         let client = Client {
             run: Arc::clone(&run),
             window,

@@ -27,7 +27,7 @@ use crate::stats::{Part, Recorder};
 use crate::topic::next_offsets;
 use crate::validation::Checker;
 
-const POLL: Duration = Duration::from_millis(20);
+const POLL_TIMEOUT: Duration = Duration::from_millis(20);
 
 enum Sending {
     Closed { outbox: Outbox, idle: u32 },
@@ -60,7 +60,7 @@ pub fn start(options: &Options, run: &Arc<Run>, partitions: i32) -> Result<Vec<J
             }
         };
         let producer = connected_producer(options, Deliveries::new(note_failure))?;
-        clients.push((id, failures, producer, Source::of_all(options, run.clock, &starts)?));
+        clients.push((id, failures, producer, Source::for_all_partitions(options, run.clock, &starts)?));
     }
     let window = run.begin();
     let begin = |(id, failures, producer, mut source)| {
@@ -88,7 +88,7 @@ fn poll_in_background(producer: &Arc<BaseProducer<Deliveries>>) -> Arc<AtomicBoo
     let (stopped, producer) = (Arc::clone(&stop), Arc::clone(producer));
     thread::spawn(move || {
         while !stopped.load(Ordering::Acquire) {
-            producer.poll(POLL);
+            producer.poll(POLL_TIMEOUT);
         }
     });
     stop
@@ -119,7 +119,7 @@ impl Client {
             recorder: run.recorder(Part::Main, window),
             sending,
             outstanding_max: tasks,
-            checker: options.validate.then(|| Checker::of_client(run.id, id)),
+            checker: options.validate.then(|| Checker::for_client(run.id, id)),
             failures,
             errors: BTreeSet::new(),
         }
@@ -183,7 +183,7 @@ impl Client {
 
     fn release(&mut self) {
         match &mut self.sending {
-            Sending::Open { permits, .. } => permits.give_back(),
+            Sending::Open { permits, .. } => permits.release(),
             Sending::Closed { idle, .. } => {
                 *idle += 1;
                 self.fill();

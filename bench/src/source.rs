@@ -14,7 +14,7 @@ use crate::run::Clock;
 
 /// Timeout of one poll. Records are returned immediately, so this only limits how late the end of the run is
 /// noticed.
-const POLL: Duration = Duration::from_millis(20);
+const POLL_TIMEOUT: Duration = Duration::from_millis(20);
 
 /// A record that was received.
 pub struct Received<'a> {
@@ -44,10 +44,10 @@ pub enum Polled {
 /// The record source of one thread.
 pub struct Source {
     clock: Clock,
-    client: Reading,
+    client: SourceClient,
 }
 
-enum Reading {
+enum SourceClient {
     Librdkafka(BaseConsumer<Log>),
     Native(Box<Fetcher>),
 }
@@ -57,7 +57,7 @@ impl Source {
     pub fn member(options: &Options, clock: Clock) -> Result<Self> {
         let consumer = consumer(options)?;
         consumer.subscribe(&[&options.topic]).context("cannot subscribe")?;
-        Ok(Self { clock, client: Reading::Librdkafka(consumer) })
+        Ok(Self { clock, client: SourceClient::Librdkafka(consumer) })
     }
 
     /// Creates `consumer_count` consumers that divide the partitions among them and start at the offsets in
@@ -76,8 +76,10 @@ impl Source {
         let source = |index| {
             let lanes = lanes(index, thread_count, consumer_count, starts.len());
             let client = match options.client {
-                Client::Librdkafka => Reading::Librdkafka(assigned(options, &lanes, starts)?),
-                Client::Native => Reading::Native(Box::new(Fetcher::connect(options, clock, lanes, starts)?)),
+                Client::Librdkafka => SourceClient::Librdkafka(assigned(options, &lanes, starts)?),
+                Client::Native => {
+                    SourceClient::Native(Box::new(Fetcher::connect(options, clock, lanes, starts)?))
+                }
             };
             Ok(Self { clock, client })
         };
@@ -85,7 +87,7 @@ impl Source {
     }
 
     /// Creates one consumer that reads all partitions, starting at the offsets in `starts`.
-    pub fn of_all(options: &Options, clock: Clock, starts: &[i64]) -> Result<Self> {
+    pub fn for_all_partitions(options: &Options, clock: Clock, starts: &[i64]) -> Result<Self> {
         let only = Self::shared(options, clock, starts, (1, 1))?.pop();
         only.context("expected one consumer")
     }
@@ -93,10 +95,10 @@ impl Source {
     /// Passes the available records to `each` until it returns false. Waits briefly for the first record.
     pub fn poll(&mut self, mut each: impl FnMut(Received<'_>) -> bool) -> Result<Polled> {
         let consumer = match &mut self.client {
-            Reading::Native(fetcher) => return fetcher.poll(POLL.as_nanos() as u64, &mut each),
-            Reading::Librdkafka(consumer) => consumer,
+            SourceClient::Native(fetcher) => return fetcher.poll(POLL_TIMEOUT.as_nanos() as u64, &mut each),
+            SourceClient::Librdkafka(consumer) => consumer,
         };
-        let Some(message) = consumer.poll(POLL).transpose().context("the consumer failed")? else {
+        let Some(message) = consumer.poll(POLL_TIMEOUT).transpose().context("the consumer failed")? else {
             return Ok(Polled::Nothing);
         };
         let received = Received {

@@ -139,17 +139,17 @@ impl Recorder {
         }
         let next = Sample::new(self.current.part, phase, interval);
         let finished = std::mem::replace(&mut self.current, next);
-        self.hand_over(finished);
+        self.submit(finished);
     }
 
     /// Sends the last sample.
     pub fn finish(mut self) {
         let empty = Sample::new(self.current.part, Phase::Drain, 0);
         let last = std::mem::replace(&mut self.current, empty);
-        self.hand_over(last);
+        self.submit(last);
     }
 
-    fn hand_over(&mut self, sample: Sample) {
+    fn submit(&mut self, sample: Sample) {
         if !sample.is_empty() {
             (self.send)(sample);
         }
@@ -162,7 +162,7 @@ pub struct Totals {
     /// ended.
     pub measured: Sample,
     /// The measured phase of the secondary measurement. Empty in modes that have none.
-    pub beside: Sample,
+    pub secondary: Sample,
     /// Number of completions after the end of the measurement. Throughput excludes them.
     pub drained_count: u64,
     /// Failures in any phase.
@@ -175,7 +175,7 @@ impl Default for Totals {
     fn default() -> Self {
         Self {
             measured: Sample::new(Part::Main, Phase::Measured, 0),
-            beside: Sample::new(Part::Secondary, Phase::Measured, 0),
+            secondary: Sample::new(Part::Secondary, Phase::Measured, 0),
             drained_count: 0,
             failure_count: 0,
             intervals: BTreeMap::new(),
@@ -188,7 +188,7 @@ impl Totals {
     pub fn add(&mut self, sample: &Sample) {
         self.failure_count += sample.failure_count;
         let is_main = sample.part == Part::Main;
-        let total = if is_main { &mut self.measured } else { &mut self.beside };
+        let total = if is_main { &mut self.measured } else { &mut self.secondary };
         match sample.phase {
             Phase::Measured => total.merge(sample),
             Phase::Drain => {
@@ -238,7 +238,7 @@ mod tests {
         let mut totals = Totals::default();
         receiver.iter().for_each(|sample| totals.add(&sample));
         assert_eq!((totals.measured.message_count, totals.measured.latency_us.max()), (1, 100));
-        assert_eq!((totals.beside.message_count, totals.beside.latency_us.len()), (1, 2));
+        assert_eq!((totals.secondary.message_count, totals.secondary.latency_us.len()), (1, 2));
         assert_eq!(totals.drained_count, 0);
         assert_eq!(totals.intervals.values().map(|s| s.message_count).sum::<u64>(), 1);
     }

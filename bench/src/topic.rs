@@ -12,7 +12,7 @@ use rdkafka::consumer::BaseConsumer;
 use crate::cli::Options;
 use crate::client::{self, Log};
 use crate::native::admin::Admin;
-use crate::native::offsets::{Offsets, Place};
+use crate::native::offsets::{OffsetSpec, Offsets};
 use crate::run::Clock;
 use crate::topic_config::{self, Described};
 
@@ -145,9 +145,10 @@ impl Watermarks {
     pub fn next(&self, partition: i32) -> Result<i64> {
         match &self.source {
             WatermarkSource::Librdkafka(_) => Ok(self.both(partition)?.1),
-            WatermarkSource::Native(offsets) => {
-                offsets.lock().expect("no thread panics while holding the lock").query(partition, Place::Next)
-            }
+            WatermarkSource::Native(offsets) => offsets
+                .lock()
+                .expect("no thread panics while holding the lock")
+                .query(partition, OffsetSpec::Latest),
         }
     }
 
@@ -156,7 +157,10 @@ impl Watermarks {
             WatermarkSource::Librdkafka(consumer) => client::watermarks(consumer, &self.topic, partition),
             WatermarkSource::Native(offsets) => {
                 let mut offsets = offsets.lock().expect("no thread panics while holding the lock");
-                Ok((offsets.query(partition, Place::First)?, offsets.query(partition, Place::Next)?))
+                Ok((
+                    offsets.query(partition, OffsetSpec::Earliest)?,
+                    offsets.query(partition, OffsetSpec::Latest)?,
+                ))
             }
         }
     }

@@ -68,17 +68,17 @@ pub fn start(
                 let mut recorder = run.recorder(Part::Main, window);
                 let mut outcome = Outcome::default();
                 while let Some(topic) = work.take(&run, window.end_ns) {
-                    let began_ns = run.clock.now_ns();
+                    let started_ns = run.clock.now_ns();
                     let result = admin.execute(&options, step, topic);
                     let now_ns = run.clock.now_ns();
                     match result {
                         Ok(()) => {
-                            recorder.complete(now_ns, began_ns, 0);
+                            recorder.complete(now_ns, started_ns, 0);
                             outcome.topics.push(topic.clone());
                         }
                         Err(error) => {
                             recorder.fail(now_ns);
-                            work.note(&mut outcome.errors, format!("{error:#}"));
+                            work.record_error(&mut outcome.errors, format!("{error:#}"));
                         }
                     }
                 }
@@ -109,7 +109,7 @@ impl Work {
     }
 
     /// Adds an error message to `errors` unless some thread has already recorded it.
-    fn note(&self, errors: &mut Vec<String>, text: String) {
+    fn record_error(&self, errors: &mut Vec<String>, text: String) {
         let mut known = self.failed.lock().expect("no thread panics while holding the lock");
         if !known.contains(&text) && known.len() < ERRORS_MAX {
             known.push(text.clone());

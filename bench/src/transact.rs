@@ -27,7 +27,7 @@ use crate::validation::SequenceSet;
 /// Timeout for finding the transaction coordinator.
 const INIT_TIMEOUT: Duration = Duration::from_secs(30);
 /// Timeout of one attempt to end a transaction. A commit is retried for up to `--message-timeout-ms`.
-const END_TIMEOUT: Duration = Duration::from_secs(10);
+const END_TXN_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout of one poll for deliveries. Deliveries are reported immediately, so this only limits how late the
 /// end of the run is noticed.
 const POLL: Duration = Duration::from_millis(50);
@@ -75,8 +75,8 @@ impl Delivered {
     fn wait_for(&self, awaited: u64, timeout: Duration) -> BTreeSet<String> {
         let mut progress = self.progress.lock().unwrap_or_else(PoisonError::into_inner);
         progress.awaited = awaited;
-        let are_missing = |progress: &mut Progress| progress.count < awaited;
-        let woken = self.all_delivered.wait_timeout_while(progress, timeout, are_missing);
+        let is_incomplete = |progress: &mut Progress| progress.count < awaited;
+        let woken = self.all_delivered.wait_timeout_while(progress, timeout, is_incomplete);
         let (mut progress, _) = woken.unwrap_or_else(PoisonError::into_inner);
         std::mem::take(&mut progress.failures)
     }
@@ -223,7 +223,7 @@ impl Client {
             thread::sleep(Duration::from_micros(1));
         }
         loop {
-            match self.producer.commit_transaction(END_TIMEOUT) {
+            match self.producer.commit_transaction(END_TXN_TIMEOUT) {
                 Err(KafkaError::Transaction(error)) if error.is_retriable() && Instant::now() < deadline => {}
                 result => return result,
             }
@@ -231,7 +231,7 @@ impl Client {
     }
 
     fn abort(&self) -> Result<()> {
-        match self.producer.abort_transaction(END_TIMEOUT) {
+        match self.producer.abort_transaction(END_TXN_TIMEOUT) {
             Err(KafkaError::Transaction(error)) if error.is_fatal() => {
                 bail!("fatal error in a transactional producer: {error}")
             }

@@ -103,7 +103,7 @@ impl Checker {
     }
 
     /// Creates a checker for the records of one client of a run.
-    pub fn of_client(run: u64, client: u32) -> Self {
+    pub fn for_client(run: u64, client: u32) -> Self {
         Self { run: Some(run), client: Some(client), ..Self::default() }
     }
 
@@ -235,7 +235,7 @@ mod tests {
         let findings = one.against_gaps();
         let expected = Findings { checked: 7, damaged: 0, out_of_order: 0, duplicated: 1, lost: 195 };
         assert_eq!(findings, expected);
-        let mut mine = Checker::of_client(1, 7);
+        let mut mine = Checker::for_client(1, 7);
         assert_eq!(mine.record(0, &value(6, 0)), None);
         assert!(mine.record(0, &value(7, 0)).is_some());
         assert_eq!(mine.against_gaps().checked, 1);

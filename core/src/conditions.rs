@@ -6,7 +6,7 @@ use chronik_core_mirror::status::NodeStatus;
 
 use crate::metadata::mirror::Phase;
 use crate::metadata::snapshot::Snapshot;
-use crate::shard::TieringFigures;
+use crate::shard::TieringStats;
 use crate::shard::report::Totals;
 
 /// What a node knows about itself.
@@ -53,7 +53,7 @@ impl NodeState<'_> {
         }
         let stats: Vec<_> = self.shards.iter().filter_map(|shard| shard.tiering.as_ref()).collect();
         let of_store = match self.store_url {
-            Some(url) => TieringFigures::warnings(url, &stats, self.shows_store_details),
+            Some(url) => TieringStats::warnings(url, &stats, self.shows_store_details),
             None => Vec::from_iter(
                 self.snapshot
                     .topic_in_store()

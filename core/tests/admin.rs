@@ -267,9 +267,9 @@ fn text(text: &str) -> StrBytes {
     StrBytes::from_string(text.to_owned())
 }
 
-fn until(mut holds: impl FnMut() -> bool) {
+fn until(mut condition: impl FnMut() -> bool) {
     let started_at = Instant::now();
-    while !holds() {
+    while !condition() {
         assert!(started_at.elapsed() < TIMEOUT, "timed out waiting for the condition");
         sleep(Duration::from_millis(10));
     }
@@ -310,11 +310,11 @@ fn scrape_when_stable(node: &Node) -> (String, BTreeMap<String, f64>) {
         assert_eq!(status, 200);
         let samples = samples(&metrics);
         let sample = |series: &str| samples.get(series).copied();
-        let unrest = ["chronik_offline_partitions", "chronik_coordinators_loading"];
-        let at_rest = unrest.iter().all(|series| sample(series) == Some(0.0))
+        let transient_series = ["chronik_offline_partitions", "chronik_coordinators_loading"];
+        let is_stable = transient_series.iter().all(|series| sample(series) == Some(0.0))
             && sample("chronik_partitions") == sample("chronik_leaders");
         // If the node never settles, the caller's assertions fail and show the cause.
-        if at_rest || started_at.elapsed() > TIMEOUT {
+        if is_stable || started_at.elapsed() > TIMEOUT {
             return (metrics, samples);
         }
         sleep(Duration::from_millis(10));
@@ -469,7 +469,7 @@ fn status_agrees(node: &Node) {
 }
 
 #[test]
-fn bad_http_is_refused_and_slow_clients_block_no_other() {
+fn bad_http_is_rejected_and_slow_clients_block_no_other() {
     let mut node = Node::start(&[]);
     let admin = node.admin();
     let status = |request: &[u8]| exchange(admin, request).split(' ').nth(1).map(str::to_owned);
@@ -497,9 +497,12 @@ fn bad_http_is_refused_and_slow_clients_block_no_other() {
     let slow: Vec<TcpStream> = (0..600).map(half).collect();
     assert_eq!(node.get("/health/live").0, 200, "slow clients must not lock out other requests");
     drop(slow);
-    let mut together: Vec<TcpStream> = (0..200).map(|_| TcpStream::connect(admin).unwrap()).collect();
-    together.iter_mut().for_each(|client| client.write_all(b"GET /v1/cluster HTTP/1.1\r\n\r\n").unwrap());
-    for mut client in together {
+    let mut concurrent_clients: Vec<TcpStream> =
+        (0..200).map(|_| TcpStream::connect(admin).unwrap()).collect();
+    concurrent_clients
+        .iter_mut()
+        .for_each(|client| client.write_all(b"GET /v1/cluster HTTP/1.1\r\n\r\n").unwrap());
+    for mut client in concurrent_clients {
         let mut response = String::new();
         client.read_to_string(&mut response).unwrap();
         assert!(response.starts_with("HTTP/1.1 200 "), "all simultaneous clients must be served: {response}");
@@ -546,12 +549,12 @@ fn requests_are_logged_only_at_debug_and_without_colours() {
     drop(quiet);
 
     let debug = ["--log", "info,chronik_core::handlers=debug", "--log-format", "json"];
-    let talkative = Node::start(&debug);
-    let mut client = Client::connect(&talkative);
+    let debug_node = Node::start(&debug);
+    let mut client = Client::connect(&debug_node);
     client.create("t");
     assert_eq!(client.produce("t", 1), 0);
-    talkative.wait_for("\"Produce\"");
-    let log = talkative.log();
+    debug_node.wait_for("\"Produce\"");
+    let log = debug_node.log();
     let lines: Vec<serde_json::Value> = log.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
     let count = |message: &str| lines.iter().filter(|line| line["fields"]["message"] == message).count();
     assert_eq!(count("connection accepted"), 1);

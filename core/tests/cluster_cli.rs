@@ -107,20 +107,20 @@ impl Nodes {
         command.stdin(Stdio::null()).output().unwrap()
     }
 
-    fn done(&self, node: usize, arguments: &[&str]) -> String {
+    fn run_ok(&self, node: usize, arguments: &[&str]) -> String {
         let output = self.cluster(node, arguments);
         assert!(output.status.success(), "{arguments:?}: {output:?}\n{}", self.logs());
         String::from_utf8(output.stdout).unwrap()
     }
 
     fn status(&self, node: usize) -> Value {
-        serde_json::from_str(&self.done(node, &["status", "--json"])).unwrap()
+        serde_json::from_str(&self.run_ok(node, &["status", "--json"])).unwrap()
     }
 
     /// Waits until a node's view includes a change that another node has confirmed.
-    fn wait_for_status(&self, node: usize, holds: impl Fn(&Value) -> bool) {
+    fn wait_for_status(&self, node: usize, condition: impl Fn(&Value) -> bool) {
         let started_at = Instant::now();
-        while !holds(&self.status(node)) {
+        while !condition(&self.status(node)) {
             assert!(started_at.elapsed() < TIMEOUT, "{}\n{}", self.status(node), self.logs());
             sleep(Duration::from_millis(50));
         }
@@ -153,7 +153,7 @@ impl Nodes {
         }
     }
 
-    fn refuses(&self, node: usize) -> bool {
+    fn refuses_connections(&self, node: usize) -> bool {
         TcpStream::connect(self.kafka(node)).is_err_and(|error| error.kind() == ErrorKind::ConnectionRefused)
     }
 
@@ -221,7 +221,7 @@ impl Drop for Nodes {
     }
 }
 
-fn holds(status: &Value, node: usize) -> u64 {
+fn any_file_contains(status: &Value, node: usize) -> u64 {
     let nodes = status["nodes"].as_array().unwrap();
     nodes.iter().find(|row| row["node"] == node).map_or(0, |row| row["holds"].as_u64().unwrap())
 }
@@ -234,9 +234,9 @@ fn commands_on_a_single_node() {
     let status = nodes.status(1);
     assert_eq!(status["metadata_leader"], 1);
     assert_eq!(status["partitions"]["all"], 3);
-    assert!(nodes.done(1, &["status"]).contains("METADATA QUORUM"));
-    assert_eq!(nodes.done(1, &["rebalance", "--dry-run"]), "balanced: nothing to move\n");
-    assert!(nodes.done(1, &["move-leader", "orders", "0", "1"]).contains("is led by node 1"));
+    assert!(nodes.run_ok(1, &["status"]).contains("METADATA QUORUM"));
+    assert_eq!(nodes.run_ok(1, &["rebalance", "--dry-run"]), "balanced: nothing to move\n");
+    assert!(nodes.run_ok(1, &["move-leader", "orders", "0", "1"]).contains("is led by node 1"));
     for (rejected, reason) in [
         (&["drain", "1"][..], "no other node can take"),
         (&["remove", "1"], "holds replicas of 3 partition(s)"),
@@ -260,7 +260,7 @@ fn commands_on_a_single_node() {
         Some(1),
         "recover must fail without the confirmation phrase: {unconfirmed:?}"
     );
-    assert!(nodes.done(1, &recover).contains("is now the only node, with 3 partition(s)"));
+    assert!(nodes.run_ok(1, &recover).contains("is now the only node, with 3 partition(s)"));
     nodes.start_node(1);
     nodes.wait_until_healthy(1);
     assert_eq!(nodes.status(1)["partitions"]["all"], 3, "the node keeps its partitions");
@@ -273,7 +273,7 @@ fn node_accepts_clients_once_its_cluster_has_formed() {
     let mut nodes = Nodes::prepare(3);
     nodes.start_node(1);
     assert_eq!(nodes.wait_for_health(1, "not formed yet, waiting for nodes 2, 3"), Some(1));
-    assert!(nodes.refuses(1) && !nodes.log(1).contains(" ready "), "{}", nodes.log(1));
+    assert!(nodes.refuses_connections(1) && !nodes.log(1).contains(" ready "), "{}", nodes.log(1));
     assert!(nodes.log(1).contains("not formed yet, waiting for nodes 2, 3"), "{}", nodes.log(1));
     let status = nodes.cluster(1, &["status"]);
     assert_eq!(status.status.code(), Some(1));
@@ -295,7 +295,7 @@ fn node_accepts_clients_once_its_cluster_has_formed() {
 
     nodes.start_node(2);
     nodes.wait_for_health(2, "not formed yet, waiting for node 3");
-    assert!(nodes.refuses(1) && nodes.refuses(2));
+    assert!(nodes.refuses_connections(1) && nodes.refuses_connections(2));
     nodes.start_node(3);
     for node in 1..=3 {
         assert_eq!(nodes.first_response(node), (vec![1, 2, 3], true), "node {node}\n{}", nodes.logs());
@@ -306,7 +306,7 @@ fn node_accepts_clients_once_its_cluster_has_formed() {
     (1..=3).for_each(|node| nodes.kill(node));
     nodes.start_node(1);
     nodes.wait_for_health(1, "has lost its majority");
-    assert!(nodes.refuses(1));
+    assert!(nodes.refuses_connections(1));
     nodes.start_node(2);
     let (named, has_controller) = nodes.first_response(1);
     assert!(named.contains(&1) && has_controller, "{named:?}\n{}", nodes.logs());
@@ -319,17 +319,17 @@ fn one_of_three_nodes_is_drained_removed_and_added_again() {
     nodes.create_topic(2, "orders", 6, 2);
     nodes.wait_until_healthy(2);
     let all = nodes.status(3);
-    assert_eq!((1..=3).map(|node| holds(&all, node)).sum::<u64>(), 12);
+    assert_eq!((1..=3).map(|node| any_file_contains(&all, node)).sum::<u64>(), 12);
     assert_eq!(
         nodes.cluster(1, &["remove", "3"]).status.code(),
         Some(1),
         "a node that has replicas must not be removed"
     );
 
-    nodes.done(1, &["drain", "3"]);
-    assert_eq!(holds(&nodes.status(1), 3), 0);
-    nodes.wait_for_status(2, |status| holds(status, 3) == 0);
-    nodes.done(2, &["remove", "3"]);
+    nodes.run_ok(1, &["drain", "3"]);
+    assert_eq!(any_file_contains(&nodes.status(1), 3), 0);
+    nodes.wait_for_status(2, |status| any_file_contains(status, 3) == 0);
+    nodes.run_ok(2, &["remove", "3"]);
     nodes.wait_for_status(1, |status| status["nodes"].as_array().unwrap().len() == 2);
 
     // When the removed node restarts with its old data, it is rejected although it is still in the peer
@@ -349,9 +349,9 @@ fn one_of_three_nodes_is_drained_removed_and_added_again() {
     nodes.kill(3);
     std::fs::remove_dir_all(nodes.data(3)).unwrap();
     nodes.start_node(3);
-    nodes.done(1, &["add", "3", "--rebalance"]);
+    nodes.run_ok(1, &["add", "3", "--rebalance"]);
     nodes.wait_until_healthy(3);
-    assert_eq!((1..=3).map(|node| holds(&nodes.status(1), node)).collect::<Vec<_>>(), [4, 4, 4]);
-    nodes.wait_for_status(2, |status| (1..=3).all(|node| holds(status, node) == 4));
-    assert_eq!(nodes.done(2, &["rebalance", "--dry-run"]), "balanced: nothing to move\n");
+    assert_eq!((1..=3).map(|node| any_file_contains(&nodes.status(1), node)).collect::<Vec<_>>(), [4, 4, 4]);
+    nodes.wait_for_status(2, |status| (1..=3).all(|node| any_file_contains(status, node) == 4));
+    assert_eq!(nodes.run_ok(2, &["rebalance", "--dry-run"]), "balanced: nothing to move\n");
 }

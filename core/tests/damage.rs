@@ -27,7 +27,7 @@ fn flip(dir: &Path, extension: &str, needle: &str) -> PathBuf {
     panic!("no {extension} file under {} holds {needle}", dir.display());
 }
 
-fn holds(dir: &Path, extension: &str, needle: &str) -> bool {
+fn any_file_contains(dir: &Path, extension: &str, needle: &str) -> bool {
     let holds = |path: &PathBuf| {
         let bytes = std::fs::read(path).unwrap_or_default();
         bytes.windows(needle.len()).any(|window| window == needle.as_bytes())
@@ -153,7 +153,7 @@ fn records_in_partition_files_survive_wal_corruption() {
     fill(&mut server.client(), 20);
     // With so little data, write-behind takes a while.
     let started_at = Instant::now();
-    while !holds(&dir.join("data"), "log", &value(0, 19)) {
+    while !any_file_contains(&dir.join("data"), "log", &value(0, 19)) {
         assert!(started_at.elapsed() < Duration::from_secs(60), "write-behind never wrote the records");
         std::thread::sleep(Duration::from_millis(20));
     }

@@ -34,14 +34,14 @@ fn imports(source: &str) -> impl Iterator<Item = &str> {
         .map(|rest| rest.split(|c: char| !c.is_alphanumeric() && c != '_').next().unwrap_or_default())
 }
 
-fn check(directory: &Path, module: Option<&str>, wrong: &mut Vec<String>) -> usize {
+fn check(directory: &Path, module: Option<&str>, violations: &mut Vec<String>) -> usize {
     let mut count = 0;
     for entry in directory.read_dir().unwrap() {
         let path = entry.unwrap().path();
         let stem = path.file_stem().unwrap().to_str().unwrap().to_owned();
         let module = module.unwrap_or(&stem);
         if path.is_dir() {
-            count += check(&path, Some(module), wrong);
+            count += check(&path, Some(module), violations);
         } else if path.extension().is_some_and(|extension| extension == "rs")
             && module != "lib"
             && module != FORMER
@@ -50,7 +50,7 @@ fn check(directory: &Path, module: Option<&str>, wrong: &mut Vec<String>) -> usi
             for import in imports(&source).filter(|import| ![module, FORMER].contains(import)) {
                 count += 1;
                 if layer(import) <= layer(module) {
-                    wrong.push(format!("{}: crate::{import}", path.display()));
+                    violations.push(format!("{}: crate::{import}", path.display()));
                 }
             }
         }
@@ -60,10 +60,10 @@ fn check(directory: &Path, module: Option<&str>, wrong: &mut Vec<String>) -> usi
 
 #[test]
 fn imports_go_down_only() {
-    let mut wrong = Vec::new();
-    let count = check(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src"), None, &mut wrong);
+    let mut violations = Vec::new();
+    let count = check(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src"), None, &mut violations);
     assert!(count > 100, "only {count} imports were found");
-    assert_eq!(wrong, [""; 0], "these imports are from a higher layer or from the same layer");
+    assert_eq!(violations, [""; 0], "these imports are from a higher layer or from the same layer");
 }
 
 /// Checks the request paths in the header of `lib.rs`: every file exists, and none is listed more than twice.
@@ -144,7 +144,7 @@ fn only_a_few_files_delete_data() {
         .map(|(path, _)| path)
         .collect();
     assert!(deleting.len() >= allowed.len(), "{deleting:?}");
-    let wrong: Vec<_> =
+    let violations: Vec<_> =
         deleting.iter().filter(|path| !allowed.iter().any(|part| path.contains(part))).collect();
-    assert!(wrong.is_empty(), "use wal/src/disk/destroy.rs or remote/deletions.rs in {wrong:?}");
+    assert!(violations.is_empty(), "use wal/src/disk/destroy.rs or remote/deletions.rs in {violations:?}");
 }

@@ -57,16 +57,16 @@ fn measure(client: &mut TcpStream, cpu_ns: &dyn Fn() -> u64, requests: usize, by
         client.write_all(&burst).expect("the server reads");
         client.read_exact(&mut responses).expect("the server answers");
     }
-    let took = start.elapsed();
+    let elapsed = start.elapsed();
     let done = (rounds * window) as f64;
     let cpu_us = (cpu_ns() - before_ns) as f64 / 1e3;
     burst.clear();
     println!(
         "{bytes:>8} bytes, {window:>4} in flight: {:>8.2} us per round, {:>8.3} us of shard CPU per \
          request, {:>8.1} MB/s, {:.3} s of CPU per GB",
-        took.as_secs_f64() * 1e6 / rounds as f64,
+        elapsed.as_secs_f64() * 1e6 / rounds as f64,
         cpu_us / done,
-        done * bytes as f64 / took.as_secs_f64() / 1e6,
+        done * bytes as f64 / elapsed.as_secs_f64() / 1e6,
         cpu_us / 1e6 / (done * bytes as f64 / 1e9)
     );
 }
@@ -76,25 +76,25 @@ fn main() {
     let listener = bind(&ListenerConfig { name: "ECHO".to_owned(), address }).expect("a free port");
     let address = listener.address();
     let (accepted, inbox) = mailbox(64).expect("an eventfd");
-    let (questions, question_inbox) = mailbox::<std::sync::mpsc::Sender<u64>>(4).expect("an eventfd");
-    let seeds = vec![(inbox, question_inbox)];
-    let _shards = run_shards(&ShardsConfig::new(1), seeds, |_, (inbox, questions)| async move {
+    let (cpu_queries, cpu_query_inbox) = mailbox::<std::sync::mpsc::Sender<u64>>(4).expect("an eventfd");
+    let shard_params = vec![(inbox, cpu_query_inbox)];
+    let _shards = run_shards(&ShardsConfig::new(1), shard_params, |_, (inbox, cpu_queries)| async move {
         let connections = Connections::new(Rc::new(Echo), ConnectionConfig::default());
-        let mut questions = questions.bind().expect("a descriptor");
-        let answering = async {
+        let mut cpu_queries = cpu_queries.bind().expect("a descriptor");
+        let responding = async {
             loop {
-                let reply = questions.recv().await;
+                let reply = cpu_queries.recv().await;
                 let _ = reply.send(clock::thread_cpu_ns());
             }
         };
-        or(connections.serve(inbox.bind().expect("a descriptor")), answering).await
+        or(connections.serve(inbox.bind().expect("a descriptor")), responding).await
     })
     .expect("a shard");
     let _acceptor =
         Acceptor::start(vec![listener], vec![accepted], ConnectionLimits::default()).expect("a thread");
     let cpu_ns = || {
         let (sender, receiver) = std::sync::mpsc::channel();
-        questions.try_send(sender).expect("room");
+        cpu_queries.try_send(sender).expect("room");
         receiver.recv_timeout(Duration::from_secs(5)).expect("the shard answers")
     };
     let mut client = TcpStream::connect(address).expect("a connection");

@@ -202,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn lengths_out_of_bounds_are_refused_before_anything_is_allocated() {
+    fn lengths_out_of_bounds_are_rejected_before_anything_is_allocated() {
         for length in [0, -1, i32::MIN, 101, i32::MAX] {
             let mut reader = FrameReader::new(100);
             let error = reader.feed(&mut &length.to_be_bytes()[..]).unwrap_err();

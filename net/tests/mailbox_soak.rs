@@ -31,13 +31,13 @@ struct Report {
     worst_ns: u64,
     total_ns: u64,
     late: u64,
-    rescues: u64,
+    missed_wakeups: u64,
     /// The longest time that a shard's loop was blocked. This delay is caused by the machine, not the
     /// mailbox.
     worst_tick_late_ns: u64,
 }
 
-struct Seat {
+struct ShardParams {
     inbox: Unbound<Ping>,
     peer: Sender<Ping>,
 }
@@ -80,8 +80,8 @@ async fn ping(
 async fn pong(mut inbox: Receiver<Ping>, peer: Sender<Ping>, trips: u64) {
     for _ in 0..trips {
         let mut ping = inbox.recv().await;
-        while let Err(Full(back)) = peer.try_send(ping) {
-            ping = back;
+        while let Err(Full(returned)) = peer.try_send(ping) {
+            ping = returned;
             chronik_net::rt::executor::yield_now().await;
         }
     }
@@ -91,31 +91,34 @@ async fn pong(mut inbox: Receiver<Ping>, peer: Sender<Ping>, trips: u64) {
 fn soak(runtime: Runtime, trips: u64, window: u64) -> Report {
     let (to_zero, inbox_zero) = mailbox(1_024).unwrap();
     let (to_one, inbox_one) = mailbox(1_024).unwrap();
-    let seats = vec![Seat { inbox: inbox_zero, peer: to_one }, Seat { inbox: inbox_one, peer: to_zero }];
+    let shard_params = vec![
+        ShardParams { inbox: inbox_zero, peer: to_one },
+        ShardParams { inbox: inbox_one, peer: to_zero },
+    ];
     let done = Arc::new(AtomicU64::new(0));
     let report = Arc::new(Mutex::new(Report::default()));
     let config = ShardsConfig { runtime, ..ShardsConfig::new(2) };
-    let (done_in, report_in) = (done.clone(), report.clone());
-    let shards = run_shards(&config, seats, move |context, seat| {
-        let (done, report) = (done_in.clone(), report_in.clone());
+    let (shard_done, shard_report) = (done.clone(), report.clone());
+    let shards = run_shards(&config, shard_params, move |context, params| {
+        let (done, report) = (shard_done.clone(), shard_report.clone());
         async move {
             let _outstanding = wakeup_timer::outstanding();
-            let inbox = seat.inbox.bind().unwrap();
+            let inbox = params.inbox.bind().unwrap();
             if context.shard == 0 {
-                let measured = ping(inbox, seat.peer, trips, window, &done).await;
+                let measured = ping(inbox, params.peer, trips, window, &done).await;
                 let mut report = report.lock().unwrap();
                 let other = *report;
                 *report = Report {
-                    rescues: other.rescues,
+                    missed_wakeups: other.missed_wakeups,
                     worst_tick_late_ns: other.worst_tick_late_ns,
                     ..measured
                 };
             } else {
-                pong(inbox, seat.peer, trips).await;
+                pong(inbox, params.peer, trips).await;
             }
             let stats = wakeup_timer::stats();
             let mut report = report.lock().unwrap();
-            report.rescues += stats.rescues;
+            report.missed_wakeups += stats.rescues;
             report.worst_tick_late_ns = report.worst_tick_late_ns.max(stats.worst_tick_late_ns);
         }
     })
@@ -150,7 +153,7 @@ fn print_report(runtime: Runtime, name: &str, report: Report) {
         report.total_ns as f64 / report.trips as f64 / 1e3,
         report.worst_ns as f64 / 1e6,
         report.late,
-        report.rescues,
+        report.missed_wakeups,
         report.worst_tick_late_ns as f64 / 1e6
     );
 }
@@ -162,10 +165,10 @@ fn two_million_round_trips_none_lost() {
     let (one_by_one, together) = if strict { (500_000, 2_000_000) } else { (60_000, 1_940_000) };
     for runtime in Runtime::ALL {
         // Run the full length only on the default runtime.
-        let share = if strict || runtime == Runtime::default() { 1 } else { 20 };
-        let single = soak(runtime, one_by_one / share, 1);
+        let divisor = if strict || runtime == Runtime::default() { 1 } else { 20 };
+        let single = soak(runtime, one_by_one / divisor, 1);
         print_report(runtime, "one at a time", single);
-        let parallel = soak(runtime, together / share, 64);
+        let parallel = soak(runtime, together / divisor, 64);
         print_report(runtime, "64 at a time", parallel);
         if strict {
             assert_eq!(

@@ -97,14 +97,14 @@ pub(crate) fn from_raft(entry: Entry, next_offset: KafkaOffset) -> LogEntry {
 /// Returns whether this batch has no records, starts before `next_offset`, and has an offset range that
 /// includes `next_offset`. A leader sends such empty batches in place of batches that compaction has removed.
 pub(crate) fn is_overlapping_empty_batch(batch: &[u8], next_offset: KafkaOffset) -> bool {
-    let (base, last_delta) = (batch_base_offset(batch), i64::from(batch_last_delta(batch)));
+    let (base, last_delta) = (batch_base_offset(batch), i64::from(batch_last_offset_delta(batch)));
     base < next_offset && next_offset <= base.plus(last_delta) && batch[57..BATCH_HEADER_BYTES] == [0; 4]
 }
 
 /// Returns the offset that follows this entry if it is a batch, and `None` for all other kinds.
 pub(crate) fn offset_after(entry: &Entry) -> Option<KafkaOffset> {
     (kind_of(entry) == Some(EntryKind::Batch))
-        .then(|| batch_base_offset(&entry.data).plus(i64::from(batch_last_delta(&entry.data)) + 1))
+        .then(|| batch_base_offset(&entry.data).plus(i64::from(batch_last_offset_delta(&entry.data)) + 1))
 }
 
 /// Returns the base offset in a batch's header (bytes 0..8).
@@ -117,7 +117,7 @@ pub(crate) fn batch_leader_epoch(batch: &[u8]) -> i32 {
     i32::from_be_bytes(batch[12..16].try_into().expect("a batch has a whole header"))
 }
 
-fn batch_last_delta(batch: &[u8]) -> i32 {
+fn batch_last_offset_delta(batch: &[u8]) -> i32 {
     i32::from_be_bytes(batch[23..27].try_into().expect("a batch has a whole header"))
 }
 
@@ -130,7 +130,7 @@ pub(crate) fn is_batch(batch: &[u8]) -> bool {
     let length = i32::from_be_bytes(batch[8..12].try_into().expect("four bytes"));
     let is_whole = usize::try_from(length).is_ok_and(|length| length + BATCH_PREFIX_BYTES == batch.len());
     let base = batch_base_offset(batch).0;
-    is_whole && batch[16] == 2 && (0..OFFSET_MAX).contains(&base) && batch_last_delta(batch) >= 0
+    is_whole && batch[16] == 2 && (0..OFFSET_MAX).contains(&base) && batch_last_offset_delta(batch) >= 0
 }
 
 /// Returns whether this entry from a peer can be stored and applied.
@@ -200,7 +200,7 @@ mod tests {
     #[test]
     fn empty_replacement_batch_is_trimmed_to_start_at_the_log_end() {
         let (base, next) = (KafkaOffset(4), KafkaOffset(9));
-        let data = empty::in_place_of(base, next, Term(2).leader_epoch());
+        let data = empty::replacement_for(base, next, Term(2).leader_epoch());
         let entry =
             LogEntry { index: RaftIndex(3), term: Term(2), kind: EntryKind::Batch, base_offset: base, data };
         assert!(

@@ -59,6 +59,7 @@
 
 pub mod driver;
 pub mod error;
+mod former;
 pub mod frames;
 pub mod leadership;
 

@@ -35,7 +35,7 @@ pub struct Members<'a, C, F> {
     /// Returns whether a member has caught up.
     pub is_caught_up: C,
     /// Returns whether a new member may start catching up now.
-    pub may_be_filled: F,
+    pub may_add_learner: F,
 }
 
 /// Returns the next step from `configuration` towards the members in `target`.
@@ -72,7 +72,7 @@ where
     }
     let is_missing = |peer: &PeerId| !voters.contains(peer) && !learners.contains(peer);
     let missing: Vec<PeerId> = target.iter().copied().filter(is_missing).collect();
-    if let Some(next) = missing.iter().find(|peer| (members.may_be_filled)(**peer)) {
+    if let Some(next) = missing.iter().find(|peer| (members.may_add_learner)(**peer)) {
         return Step::Change(MemberChange::AddLearner(*next));
     }
     if !learners.is_empty() || !missing.is_empty() {
@@ -95,8 +95,12 @@ mod tests {
 
     /// Returns the next step for a leader that can reach every node.
     fn step(configuration: &ConfState, target: &[PeerId], caught_up: bool, own: u64) -> Step {
-        let members =
-            Members { own: PeerId(own), replaced: &[], is_caught_up: |_| caught_up, may_be_filled: |_| true };
+        let members = Members {
+            own: PeerId(own),
+            replaced: &[],
+            is_caught_up: |_| caught_up,
+            may_add_learner: |_| true,
+        };
         next_step(configuration, target, &members)
     }
 
@@ -135,8 +139,8 @@ mod tests {
         let configuration = ConfState::from((vec![1], vec![2]));
         let target = [PeerId(1), PeerId(2)];
         assert_eq!(step(&configuration, &target, false, 1), Step::Wait);
-        let called_off = step(&configuration, &[PeerId(1)], false, 1);
-        assert_eq!(called_off, Step::Change(MemberChange::Remove(PeerId(2))));
+        let cancelled = step(&configuration, &[PeerId(1)], false, 1);
+        assert_eq!(cancelled, Step::Change(MemberChange::Remove(PeerId(2))));
     }
 
     /// Peer 3 is unreachable. If peer 2 were removed, peer 1 alone could commit nothing. That would be
@@ -144,7 +148,7 @@ mod tests {
     #[test]
     fn keeps_a_voter_needed_for_quorum_and_removes_the_unreachable_one_first() {
         let is_caught_up = |peer| peer != PeerId(3);
-        let members = Members { own: PeerId(1), replaced: &[], is_caught_up, may_be_filled: |_| true };
+        let members = Members { own: PeerId(1), replaced: &[], is_caught_up, may_add_learner: |_| true };
         let three = ConfState::from((vec![1, 2, 3], vec![]));
         assert_eq!(next_step(&three, &[PeerId(1), PeerId(3)], &members), Step::Wait);
         let with_its_successor = ConfState::from((vec![1, 2, 3, 4], vec![]));
@@ -164,7 +168,7 @@ mod tests {
         let step = |voters: &[u64], caught_up: &[u64], may_be_filled: bool| {
             let is_caught_up = |peer: PeerId| caught_up.contains(&peer.0);
             let members =
-                Members { own: one, replaced: &replaced, is_caught_up, may_be_filled: |_| may_be_filled };
+                Members { own: one, replaced: &replaced, is_caught_up, may_add_learner: |_| may_be_filled };
             next_step(&ConfState::from((voters.to_vec(), vec![])), &[one, two, four], &members)
         };
         assert_eq!(step(&[1, 2, 3], &[1, 2], true), Step::Change(MemberChange::Remove(three)));
@@ -183,11 +187,11 @@ mod tests {
     #[test]
     fn promotes_caught_up_learners_at_once_and_removes_none_until_all_have_joined() {
         let target = [PeerId(2), PeerId(3), PeerId(4)];
-        let members = |caught_up: bool, fillable: u64| Members {
+        let members = |caught_up: bool, addable: u64| Members {
             own: PeerId(1),
             replaced: &[],
             is_caught_up: move |_| caught_up,
-            may_be_filled: move |peer| peer == PeerId(fillable),
+            may_add_learner: move |peer| peer == PeerId(addable),
         };
         let half = ConfState::from((vec![1], vec![2]));
         let promoted = Step::Change(MemberChange::Promote(PeerId(2)));

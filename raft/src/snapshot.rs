@@ -70,7 +70,7 @@ pub(crate) fn read(snapshot: &Snapshot) -> Option<SnapshotContent> {
         base_offset: KafkaOffset(i64::from_le_bytes(number(9))),
     };
     let in_range = 0 <= log_start.base_offset.0 && log_start.base_offset <= log_start.offset;
-    if !in_range || configuration_fault(meta.get_conf_state()).is_some() {
+    if !in_range || configuration_error(meta.get_conf_state()).is_some() {
         return None;
     }
     let configuration_index = RaftIndex(u64::from_le_bytes(number(17)));
@@ -79,7 +79,7 @@ pub(crate) fn read(snapshot: &Snapshot) -> Option<SnapshotContent> {
 
 /// Returns why a configuration is invalid, or `None` if raft-rs can restore it. raft-rs crashes the process
 /// on a configuration that it cannot restore.
-pub(crate) fn configuration_fault(state: &ConfState) -> Option<&'static str> {
+pub(crate) fn configuration_error(state: &ConfState) -> Option<&'static str> {
     let (voters, outgoing) = (state.get_voters(), state.get_voters_outgoing());
     let (learners, learners_next) = (state.get_learners(), state.get_learners_next());
     let lists = [voters, outgoing, learners, learners_next];
@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn refuses_what_is_malformed() {
+    fn rejects_what_is_malformed() {
         let good = encode_data(&state());
         assert_eq!(read(&snapshot(good.slice(..24))), None);
         let mut newer = good.to_vec();
@@ -187,7 +187,7 @@ mod tests {
             joint(&[1, 2, 3], &[1, 2, 4], &[5], &[4], true),
             joint(&[4], &[1, 2, 3], &[], &[1], false),
         ] {
-            assert_eq!(configuration_fault(&good), None);
+            assert_eq!(configuration_error(&good), None);
             let store = raft::storage::MemStorage::new_with_conf_state(good);
             let mut config = raft::Config::new(1);
             config.max_size_per_msg = 1;
@@ -201,7 +201,7 @@ mod tests {
             joint(&[1], &[], &[], &[2], false),
             joint(&[1], &[], &[], &[], true),
         ] {
-            assert!(configuration_fault(&bad).is_some(), "{bad:?}");
+            assert!(configuration_error(&bad).is_some(), "{bad:?}");
         }
     }
 }

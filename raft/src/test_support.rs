@@ -154,17 +154,17 @@ impl LogSink for TestSink {
 }
 
 /// Computes the new log start for `offset`. `old` is the current log start, and only entries up to index
-/// `reach` may be compacted.
+/// `index_max` may be compacted.
 pub(crate) fn log_start_at(
     old: LogStart,
     entries: &[LogEntry],
     offset: KafkaOffset,
-    reach: RaftIndex,
+    index_max: RaftIndex,
 ) -> LogStart {
     let offset = offset.max(old.offset);
     let below = entries
         .iter()
-        .filter(|entry| entry.index > old.index && entry.index <= reach && entry.next_offset() <= offset);
+        .filter(|entry| entry.index > old.index && entry.index <= index_max && entry.next_offset() <= offset);
     let Some(last) = below.last() else { return LogStart { offset, ..old } };
     LogStart { index: last.index, term: last.term, offset, base_offset: last.next_offset() }
 }

@@ -16,7 +16,7 @@ pub const OPEN_WITHOUT_ACLS: [(&str, &str); 2] = [
 
 /// Returns an ACL for a literal resource name and a user on any host.
 #[must_use]
-pub fn rule(
+pub fn binding(
     resource: ResourceType,
     name: &str,
     user: &str,
@@ -37,8 +37,8 @@ pub fn rule(
 ///
 /// # Errors
 /// Returns the response if any ACL was rejected.
-pub fn create(connection: &mut Connection, rules: &[AclCreation]) -> Result<(), CreateAclsResponse> {
-    let request = CreateAclsRequest::default().with_creations(rules.to_vec());
+pub fn create(connection: &mut Connection, bindings: &[AclCreation]) -> Result<(), CreateAclsResponse> {
+    let request = CreateAclsRequest::default().with_creations(bindings.to_vec());
     let response: CreateAclsResponse =
         connection.request(ApiKey::CreateAcls, 3, &request).expect("a response");
     if response.results.iter().all(|result| result.error_code == 0) { Ok(()) } else { Err(response) }

@@ -26,7 +26,7 @@ impl Run {
     /// Returns a numeric field of the report's `validation` section.
     #[track_caller]
     #[must_use]
-    pub fn found(&self, field: &str) -> u64 {
+    pub fn validation_number(&self, field: &str) -> u64 {
         self.report["validation"][field].as_u64().unwrap_or_else(|| panic!("no {field} in {}", self.report))
     }
 
@@ -43,7 +43,7 @@ impl Run {
         clippy::return_self_not_must_use,
         reason = "callers may want only the assertions"
     )]
-    pub fn succeeded(self) -> Self {
+    pub fn assert_success(self) -> Self {
         assert!(self.output.status.success(), "{:?}", self.output);
         assert_eq!(self.number("failures"), 0, "{}", self.report);
         self
@@ -57,12 +57,12 @@ fn command(address: &str, arguments: &str, report: &Path) -> Command {
     command
 }
 
-fn report_in(directory: &TempDir) -> PathBuf {
+fn report_path(directory: &TempDir) -> PathBuf {
     directory.path().join("report.json")
 }
 
 fn finished(output: Output, directory: &TempDir) -> Run {
-    let report = std::fs::read(report_in(directory))
+    let report = std::fs::read(report_path(directory))
         .map_or(Value::Null, |bytes| serde_json::from_slice(&bytes).expect("the report is JSON"));
     Run { output, report }
 }
@@ -80,7 +80,7 @@ pub fn broker_with(name: &str, partitions: i32, topics: &[&str]) -> Broker {
 #[must_use]
 pub fn bench(broker: &Broker, arguments: &str) -> Run {
     let directory = tempfile::tempdir().expect("a directory");
-    let output = command(&broker.address(), arguments, &report_in(&directory))
+    let output = command(&broker.address(), arguments, &report_path(&directory))
         .output()
         .expect("chronik-bench can be started");
     finished(output, &directory)
@@ -89,12 +89,12 @@ pub fn bench(broker: &Broker, arguments: &str) -> Run {
 /// Starts chronik-bench, which writes its report to `directory`.
 #[must_use]
 pub fn start(address: &str, arguments: &str, directory: &TempDir) -> Child {
-    let mut command = command(address, arguments, &report_in(directory));
+    let mut command = command(address, arguments, &report_path(directory));
     command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("chronik-bench can be started")
 }
 
 /// Waits for chronik-bench to exit and reads its report.
 #[must_use]
-pub fn end(child: Child, directory: &TempDir) -> Run {
+pub fn wait_for_report(child: Child, directory: &TempDir) -> Run {
     finished(child.wait_with_output().expect("chronik-bench exits"), directory)
 }

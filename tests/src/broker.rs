@@ -165,7 +165,7 @@ impl Broker {
 
     /// Gives this broker the Kafka port of `other`.
     #[must_use]
-    pub fn on_port_of(mut self, other: &Self) -> Self {
+    pub fn reuse_port_of(mut self, other: &Self) -> Self {
         self.kafka_port = other.kafka_port;
         self
     }

@@ -30,9 +30,9 @@ pub enum Fault {
     /// All traffic between a node and its peers is blocked.
     Isolate,
     /// A node's outgoing peer traffic is blocked.
-    Mute,
+    BlockOutgoing,
     /// A node's incoming peer traffic is blocked.
-    Deafen,
+    BlockIncoming,
     /// Traffic between two nodes is blocked, but both can reach the third.
     Split,
     /// Traffic between two nodes is delayed.
@@ -47,10 +47,10 @@ const ORDER: [Fault; 15] = [
     Fault::Isolate,
     Fault::Kill,
     Fault::Pause,
-    Fault::Mute,
+    Fault::BlockOutgoing,
     Fault::Kill,
     Fault::Pause,
-    Fault::Deafen,
+    Fault::BlockIncoming,
     Fault::Kill,
     Fault::Pause,
     Fault::Split,
@@ -61,7 +61,7 @@ const ORDER: [Fault; 15] = [
 
 /// The record of one injected fault.
 #[derive(Debug, Clone)]
-pub struct Injected {
+pub struct InjectedFault {
     /// The kind of fault.
     pub fault: Fault,
     /// The affected node.
@@ -76,14 +76,14 @@ pub struct Injected {
 
 /// A fault injector.
 #[derive(Debug)]
-pub struct Faults {
+pub struct FaultInjector {
     random: SmallRng,
     count: usize,
     /// The partition whose leader is the target of some faults.
     watched: (String, i32),
 }
 
-impl Faults {
+impl FaultInjector {
     /// Creates a fault injector from `seed`.
     #[must_use]
     pub fn new(seed: u64, topic: &str, partition: i32) -> Self {
@@ -91,7 +91,7 @@ impl Faults {
     }
 
     /// Injects faults under `load` until `duration` has elapsed. The last fault is always completed.
-    pub fn run(&mut self, cluster: &mut Cluster, load: &Load, duration: Duration) -> Vec<Injected> {
+    pub fn run(&mut self, cluster: &mut Cluster, load: &Load, duration: Duration) -> Vec<InjectedFault> {
         let (started, mut injected) = (Instant::now(), Vec::new());
         while started.elapsed() < duration {
             let began = Instant::now();
@@ -102,7 +102,7 @@ impl Faults {
     }
 
     /// Injects one fault, heals it, and waits until all nodes are healthy again.
-    fn inject(&mut self, cluster: &mut Cluster, load: &Load) -> Injected {
+    fn inject(&mut self, cluster: &mut Cluster, load: &Load) -> InjectedFault {
         let fault = ORDER[self.count % ORDER.len()];
         self.count += 1;
         let leader = cluster.leader(&self.watched.0, self.watched.1);
@@ -112,17 +112,17 @@ impl Faults {
         } else {
             *ids.choose(&mut self.random).expect("a cluster has nodes")
         };
-        let lasting = Duration::from_millis(self.random.random_range(1000..4000));
+        let fault_duration = Duration::from_millis(self.random.random_range(1000..4000));
         let at = load.now();
         self.begin(cluster, fault, node, &ids);
         let what = format!("{fault:?} of node {node}");
         let progress_after = load.wait_progress(&what, PROGRESS_RECORDS, PROGRESS_TIMEOUT);
-        std::thread::sleep(lasting.saturating_sub(progress_after));
+        std::thread::sleep(fault_duration.saturating_sub(progress_after));
         end(cluster, fault, node);
         cluster.wait_formed(FORM_TIMEOUT);
         cluster.wait_in_sync(&self.watched.0, FORM_TIMEOUT);
         load.wait_progress(&format!("after {what}"), PROGRESS_RECORDS, PROGRESS_TIMEOUT);
-        Injected { fault, node, leader: node == leader, at, progress_after }
+        InjectedFault { fault, node, leader: node == leader, at, progress_after }
     }
 
     fn begin(&mut self, cluster: &mut Cluster, fault: Fault, node: i32, ids: &[i32]) {
@@ -132,8 +132,8 @@ impl Faults {
             Fault::Kill => cluster.kill(node),
             Fault::Pause => cluster.pause(node),
             Fault::Isolate => cluster.cuts().isolate(node, &others),
-            Fault::Mute => others.iter().for_each(|to| cluster.cuts().cut_one_way(node, *to)),
-            Fault::Deafen => others.iter().for_each(|from| cluster.cuts().cut_one_way(*from, node)),
+            Fault::BlockOutgoing => others.iter().for_each(|to| cluster.cuts().cut_one_way(node, *to)),
+            Fault::BlockIncoming => others.iter().for_each(|from| cluster.cuts().cut_one_way(*from, node)),
             Fault::Split => cluster.cuts().cut_between(node, other),
             Fault::Slow => {
                 let delay = Duration::from_millis(self.random.random_range(20..200));

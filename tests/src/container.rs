@@ -73,7 +73,7 @@ impl Container {
 
     /// Waits until `probe` returns true. Panics with the container's output if it exits or the time is up.
     pub fn wait_until(&mut self, what: &str, mut probe: impl FnMut(&Self) -> bool) {
-        let is_met = crate::process::soon(TIMEOUT, || {
+        let is_met = crate::process::poll_until(TIMEOUT, || {
             assert_eq!(self.runc.exited(), None, "waiting until {what}:\n{}", self.log());
             probe(self)
         });

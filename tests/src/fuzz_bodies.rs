@@ -17,7 +17,7 @@ use chronik_net::codec::{
 use chronik_raft::frames;
 use chronik_wal::batch::{self, ProduceLimits};
 use chronik_wal::compress::{Compression, DecompressCaps, decompress};
-use chronik_wal::direct_write::PlacedBehind;
+use chronik_wal::direct_write::PendingDirectBatches;
 use chronik_wal::disk::{Disk, SimDisk};
 use chronik_wal::entry::{FlushPoint, LogStart};
 use chronik_wal::epochs::EpochTable;
@@ -286,7 +286,7 @@ pub fn partition_files(data: &[u8]) {
         &store,
         identity,
         Some(checkpoint),
-        PlacedBehind::default(),
+        PendingDirectBatches::default(),
         LogStart::default(),
         limits,
     );

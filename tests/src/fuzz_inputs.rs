@@ -17,7 +17,7 @@ use chronik_wal::partition::{FileCache, FileLimits, FileStore, PartitionLog, Rol
 use chronik_wal::producer_state::{ProducerLimits, ProducerTable};
 use chronik_wal::records::BatchBuilder;
 use chronik_wal::recovery::Recovered;
-use chronik_wal::shard_wal::{ShardWal, WalConfig, slot_path, write_turn_blocking};
+use chronik_wal::shard_wal::{ShardWal, WalConfig, perform_write_blocking, slot_path};
 use chronik_wal::types::{KafkaOffset, LeaderEpoch, NodeId, RaftGroupId, RaftIndex, Term};
 
 use crate::fuzz_bodies::{partition_identity, wal_identity};
@@ -210,9 +210,9 @@ fn wal() -> Vec<u8> {
     wal.put_state(RaftGroupId(3), &GroupState::default());
     for index in 1..4 {
         wal.put_entry(RaftGroupId(3), RaftIndex(index - 1), &entry(index, EntryKind::Batch));
-        while let Some(wal_write) = wal.start_turn() {
-            write_turn_blocking(&disk, &wal_write).expect("a disk without faults");
-            wal.turn_done(wal_write.turn);
+        while let Some(wal_write) = wal.start_write() {
+            perform_write_blocking(&disk, &wal_write).expect("a disk without faults");
+            wal.on_write_done(wal_write.turn);
         }
     }
     disk.contents(&slot).expect("the first slot")

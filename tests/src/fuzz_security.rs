@@ -64,7 +64,7 @@ pub fn login(data: &[u8]) {
 
 /// Returns a TLS client and a server that requests a client certificate. They use TLS 1.3 if `is_newer`,
 /// otherwise TLS 1.2.
-fn tls_ends(is_newer: bool) -> (Tls, Tls) {
+fn tls_endpoints(is_newer: bool) -> (Tls, Tls) {
     type Make = Box<dyn Fn(bool) -> (Tls, Tls) + Send + Sync>;
     static MAKE: LazyLock<Make> = LazyLock::new(|| {
         let authority = Authority::new("tests", 30).expect("a CA");
@@ -119,7 +119,7 @@ fn tls_receive(end: &mut Tls, bytes: &[u8], piece_bytes: usize) {
 /// Returns both endpoints after some valid handshake round trips. The lowest bit of `stage` selects the TLS
 /// version, and the other bits the number of round trips.
 fn tls_after(stage: u8) -> (Tls, Tls) {
-    let (mut client, mut server) = tls_ends(stage % 2 == 1);
+    let (mut client, mut server) = tls_endpoints(stage % 2 == 1);
     for _ in 0..stage / 2 % 3 {
         tls_receive(&mut server, client.unsent(), usize::MAX);
         client.forget_unsent();

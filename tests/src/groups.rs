@@ -45,7 +45,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Returns the heartbeat with which a consumer joins its group.
 #[must_use]
-pub fn joining(group: &str, member: &str, topic: &str) -> ConsumerHeartbeat {
+pub fn join_heartbeat(group: &str, member: &str, topic: &str) -> ConsumerHeartbeat {
     ConsumerHeartbeat {
         group_id: group.into(),
         member_id: member.into(),
@@ -59,7 +59,7 @@ pub fn joining(group: &str, member: &str, topic: &str) -> ConsumerHeartbeat {
 /// Returns the heartbeat that the consumer sends after it receives `response`. The heartbeat acknowledges any
 /// new assignment immediately and carries only the fields that changed.
 #[must_use]
-pub fn following(last: &ConsumerHeartbeat, response: &GroupHeartbeatResponse) -> ConsumerHeartbeat {
+pub fn next_heartbeat(last: &ConsumerHeartbeat, response: &GroupHeartbeatResponse) -> ConsumerHeartbeat {
     let owned = response.assignment.as_ref().map(|assignment| assignment.topics.clone());
     ConsumerHeartbeat {
         member_epoch: response.member_epoch,
@@ -72,7 +72,7 @@ pub fn following(last: &ConsumerHeartbeat, response: &GroupHeartbeatResponse) ->
 
 /// Returns a request that describes one group.
 #[must_use]
-pub fn about(group: &str) -> DescribeGroups {
+pub fn describe_request(group: &str) -> DescribeGroups {
     DescribeGroups { group_ids: vec![group.into()], ..Default::default() }
 }
 
@@ -170,16 +170,16 @@ impl ShareTestMember {
     }
 
     /// Sends one fetch. Returns the first offset, last offset and delivery count of each acquired range.
-    pub fn take_once(&mut self, max_records: i32) -> Vec<(i64, i64, i16)> {
+    pub fn fetch_once(&mut self, max_records: i32) -> Vec<(i64, i64, i16)> {
         let acquired = self.exchange(&[], max_records).acquired;
         acquired.iter().map(|range| (range.first_offset, range.last_offset, range.delivery_count)).collect()
     }
 
-    /// Repeats `take_once` until it acquires records.
-    pub fn take(&mut self, max_records: i32) -> Vec<(i64, i64, i16)> {
+    /// Repeats `fetch_once` until it acquires records.
+    pub fn fetch_until_acquired(&mut self, max_records: i32) -> Vec<(i64, i64, i16)> {
         let mut acquired = Vec::new();
         eventually("records are acquired", TIMEOUT, || {
-            acquired = self.take_once(max_records);
+            acquired = self.fetch_once(max_records);
             !acquired.is_empty()
         });
         acquired
@@ -187,8 +187,8 @@ impl ShareTestMember {
 
     /// Sends one fetch and asserts that it returns neither records nor an error.
     #[track_caller]
-    pub fn gets_nothing(&mut self) {
+    pub fn assert_fetch_empty(&mut self) {
         let delivery = self.exchange(&[], 100);
-        assert!(!delivery.has_news(), "{delivery:?}");
+        assert!(!delivery.has_records_or_error(), "{delivery:?}");
     }
 }

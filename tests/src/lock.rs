@@ -21,12 +21,12 @@ pub fn acquire(name: &str) -> Guard {
 /// Takes the machine-wide lock exclusively. Use it in a test that puts the broker under load or that needs
 /// responses within seconds. On two cores, two such tests running at once would make each other time out.
 #[must_use]
-pub fn alone() -> Guard {
+pub fn machine_exclusive() -> Guard {
     hold("machine", File::lock)
 }
 
 /// Takes the machine-wide lock in shared mode. Use it in a test whose programs are mostly idle. Such tests
-/// run concurrently with each other, but not with a test that holds [`alone`].
+/// run concurrently with each other, but not with a test that holds [`machine_exclusive`].
 #[must_use]
 pub fn machine_shared() -> Guard {
     hold("machine", File::lock_shared)

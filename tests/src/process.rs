@@ -49,11 +49,11 @@ fn port_range() -> (u16, u16) {
 
 /// Waits until `probe` returns true. Panics after `timeout`.
 pub fn eventually(what: &str, timeout: Duration, probe: impl FnMut() -> bool) {
-    assert!(soon(timeout, probe), "timed out after {timeout:?} waiting for this condition: {what}");
+    assert!(poll_until(timeout, probe), "timed out after {timeout:?} waiting for this condition: {what}");
 }
 
 /// Waits until `probe` returns true. Returns false after `timeout`.
-pub fn soon(timeout: Duration, mut probe: impl FnMut() -> bool) -> bool {
+pub fn poll_until(timeout: Duration, mut probe: impl FnMut() -> bool) -> bool {
     let deadline = Instant::now() + timeout;
     while !probe() {
         if Instant::now() >= deadline {

@@ -114,6 +114,6 @@ pub fn scenario(toolchain: Toolchain, command: impl FnOnce() -> Command, scenari
         return;
     }
     let _machine = crate::lock::machine_shared();
-    let subject = crate::subject::Subject::start(scenario);
+    let subject = crate::subject::BrokerUnderTest::start(scenario);
     run(scenario, command().arg(scenario).arg(subject.address()));
 }

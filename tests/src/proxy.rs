@@ -24,8 +24,8 @@ use std::time::{Duration, Instant};
 const MAGIC: &[u8] = b"CHRK";
 /// Offset of the connecting node's id in its first frame. The id follows a 64-byte header, a length field,
 /// the versions and the shard count.
-const NODE_AT: usize = 64 + 4 + 8;
-const HELLO_BYTES: usize = NODE_AT + 4;
+const NODE_ID_OFFSET: usize = 64 + 4 + 8;
+const HANDSHAKE_BYTES: usize = NODE_ID_OFFSET + 4;
 /// Polling interval for noticing that a cut has started or ended, or that the proxy is stopping.
 const STEP: Duration = Duration::from_millis(2);
 /// Interval between attempts to connect to a dead node's port.
@@ -53,13 +53,13 @@ pub struct Cuts {
 impl Cuts {
     /// Returns the fault applied to frames from one node to another.
     #[must_use]
-    pub fn treatment(&self, from: i32, to: i32) -> NetworkFault {
+    pub fn fault_between(&self, from: i32, to: i32) -> NetworkFault {
         let table = self.table.lock().unwrap_or_else(PoisonError::into_inner);
         table.get(&(from, to)).copied().unwrap_or_default()
     }
 
-    fn set(&self, from: i32, to: i32, treatment: NetworkFault) {
-        self.table.lock().unwrap_or_else(PoisonError::into_inner).insert((from, to), treatment);
+    fn set(&self, from: i32, to: i32, fault: NetworkFault) {
+        self.table.lock().unwrap_or_else(PoisonError::into_inner).insert((from, to), fault);
     }
 
     /// Blocks frames from `from` to `to`. The opposite direction is unaffected.
@@ -142,12 +142,12 @@ impl Drop for Proxy {
 }
 
 impl Shared {
-    fn stops(&self) -> bool {
+    fn is_stopping(&self) -> bool {
         self.stopping.load(Ordering::SeqCst)
     }
 
     fn accept_until_stopped(self: &Arc<Self>) {
-        while !self.stops() {
+        while !self.is_stopping() {
             if TcpStream::connect(self.back).is_err() {
                 std::thread::sleep(PROBE_INTERVAL);
                 continue;
@@ -167,7 +167,7 @@ impl Shared {
     /// returns.
     fn accept(self: &Arc<Self>, listener: &TcpListener) {
         listener.set_nonblocking(true).expect("a listener can be set not to block");
-        while !self.stops() && !self.dead.load(Ordering::SeqCst) {
+        while !self.is_stopping() && !self.dead.load(Ordering::SeqCst) {
             match listener.accept() {
                 Ok((front, _)) => {
                     let shared = Arc::clone(self);
@@ -182,46 +182,47 @@ impl Shared {
     /// restarted node.
     fn reject(&self) {
         self.dead.store(true, Ordering::SeqCst);
-        while self.dead.load(Ordering::SeqCst) && self.listening.load(Ordering::SeqCst) && !self.stops() {
+        while self.dead.load(Ordering::SeqCst) && self.listening.load(Ordering::SeqCst) && !self.is_stopping()
+        {
             std::thread::sleep(STEP);
         }
     }
 
     /// Serves one connection. Any failure closes both sides.
     fn serve(self: &Arc<Self>, mut front: TcpStream) {
-        let Some((from, hello)) = self.read_hello(&mut front) else { return };
+        let Some((from, hello)) = self.read_handshake(&mut front) else { return };
         self.wait_while_cut(from);
         let Ok(mut back) = TcpStream::connect(self.back) else {
             self.reject();
             return;
         };
         let ready = back.set_nodelay(true).and(front.set_nodelay(true)).and(back.write_all(&hello));
-        let (Ok(()), Ok(front_too), Ok(back_too)) = (ready, front.try_clone(), back.try_clone()) else {
+        let (Ok(()), Ok(front_clone), Ok(back_clone)) = (ready, front.try_clone(), back.try_clone()) else {
             return;
         };
         let shared = Arc::clone(self);
-        let responses = std::thread::spawn(move || shared.pass(from, &back_too, &front_too, true));
-        self.pass(from, &front, &back, false);
+        let responses = std::thread::spawn(move || shared.forward(from, &back_clone, &front_clone, true));
+        self.forward(from, &front, &back, false);
         let _ = responses.join();
     }
 
     /// Reads the handshake. Returns the connecting node's id and the bytes read.
-    fn read_hello(&self, front: &mut TcpStream) -> Option<(i32, Vec<u8>)> {
+    fn read_handshake(&self, front: &mut TcpStream) -> Option<(i32, Vec<u8>)> {
         front.set_nonblocking(false).ok()?;
         front.set_read_timeout(Some(STEP)).ok()?;
-        let mut hello = vec![0; HELLO_BYTES];
+        let mut hello = vec![0; HANDSHAKE_BYTES];
         let mut length = 0;
-        while length < HELLO_BYTES {
+        while length < HANDSHAKE_BYTES {
             match front.read(&mut hello[length..]) {
                 Ok(0) => return None,
                 Ok(count) => length += count,
-                Err(error) if again(&error) && !self.stops() => {}
+                Err(error) if is_retriable(&error) && !self.is_stopping() => {}
                 Err(_) => return None,
             }
         }
         // Bytes that are not a frame are forwarded unchanged, for the node to handle.
         let from = if hello.starts_with(MAGIC) {
-            i32::from_le_bytes(hello[NODE_AT..].try_into().expect("four bytes"))
+            i32::from_le_bytes(hello[NODE_ID_OFFSET..].try_into().expect("four bytes"))
         } else {
             -1
         };
@@ -229,14 +230,14 @@ impl Shared {
     }
 
     fn wait_while_cut(&self, from: i32) {
-        while self.cuts.treatment(from, self.node).cut && !self.stops() {
+        while self.cuts.fault_between(from, self.node).cut && !self.is_stopping() {
             std::thread::sleep(STEP);
         }
     }
 
     /// Forwards bytes in one direction until one side closes. `backward` is true for the direction from the
     /// proxied node to the connecting node.
-    fn pass(self: &Arc<Self>, from: i32, input: &TcpStream, output: &TcpStream, backward: bool) {
+    fn forward(self: &Arc<Self>, from: i32, input: &TcpStream, output: &TcpStream, backward: bool) {
         let (sender, receiver) = mpsc::sync_channel::<(Instant, Vec<u8>)>(DELAYED_CHUNKS_MAX);
         std::thread::scope(|scope| {
             scope.spawn(|| {
@@ -251,42 +252,42 @@ impl Shared {
                 }
                 let _ = output.shutdown(Shutdown::Write);
             });
-            self.read_on(from, input, &sender);
-            if backward && !self.stops() && TcpStream::connect(self.back).is_err() {
+            self.read_chunks(from, input, &sender);
+            if backward && !self.is_stopping() && TcpStream::connect(self.back).is_err() {
                 // ORDER: the proxy refuses connections before it closes those of the dead node.
                 self.reject();
             }
             drop(sender);
         });
-        if backward || self.stops() {
+        if backward || self.is_stopping() {
             let _ = output.shutdown(Shutdown::Both);
             let _ = input.shutdown(Shutdown::Both);
         }
     }
 
-    fn read_on(&self, from: i32, mut input: &TcpStream, sender: &mpsc::SyncSender<(Instant, Vec<u8>)>) {
+    fn read_chunks(&self, from: i32, mut input: &TcpStream, sender: &mpsc::SyncSender<(Instant, Vec<u8>)>) {
         if input.set_read_timeout(Some(Duration::from_millis(100))).is_err() {
             return;
         }
         let mut buffer = vec![0; CHUNK_BYTES];
-        while !self.stops() {
+        while !self.is_stopping() {
             self.wait_while_cut(from);
             match input.read(&mut buffer) {
                 Ok(0) => return,
                 Ok(count) => {
-                    let due = Instant::now() + self.cuts.treatment(from, self.node).delay;
+                    let due = Instant::now() + self.cuts.fault_between(from, self.node).delay;
                     if sender.send((due, buffer[..count].to_vec())).is_err() {
                         return;
                     }
                 }
-                Err(error) if again(&error) => {}
+                Err(error) if is_retriable(&error) => {}
                 Err(_) => return,
             }
         }
     }
 }
 
-fn again(error: &std::io::Error) -> bool {
+fn is_retriable(error: &std::io::Error) -> bool {
     matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut | ErrorKind::Interrupted)
 }
 
@@ -296,9 +297,9 @@ mod tests {
     use crate::process::free_port;
 
     /// Returns the part of a handshake frame that the proxy reads, followed by `text`.
-    fn hello(node: i32, text: &str) -> Vec<u8> {
+    fn handshake_prefix(node: i32, text: &str) -> Vec<u8> {
         let mut bytes = MAGIC.to_vec();
-        bytes.resize(NODE_AT, 0);
+        bytes.resize(NODE_ID_OFFSET, 0);
         bytes.extend_from_slice(&node.to_le_bytes());
         bytes.extend_from_slice(text.as_bytes());
         bytes
@@ -329,11 +330,11 @@ mod tests {
             std::thread::sleep(STEP);
         };
         stream.set_read_timeout(Some(Duration::from_secs(10))).expect("a timeout can be set");
-        stream.write_all(&hello(node, "")).expect("a hello can be sent");
+        stream.write_all(&handshake_prefix(node, "")).expect("a hello can be sent");
         stream
     }
 
-    fn responses(stream: &mut TcpStream, bytes: usize) -> bool {
+    fn receives(stream: &mut TcpStream, bytes: usize) -> bool {
         stream.read_exact(&mut vec![0; bytes]).is_ok()
     }
 
@@ -344,17 +345,17 @@ mod tests {
         let cuts = Arc::new(Cuts::default());
         let _proxy = Proxy::start(2, front, back, Arc::clone(&cuts));
         let (mut from_one, mut from_three) = (dial(front, 1), dial(front, 3));
-        assert!(responses(&mut from_one, HELLO_BYTES) && responses(&mut from_three, HELLO_BYTES));
+        assert!(receives(&mut from_one, HANDSHAKE_BYTES) && receives(&mut from_three, HANDSHAKE_BYTES));
         cuts.cut_one_way(1, 2);
         std::thread::sleep(STEP * 50);
         from_one.write_all(b"held up").expect("the connection stays open");
         from_three.write_all(b"passes").expect("the connection stays open");
-        assert!(responses(&mut from_three, 6), "the other direction is open");
+        assert!(receives(&mut from_three, 6), "the other direction is open");
         from_one.set_read_timeout(Some(Duration::from_millis(200))).expect("a timeout can be set");
-        assert!(!responses(&mut from_one, 7), "nothing passes a cut");
+        assert!(!receives(&mut from_one, 7), "nothing passes a cut");
         cuts.heal();
         from_one.set_read_timeout(Some(Duration::from_secs(10))).expect("a timeout can be set");
-        assert!(responses(&mut from_one, 7), "the blocked bytes must arrive after the cut is healed");
+        assert!(receives(&mut from_one, 7), "the blocked bytes must arrive after the cut is healed");
     }
 
     #[test]
@@ -364,7 +365,7 @@ mod tests {
         let _proxy = Proxy::start(2, front, back, Arc::default());
         let mut stream = dial(front, 1);
         // The first connections are the proxy's own probes.
-        let (mut accepted, mut hello) = (Vec::new(), vec![0; HELLO_BYTES]);
+        let (mut accepted, mut hello) = (Vec::new(), vec![0; HANDSHAKE_BYTES]);
         while accepted.last_mut().is_none_or(|stream: &mut TcpStream| stream.read_exact(&mut hello).is_err())
         {
             accepted.push(listener.accept().expect("a connection").0);

@@ -9,7 +9,7 @@ use chronik_wal::records::{BatchBuilder, Records};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 /// Maximum time a partition may be without a leader after startup.
-const SETTLE_TIMEOUT: Duration = Duration::from_secs(10);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Returns the wall-clock time in milliseconds, used as the record timestamp.
 #[must_use]
@@ -72,11 +72,11 @@ pub fn read_from(
     mut offset: i64,
 ) -> Result<Vec<ReadRecord>> {
     let mut records = Vec::new();
-    let deadline = Instant::now() + SETTLE_TIMEOUT;
+    let deadline = Instant::now() + RETRY_TIMEOUT;
     loop {
         let response = connection.fetch(topic, partition, offset, 0)?;
-        let passes = response.error.retriable() && response.error != ErrorCode::KafkaStorageError;
-        if passes && Instant::now() < deadline {
+        let is_transient = response.error.retriable() && response.error != ErrorCode::KafkaStorageError;
+        if is_transient && Instant::now() < deadline {
             std::thread::sleep(Duration::from_millis(5));
             continue;
         }

@@ -227,7 +227,12 @@ impl ReferenceKafka {
 }
 
 /// Writes a node's configuration files. `ports` holds the broker port and controller port of each node.
-fn write_configs(directory: &Path, node: usize, ports: &[(u16, u16)], further: &[(&str, &str)]) -> PathBuf {
+fn write_configs(
+    directory: &Path,
+    node: usize,
+    ports: &[(u16, u16)],
+    extra_configs: &[(&str, &str)],
+) -> PathBuf {
     let (port, controller) = ports[node - 1];
     let controllers: Vec<String> = ports.iter().map(|(_, port)| format!("127.0.0.1:{port}")).collect();
     let (copies, in_sync) = (ports.len(), (ports.len() / 2 + 1).min(ports.len()));
@@ -245,7 +250,7 @@ fn write_configs(directory: &Path, node: usize, ports: &[(u16, u16)], further: &
         directory.join("data").display()
     );
     let own = std::cell::LazyCell::new(|| free_port().to_string());
-    for (name, value) in further {
+    for (name, value) in extra_configs {
         // A later line overrides an earlier line for the same config. A caller that adds a listener must
         // therefore repeat the default listeners, and uses these placeholders for their ports, and `{own}` for
         // a third port of each node.

@@ -16,7 +16,7 @@ const CORES_MAX: usize = 64;
 
 /// A stall detector, which monitors the machine until it is dropped.
 #[derive(Debug)]
-pub struct Stalls {
+pub struct StallDetector {
     shared: Arc<Shared>,
     threads: Vec<JoinHandle<()>>,
 }
@@ -27,7 +27,7 @@ struct Shared {
     worst_us: AtomicU64,
 }
 
-impl Stalls {
+impl StallDetector {
     /// Starts watching all cores that this process may use.
     #[must_use]
     pub fn watch() -> Self {
@@ -35,7 +35,7 @@ impl Stalls {
         let watch = |core: usize| {
             let shared = shared.clone();
             std::thread::spawn(move || {
-                stay_on(core);
+                pin_to_core(core);
                 shared.watch();
             })
         };
@@ -51,7 +51,7 @@ impl Stalls {
     }
 }
 
-impl Drop for Stalls {
+impl Drop for StallDetector {
     fn drop(&mut self) {
         self.shared.ended.store(true, Ordering::Relaxed);
         for thread in self.threads.drain(..) {
@@ -74,7 +74,7 @@ impl Shared {
 
 /// Pins this thread to `core`. If pinning is not allowed, the thread watches whichever core it is scheduled
 /// on.
-fn stay_on(core: usize) {
+fn pin_to_core(core: usize) {
     // SAFETY: `cpu_set_t` is a plain bit set, and all zeros is a valid (empty) set. `sched_setaffinity` only
     // reads it.
     unsafe {
@@ -91,7 +91,7 @@ mod tests {
     #[test]
     fn take_worst_resets_the_maximum() {
         let shared = Arc::new(Shared::default());
-        let stalls = Stalls { shared: shared.clone(), threads: Vec::new() };
+        let stalls = StallDetector { shared: shared.clone(), threads: Vec::new() };
         shared.worst_us.store(7, Ordering::Relaxed);
         assert_eq!(stalls.take_worst(), Duration::from_micros(7));
         assert_eq!(stalls.take_worst(), Duration::ZERO);
@@ -99,7 +99,7 @@ mod tests {
 
     #[test]
     fn watcher_measures_wakeup_delay_and_stops() {
-        let stalls = Stalls::watch();
+        let stalls = StallDetector::watch();
         crate::process::eventually(
             "a thread wakes up at least one microsecond late",
             CHECK_INTERVAL * 2_000,

@@ -167,7 +167,7 @@ pub enum StoreFault {
     /// All bytes pass.
     None,
     /// Each response starts 50 ms late, and each connection carries at most 90 MB/s, as with Amazon S3.
-    Distant,
+    HighLatency,
     /// No bytes pass, and the connections stay open.
     Stall,
     /// Connections are closed.
@@ -175,11 +175,11 @@ pub enum StoreFault {
     /// Requests get 503 Slow Down.
     Unavailable,
     /// Requests get a response whose body never ends. Reads get this status, and writes get 500.
-    Endless(u16),
+    EndlessBody(u16),
 }
 
-const DISTANT_DELAY: Duration = Duration::from_millis(50);
-const DISTANT_BYTES_PER_S: f64 = 90e6;
+const HIGH_LATENCY_DELAY: Duration = Duration::from_millis(50);
+const HIGH_LATENCY_BYTES_PER_S: f64 = 90e6;
 
 /// A proxy in front of an S3 server. Dropping it closes its connections.
 #[derive(Debug)]
@@ -190,7 +190,7 @@ pub struct StoreProxy {
 
 /// One connection through the proxy.
 #[derive(Clone)]
-struct Link {
+struct ProxyConnection {
     /// `None` once the proxy is dropped.
     fault: Arc<Mutex<Option<StoreFault>>>,
     /// Whether a request has passed since the last bytes of a response.
@@ -198,20 +198,21 @@ struct Link {
 }
 
 impl StoreProxy {
-    /// Starts a proxy to the server at `back`, without a fault.
+    /// Starts a proxy to the server at `upstream`, without a fault.
     #[must_use]
-    pub fn start(back: u16) -> Self {
+    pub fn start(upstream: u16) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
         let (port, fault) =
             (listener.local_addr().expect("an address").port(), Arc::new(Mutex::new(Some(StoreFault::None))));
         let shared = fault.clone();
         std::thread::spawn(move || {
             for client in listener.incoming().flatten() {
-                let link = Link { fault: shared.clone(), is_requested: Arc::default() };
-                if link.fault().is_none() {
+                let proxy_connection =
+                    ProxyConnection { fault: shared.clone(), is_requested: Arc::default() };
+                if proxy_connection.fault().is_none() {
                     return;
                 }
-                std::thread::spawn(move || link.serve(&client, back));
+                std::thread::spawn(move || proxy_connection.serve(&client, upstream));
             }
         });
         Self { port, fault }
@@ -237,13 +238,13 @@ impl Drop for StoreProxy {
     }
 }
 
-impl Link {
+impl ProxyConnection {
     fn fault(&self) -> Option<StoreFault> {
         *self.fault.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn serve(&self, client: &TcpStream, back: u16) {
-        let Ok(server) = TcpStream::connect(("127.0.0.1", back)) else { return };
+    fn serve(&self, client: &TcpStream, upstream: u16) {
+        let Ok(server) = TcpStream::connect(("127.0.0.1", upstream)) else { return };
         let _ = (client.set_nodelay(true), server.set_nodelay(true));
         std::thread::scope(|scope| {
             for (from, to, is_request) in [(client, &server, true), (&server, client, false)] {
@@ -264,11 +265,12 @@ impl Link {
             }
             let is_first = self.is_requested.swap(is_request, Ordering::Relaxed) != is_request;
             match self.fault().filter(|_| count > 0) {
-                Some(StoreFault::Distant) => {
+                Some(StoreFault::HighLatency) => {
                     if is_first {
-                        free_at = Instant::now() + if is_request { Duration::ZERO } else { DISTANT_DELAY };
+                        free_at =
+                            Instant::now() + if is_request { Duration::ZERO } else { HIGH_LATENCY_DELAY };
                     }
-                    free_at += Duration::from_secs_f64(count as f64 / DISTANT_BYTES_PER_S);
+                    free_at += Duration::from_secs_f64(count as f64 / HIGH_LATENCY_BYTES_PER_S);
                     std::thread::sleep(free_at.saturating_duration_since(Instant::now()));
                 }
                 Some(StoreFault::Unavailable) if is_request => {
@@ -279,7 +281,7 @@ impl Link {
                     );
                     return from.write_all(format!("{head}\r\n\r\n{body}").as_bytes());
                 }
-                Some(StoreFault::Endless(status)) if is_request => {
+                Some(StoreFault::EndlessBody(status)) if is_request => {
                     let reads = buffer.starts_with(b"GET ") || buffer.starts_with(b"HEAD ");
                     let status = if reads { status } else { 500 };
                     let head = "Content-Length: 1000000000000\r\nContent-Range: bytes 0-9/10\r\nETag: \"1\"";

@@ -34,7 +34,7 @@ pub fn open(commit: &str, directory: &Path) -> Broker {
 }
 
 /// Kills the broker and archives its data directory as the fixture for `commit`.
-pub fn keep(commit: &str, mut broker: Broker) {
+pub fn save_fixture(commit: &str, mut broker: Broker) {
     broker.kill();
     let data = broker.data_dir();
     let (parent, name) =

@@ -6,14 +6,14 @@ use crate::reference::ReferenceKafka;
 
 /// The broker that a client suite runs against.
 #[derive(Debug)]
-pub enum Subject {
+pub enum BrokerUnderTest {
     /// chronik-server.
     Chronik(Box<Broker>),
     /// Apache Kafka.
     Kafka(Box<ReferenceKafka>),
 }
 
-impl Subject {
+impl BrokerUnderTest {
     /// Starts the broker under test, with default settings except for short group intervals.
     #[must_use]
     pub fn start(name: &str) -> Self {
@@ -21,25 +21,25 @@ impl Subject {
         if std::env::var("CHRONIK_TEST_SUBJECT").is_ok_and(|subject| subject == "kafka") {
             let configs: Vec<(&str, &str)> =
                 options.kafka.iter().map(|(n, v)| (n.as_str(), v.as_str())).collect();
-            return Subject::Kafka(Box::new(ReferenceKafka::start(&configs)));
+            return BrokerUnderTest::Kafka(Box::new(ReferenceKafka::start(&configs)));
         }
-        Subject::Chronik(Box::new(Broker::start_with(name, options)))
+        BrokerUnderTest::Chronik(Box::new(Broker::start_with(name, options)))
     }
 
     /// Returns the broker's address.
     #[must_use]
     pub fn address(&self) -> String {
         match self {
-            Subject::Chronik(broker) => broker.address(),
-            Subject::Kafka(kafka) => kafka.address(),
+            BrokerUnderTest::Chronik(broker) => broker.address(),
+            BrokerUnderTest::Kafka(kafka) => kafka.address(),
         }
     }
 
     /// Returns the broker's process.
     pub fn process(&mut self) -> &mut crate::process::Process {
         match self {
-            Subject::Chronik(broker) => broker.process(),
-            Subject::Kafka(kafka) => kafka.process(),
+            BrokerUnderTest::Chronik(broker) => broker.process(),
+            BrokerUnderTest::Kafka(kafka) => kafka.process(),
         }
     }
 }

@@ -16,7 +16,7 @@ use kafka_protocol::protocol::StrBytes;
 use std::time::{Duration, Instant};
 
 /// Maximum time a broker may take to find the active controller after startup.
-const SETTLE_TIMEOUT: Duration = Duration::from_secs(30);
+const CONTROLLER_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Kafka's config resource type for topics.
 const TOPIC_RESOURCE: i8 = 2;
@@ -65,7 +65,7 @@ pub fn create_code_within(
         .with_replication_factor(replicas)
         .with_configs(configs.iter().map(config).collect());
     let request = CreateTopicsRequest::default().with_topics(vec![topic]).with_timeout_ms(timeout_ms);
-    let deadline = Instant::now() + SETTLE_TIMEOUT;
+    let deadline = Instant::now() + CONTROLLER_TIMEOUT;
     loop {
         let response: CreateTopicsResponse =
             connection.request(ApiKey::CreateTopics, 5, &request).expect("a response");
@@ -113,7 +113,7 @@ pub fn alter(connection: &mut Connection, topic: &str, configs: &[(&str, &str)])
 
 /// Tries to set configs of a topic, and returns the error code.
 pub fn alter_code(connection: &mut Connection, topic: &str, configs: &[(&str, &str)]) -> i16 {
-    let request = alteration(TOPIC_RESOURCE, topic, configs);
+    let request = alter_request(TOPIC_RESOURCE, topic, configs);
     let response: IncrementalAlterConfigsResponse =
         connection.request(ApiKey::IncrementalAlterConfigs, 1, &request).expect("a response");
     response.responses[0].error_code
@@ -126,7 +126,7 @@ pub fn alter_group(connection: &mut Connection, group: &str, configs: &[(&str, &
 
 /// Returns the request that sets configs of one resource.
 #[must_use]
-pub fn alteration(kind: i8, name: &str, configs: &[(&str, &str)]) -> IncrementalAlterConfigsRequest {
+pub fn alter_request(kind: i8, name: &str, configs: &[(&str, &str)]) -> IncrementalAlterConfigsRequest {
     let config = |(name, value): &(&str, &str)| {
         AlterableConfig::default().with_name(text(name)).with_value(Some(text(value)))
     };
@@ -138,7 +138,7 @@ pub fn alteration(kind: i8, name: &str, configs: &[(&str, &str)]) -> Incremental
 }
 
 fn alter_resource(connection: &mut Connection, kind: i8, name: &str, configs: &[(&str, &str)]) {
-    let request = alteration(kind, name, configs);
+    let request = alter_request(kind, name, configs);
     let response: IncrementalAlterConfigsResponse =
         connection.request(ApiKey::IncrementalAlterConfigs, 1, &request).expect("a response");
     assert_eq!(response.responses[0].error_code, 0, "{:?}", response.responses[0]);

@@ -24,7 +24,7 @@ pub fn url_in(log: impl Fn() -> String) -> String {
 
 /// A response of the console.
 #[derive(Clone, Debug)]
-pub struct Shown {
+pub struct HttpResponse {
     /// The HTTP status.
     pub status: u16,
     /// The status line and the headers.
@@ -33,7 +33,7 @@ pub struct Shown {
     pub html: String,
 }
 
-impl Shown {
+impl HttpResponse {
     /// Returns the value of a header, whose name must be in title case.
     #[must_use]
     pub fn header(&self, name: &str) -> Option<&str> {
@@ -56,10 +56,10 @@ impl Shown {
     /// Asserts that the response has this status, and that its text contains `text`.
     #[track_caller]
     pub fn expect(&self, status: u16, text: &str) -> &Self {
-        let shown = self.text();
+        let page_text = self.text();
         assert!(
-            self.status == status && shown.contains(text),
-            "expected {status} with '{text}', got {}: {shown:.3000}",
+            self.status == status && page_text.contains(text),
+            "expected {status} with '{text}', got {}: {page_text:.3000}",
             self.status
         );
         self
@@ -118,7 +118,7 @@ impl Browser {
 
     /// Sends these bytes, and reads until the console closes the connection.
     #[must_use]
-    pub fn exchange(&self, request: &[u8]) -> Shown {
+    pub fn exchange(&self, request: &[u8]) -> HttpResponse {
         let mut stream = TcpStream::connect(&self.address).expect("the console accepts connections");
         stream.set_read_timeout(Some(TIMEOUT)).expect("the timeout can be set");
         stream.write_all(request).expect("the request can be sent");
@@ -127,12 +127,12 @@ impl Browser {
         let (head, html) =
             response.split_once("\r\n\r\n").unwrap_or_else(|| panic!("no response: {response}"));
         let status = head.split(' ').nth(1).and_then(|status| status.parse().ok()).expect("a status");
-        Shown { status, head: head.to_owned(), html: html.to_owned() }
+        HttpResponse { status, head: head.to_owned(), html: html.to_owned() }
     }
 
     /// Sends a request with these further header lines and this body.
     #[must_use]
-    pub fn send(&self, method: &str, target: &str, headers: &str, body: &str) -> Shown {
+    pub fn send(&self, method: &str, target: &str, headers: &str, body: &str) -> HttpResponse {
         let Self { address, cookie } = self;
         let head = format!(
             "{method} {target} HTTP/1.1\r\nHost: {address}\r\nCookie: {cookie}\r\nConnection: close\r\n"
@@ -142,21 +142,21 @@ impl Browser {
 
     /// Requests a page.
     #[must_use]
-    pub fn get(&self, target: &str) -> Shown {
+    pub fn get(&self, target: &str) -> HttpResponse {
         self.send("GET", target, "", "")
     }
 
     /// Waits until the text of a page contains `text`, and returns that page.
     #[track_caller]
-    pub fn wait_for(&self, target: &str, text: &str) -> Shown {
+    pub fn wait_for(&self, target: &str, text: &str) -> HttpResponse {
         let mut page = None;
-        crate::process::soon(TIMEOUT, || page.insert(self.get(target)).text().contains(text));
+        crate::process::poll_until(TIMEOUT, || page.insert(self.get(target)).text().contains(text));
         page.expect("the page was requested").expect(200, text).clone()
     }
 
     /// Posts a form with a valid token and origin.
     #[must_use]
-    pub fn post(&self, target: &str, fields: &[(&str, &str)]) -> Shown {
+    pub fn post(&self, target: &str, fields: &[(&str, &str)]) -> HttpResponse {
         let page = self.get(if target == "/login" { target } else { "/new-topic" });
         let token = page.all("name=\"token\" value=\"", "\"").pop().unwrap_or_default();
         let body: String = fields.iter().map(|(name, value)| format!("&{name}={}", encoded(value))).collect();
@@ -170,7 +170,7 @@ impl Browser {
 
     /// Posts a form, asserts that it succeeds, and returns the page that it leads to.
     #[track_caller]
-    pub fn submit(&self, target: &str, fields: &[(&str, &str)]) -> Shown {
+    pub fn submit(&self, target: &str, fields: &[(&str, &str)]) -> HttpResponse {
         self.get(self.post(target, fields).expect(303, "").header("Location").expect("a redirect"))
     }
 

@@ -44,11 +44,11 @@ fn expected(count: usize) -> Vec<String> {
 
 /// Asserts that the broker refuses to start, exits with a failure, and prints a line that contains one of
 /// `hints`.
-fn refuses(broker: &mut Broker, hints: &[&str]) {
-    let said_before = broker.log().len();
+fn assert_start_fails(broker: &mut Broker, hints: &[&str]) {
+    let log_len_before = broker.log().len();
     broker.spawn();
     let (status, log) = broker.wait_for_failed_start(EXIT_TIMEOUT);
-    let output = &log[said_before..];
+    let output = &log[log_len_before..];
     assert!(!status.success(), "the broker must exit with a failure status:\n{output}");
     let line = output.lines().find(|line| line.starts_with("chronik-server: ")).unwrap_or_default();
     assert!(
@@ -60,29 +60,29 @@ fn refuses(broker: &mut Broker, hints: &[&str]) {
 
 #[test]
 #[ignore = "needs root: run tests/run-ignored"]
-fn a_read_only_data_directory_is_refused() {
+fn a_read_only_data_directory_is_rejected() {
     let Some(disk) = LoopDisk::mount(32) else { return };
     disk.set_read_only(true);
     let mut broker = Broker::prepare("read-only", Options::default().data_dir(&disk.path().join("data")));
-    refuses(&mut broker, &["read-only", "Read-only", "not writable", "cannot be written"]);
+    assert_start_fails(&mut broker, &["read-only", "Read-only", "not writable", "cannot be written"]);
 }
 
 #[test]
-fn a_data_directory_that_is_a_file_is_refused() {
+fn a_data_directory_that_is_a_file_is_rejected() {
     let directory = chronik_tests::paths::scratch("file-for-data");
     let path = directory.path().join("data");
     std::fs::write(&path, "not a directory").expect("a file can be written");
     let mut broker = Broker::prepare("file-for-data", Options::default().data_dir(&path));
-    refuses(&mut broker, &["data"]);
+    assert_start_fails(&mut broker, &["data"]);
 }
 
 /// The disk has too little space for the WAL at startup.
 #[test]
 #[ignore = "needs root: run tests/run-ignored"]
-fn a_disk_too_small_is_refused() {
+fn a_disk_too_small_is_rejected() {
     let Some(disk) = LoopDisk::mount(40) else { return };
     let mut broker = Broker::prepare("small-disk", Options::default().data_dir(&disk.path().join("data")));
-    refuses(&mut broker, &["space", "No space", "full"]);
+    assert_start_fails(&mut broker, &["space", "No space", "full"]);
 }
 
 /// Rule 5: on a full disk, produce requests fail with a retriable error while reads and deletes continue, and
@@ -90,7 +90,7 @@ fn a_disk_too_small_is_refused() {
 #[test]
 #[ignore = "needs root: run tests/run-ignored"]
 fn full_disk_rejects_produce_and_recovers_automatically() {
-    let _machine = lock::alone();
+    let _machine = lock::machine_exclusive();
     let Some(disk) = LoopDisk::mount(1024) else { return };
     let mut broker =
         Broker::start_with("full-disk", Options::default().shards(1).data_dir(&disk.path().join("data")));
@@ -135,7 +135,7 @@ fn full_disk_rejects_produce_and_recovers_automatically() {
 #[test]
 #[ignore = "needs root: run tests/run-ignored"]
 fn full_copy_on_write_disk_rejects_produce_and_recovers_automatically() {
-    let _machine = lock::alone();
+    let _machine = lock::machine_exclusive();
     let Some(disk) = LoopDisk::mount_btrfs(512) else { return };
     let mut broker =
         Broker::start_with("full-btrfs", Options::default().shards(1).data_dir(&disk.path().join("data")));
@@ -182,13 +182,13 @@ fn full_copy_on_write_disk_rejects_produce_and_recovers_automatically() {
 }
 
 #[test]
-fn the_directory_of_another_node_is_refused() {
+fn the_directory_of_another_node_is_rejected() {
     let mut broker = Broker::start("other-node");
     produce(&broker, "kept", 0..3);
     broker.stop_cleanly();
     let options = Options::default().data_dir(&broker.data_dir()).argument("--node-id").argument("7");
     let mut other = Broker::prepare("other-node-7", options);
-    refuses(&mut other, &["node"]);
+    assert_start_fails(&mut other, &["node"]);
     broker.restart();
     assert_eq!(values(&broker, "kept"), expected(3), "the original node must still start and serve its data");
 }
@@ -356,9 +356,9 @@ fn written_segment(data: &Path) -> PathBuf {
         .map(|entry| entry.expect("a readable entry").path())
         .collect();
     segments.sort();
-    let holds =
+    let has_record =
         |path: &PathBuf| std::fs::read(path).is_ok_and(|bytes| contains(&bytes, b"value 1").is_some());
-    segments.into_iter().find(holds).expect("a segment holds the records")
+    segments.into_iter().find(has_record).expect("a segment holds the records")
 }
 
 fn contains(bytes: &[u8], wanted: &[u8]) -> Option<u64> {

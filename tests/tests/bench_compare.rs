@@ -12,7 +12,7 @@ fn compare_measures_both_sides_and_renders_ratios() {
     if !Toolchain::Java.ready() {
         return;
     }
-    let _machine = lock::alone();
+    let _machine = lock::machine_exclusive();
     let plan = Plan {
         nodes: 1,
         rounds: 1,

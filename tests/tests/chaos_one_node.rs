@@ -38,14 +38,14 @@ fn large_acknowledged_records_survive_kills() {
 }
 
 fn acknowledged_survive(name: &str, topics: &[&str], value_bytes: usize, kills: u64, before_kills: usize) {
-    let _machine = lock::alone();
+    let _machine = lock::machine_exclusive();
     let is_large = value_bytes >= 64 << 10;
     let mut broker = Broker::start(name);
     for topic in topics {
         broker.connect().ensure_topic(topic);
     }
     let acknowledged: Vec<Arc<Mutex<Acknowledged>>> = topics.iter().map(|_| Arc::default()).collect();
-    let (mut restart_longest, mut placed) = (Duration::ZERO, 0);
+    let (mut restart_longest, mut direct_writes) = (Duration::ZERO, 0);
     for (kill, runtime) in (0..kills).zip(Runtime::ALL.into_iter().cycle()) {
         let producers: Vec<JoinHandle<()>> = topics
             .iter()
@@ -53,7 +53,9 @@ fn acknowledged_survive(name: &str, topics: &[&str], value_bytes: usize, kills: 
             .map(|(topic, log)| {
                 let (connection, topic, log) = (broker.connect(), (*topic).to_string(), Arc::clone(log));
                 let first = kill << 32;
-                std::thread::spawn(move || produce_until_cut(connection, &topic, first, value_bytes, &log))
+                std::thread::spawn(move || {
+                    produce_until_disconnected(connection, &topic, first, value_bytes, &log)
+                })
             })
             .collect();
         let has_few = |log: &Arc<Mutex<Acknowledged>>| log.lock().expect("no poison").len() < before_kills;
@@ -66,7 +68,7 @@ fn acknowledged_survive(name: &str, topics: &[&str], value_bytes: usize, kills: 
         }
         std::thread::sleep(Duration::from_millis(60 + 23 * kill));
         broker.kill();
-        placed += usize::from(is_large && has_direct_writes(&broker));
+        direct_writes += usize::from(is_large && has_direct_writes(&broker));
         for producer in producers {
             producer.join().expect("a producer thread exits when its connection closes");
         }
@@ -78,7 +80,7 @@ fn acknowledged_survive(name: &str, topics: &[&str], value_bytes: usize, kills: 
             check_acknowledged(topic, &read, &log.lock().expect("no poison"));
         }
     }
-    assert!(!is_large || placed > 1, "large batches were written directly to their partition files");
+    assert!(!is_large || direct_writes > 1, "large batches were written directly to their partition files");
     let total: usize = acknowledged.iter().map(|log| log.lock().expect("no poison").len()).sum();
     assert!(total > 1000, "only {total} records were acknowledged, too few for a meaningful test");
     report(&format!(
@@ -97,7 +99,7 @@ fn has_direct_writes(broker: &Broker) -> bool {
 }
 
 /// Sends values `first`, `first + 1`, … with [`PIPELINE`] requests in flight until the connection breaks.
-fn produce_until_cut(
+fn produce_until_disconnected(
     mut connection: Connection,
     topic: &str,
     first: u64,
@@ -167,7 +169,7 @@ fn librdkafka_idempotent_producer_through_twenty_kills() {
 /// unacknowledged record. It prints `acked VALUE OFFSET` for each acknowledged record and `sent COUNT` when
 /// it finishes. The partition must then contain exactly the values 0, 1, 2….
 fn idempotent_producer_through_kills(name: &str, mut command: Command) {
-    let _machine = lock::alone();
+    let _machine = lock::machine_exclusive();
     let mut broker = Broker::start(name);
     let topic = "chaos";
     broker.connect().ensure_topic(topic);

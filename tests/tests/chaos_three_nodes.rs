@@ -8,7 +8,7 @@
 //! CI runs the test for a minute; `CHRONIK_CHAOS_SECONDS=1800` runs it for half an hour. `CHRONIK_CHAOS_SEED`
 //! reproduces the faults of a run.
 
-use chronik_tests::chaos::Faults;
+use chronik_tests::chaos::FaultInjector;
 use chronik_tests::cluster::{Cluster, Options};
 use chronik_tests::topics::create_replicated;
 use chronik_tests::workload::{self, Load, longest_gap};
@@ -25,7 +25,7 @@ const GAP_WINDOW: Duration = Duration::from_secs(8);
 /// Records one history across all injected faults and checks it at the end.
 #[test]
 fn nothing_is_lost_through_kills_pauses_and_cuts() {
-    let _machine = lock::alone();
+    let _machine = lock::machine_exclusive();
     let seconds = number("CHRONIK_CHAOS_SECONDS").unwrap_or(60);
     let fresh = SystemTime::now().duration_since(UNIX_EPOCH).expect("the clock is past 1970").as_millis();
     let seed = number("CHRONIK_CHAOS_SEED")
@@ -34,10 +34,10 @@ fn nothing_is_lost_through_kills_pauses_and_cuts() {
     let mut cluster = Cluster::start_with("chaos", Options::default().cuts().every_runtime());
     create_replicated(&mut cluster.connect(1), TOPIC, PARTITIONS, &[]);
     cluster.wait_leaders(TOPIC, LEADER_TIMEOUT);
-    let load = Load::start(&workload::Options::usual(&cluster.bootstrap(), TOPIC, PARTITIONS));
+    let load = Load::start(&workload::Options::standard(&cluster.bootstrap(), TOPIC, PARTITIONS));
     load.wait_progress("before the first fault", 100, PROGRESS_TIMEOUT);
-    load.wait_group_settled(PROGRESS_TIMEOUT);
-    let injected = Faults::new(seed, TOPIC, 0).run(&mut cluster, &load, Duration::from_secs(seconds));
+    load.wait_group_stable(PROGRESS_TIMEOUT);
+    let injected = FaultInjector::new(seed, TOPIC, 0).run(&mut cluster, &load, Duration::from_secs(seconds));
     cluster.check_logs();
     let addresses: Vec<String> = cluster.ids().into_iter().map(|id| cluster.address(id)).collect();
     let finished = load.finish(&addresses);

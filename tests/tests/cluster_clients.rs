@@ -22,7 +22,7 @@ const PROGRESS_TIMEOUT: Duration = Duration::from_secs(20);
 ///
 /// The long interval is needed because a new coordinator resets every member's session timer, as Kafka's
 /// does. Without it, a member whose LeaveGroup request was lost would never expire.
-const STAYS: [Duration; 4] =
+const UPTIMES: [Duration; 4] =
     [Duration::from_secs(1), Duration::from_secs(1), Duration::from_secs(1), Duration::from_secs(15)];
 /// Interval between checks of whether the clients have finished.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
@@ -63,29 +63,29 @@ const CLIENTS: [Clients; 4] = [
 #[ignore = "needs Java, Python and Go: run tests/run-ignored"]
 fn clients_keep_working_while_nodes_restart() {
     let clients: Vec<&Clients> = CLIENTS.iter().filter(|clients| clients.toolchain.ready()).collect();
-    let _machine = lock::alone();
+    let _machine = lock::machine_exclusive();
     let mut cluster = Cluster::start("clients");
     for round in 0..clients.iter().map(|clients| clients.scenarios.len()).max().unwrap_or(0) {
-        let through = cluster.ids()[round % 3];
+        let via_node = cluster.ids()[round % 3];
         let running: Vec<JoinHandle<()>> = clients
             .iter()
             .filter_map(|clients| {
                 let scenario = *clients.scenarios.get(round)?;
                 let mut command = (clients.program)();
-                command.arg(scenario).arg(cluster.address(through)).env("CHRONIK_TEST_REPLICAS", "3");
+                command.arg(scenario).arg(cluster.address(via_node)).env("CHRONIK_TEST_REPLICAS", "3");
                 let name = format!("{scenario} of {command:?}");
                 Some(std::thread::spawn(move || drop(run(&name, &mut command))))
             })
             .collect();
-        let restarts = restart_while(&mut cluster, through, || !running.iter().all(JoinHandle::is_finished));
+        let restarts = restart_while(&mut cluster, via_node, || !running.iter().all(JoinHandle::is_finished));
         let failed = running.into_iter().filter_map(|client| client.join().err()).count();
         assert_eq!(
             failed, 0,
-            "clients that bootstrapped from node {through} failed during {restarts} restarts of the other \
+            "clients that bootstrapped from node {via_node} failed during {restarts} restarts of the other \
              nodes"
         );
         report(&format!(
-            "round {round}: bootstrapped from node {through}, {restarts} restarts of the other nodes"
+            "round {round}: bootstrapped from node {via_node}, {restarts} restarts of the other nodes"
         ));
     }
 }
@@ -100,7 +100,7 @@ fn restart_while(cluster: &mut Cluster, spared: i32, is_busy: impl Fn() -> bool)
         cluster.stop(id);
         cluster.restart(id);
         cluster.wait_formed(FORM_TIMEOUT);
-        let until = Instant::now() + STAYS[restarts % STAYS.len()];
+        let until = Instant::now() + UPTIMES[restarts % UPTIMES.len()];
         restarts += 1;
         while is_busy() && Instant::now() < until {
             std::thread::sleep(CHECK_INTERVAL);
@@ -114,13 +114,13 @@ fn restart_while(cluster: &mut Cluster, spared: i32, is_busy: impl Fn() -> bool)
 #[test]
 #[ignore = "slow: run tests/run-ignored"]
 fn a_group_outlives_its_coordinator() {
-    let _machine = lock::alone();
+    let _machine = lock::machine_exclusive();
     let mut cluster = Cluster::start("coordinator");
     create_replicated(&mut cluster.connect(1), "grouped", 6, &[]);
     cluster.wait_in_sync("grouped", PROGRESS_TIMEOUT);
-    let load = Load::start(&workload::Options::usual(&cluster.bootstrap(), "grouped", 6));
+    let load = Load::start(&workload::Options::standard(&cluster.bootstrap(), "grouped", 6));
     load.wait_progress("before the consumer group is stable", 500, PROGRESS_TIMEOUT);
-    load.wait_group_settled(PROGRESS_TIMEOUT);
+    load.wait_group_stable(PROGRESS_TIMEOUT);
     cluster.wait_in_sync("__consumer_offsets", PROGRESS_TIMEOUT);
     let before = load.rebalances();
     for _ in 0..2 {
@@ -145,8 +145,8 @@ fn a_group_outlives_its_coordinator() {
     finished.assert_clean(1000);
 }
 
-fn coordinator_other_than(cluster: &mut Cluster, through: i32, group: &str, lost: i32) -> i32 {
-    let address = cluster.address(through);
+fn coordinator_other_than(cluster: &mut Cluster, via_node: i32, group: &str, lost: i32) -> i32 {
+    let address = cluster.address(via_node);
     let mut found = -1;
     cluster.wait("another coordinator", PROGRESS_TIMEOUT, |_| {
         found = coordinator(&mut Connection::open(&address), group);
@@ -173,7 +173,7 @@ fn consumer_recovers_after_fetching_offsets_from_its_former_coordinator() {
     if !Toolchain::Python.ready() {
         return;
     }
-    let _machine = lock::alone();
+    let _machine = lock::machine_exclusive();
     let mut cluster = Cluster::start_with("former-coordinator", Options::default().fixed_leaders());
     create_replicated(&mut cluster.connect(1), "offered", 2, &[]);
     coordinator_other_than(&mut cluster, 1, "makes the topic of offsets", -1);
@@ -197,13 +197,13 @@ fn consumer_recovers_after_fetching_offsets_from_its_former_coordinator() {
 /// The producer must discover the other nodes anyway.
 #[test]
 #[ignore = "slow: run tests/run-ignored"]
-fn a_producer_leaves_a_leader_that_is_cut_off() {
-    let _machine = lock::alone();
+fn a_producer_leaves_an_isolated_leader() {
+    let _machine = lock::machine_exclusive();
     let mut cluster = Cluster::start_with("cut-off", Options::default().cuts());
     for (topic, is_deaf) in [("cut-off", false), ("deaf", true)] {
         create_replicated(&mut cluster.connect(1), topic, 1, &[]);
         let leader = cluster.wait_leaders(topic, FORM_TIMEOUT)[&0];
-        let mut options = workload::Options::usual(&cluster.address(leader), topic, 1);
+        let mut options = workload::Options::standard(&cluster.address(leader), topic, 1);
         (options.readers, options.members) = (1, 0);
         let load = Load::start(&options);
         load.wait_progress("before the cut", 100, PROGRESS_TIMEOUT);

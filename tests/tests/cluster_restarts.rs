@@ -34,9 +34,9 @@ fn start(name: &str, options: Options) -> (Cluster, Load) {
 }
 
 fn begin(cluster: &Cluster) -> Load {
-    let load = Load::start(&workload::Options::usual(&cluster.bootstrap(), TOPIC, PARTITIONS));
+    let load = Load::start(&workload::Options::standard(&cluster.bootstrap(), TOPIC, PARTITIONS));
     load.wait_progress("before the first fault", 100, RECOVERY_TIMEOUT);
-    load.wait_group_settled(RECOVERY_TIMEOUT);
+    load.wait_group_stable(RECOVERY_TIMEOUT);
     load
 }
 
@@ -57,7 +57,7 @@ fn milliseconds(times: &mut [Duration]) -> String {
 #[test]
 #[ignore = "slow: run tests/run-ignored"]
 fn a_rolling_restart_gives_no_client_an_error() {
-    let _machine = lock::alone();
+    let _machine = lock::machine_exclusive();
     let (mut cluster, load) = start("rolling", Options::default());
     let began = load.now();
     for id in cluster.ids() {
@@ -100,7 +100,7 @@ fn latencies(finished: &Report, from: Duration, until: Duration) -> String {
 #[test]
 #[ignore = "slow: run tests/run-ignored"]
 fn produce_goes_on_when_the_leader_is_killed() {
-    let _machine = lock::alone();
+    let _machine = lock::machine_exclusive();
     let kills: usize = number("CHRONIK_LEADER_KILLS").unwrap_or(3);
     let (mut cluster, load) = start("leader-kills", Options::default());
     let mut killed_at = Vec::new();
@@ -128,7 +128,7 @@ fn produce_goes_on_when_the_leader_is_killed() {
 #[test]
 #[ignore = "slow: run tests/run-ignored"]
 fn all_three_killed_at_once_come_back_with_everything() {
-    let _machine = lock::alone();
+    let _machine = lock::machine_exclusive();
     let (mut cluster, load) = start("all-killed", Options::default());
     for _ in 0..2 {
         for id in cluster.ids() {
@@ -151,8 +151,8 @@ fn all_three_killed_at_once_come_back_with_everything() {
 /// node must serve the data.
 #[test]
 #[ignore = "slow: run tests/run-ignored"]
-fn a_wiped_node_rejoins_and_is_filled() {
-    let _machine = lock::alone();
+fn a_wiped_node_rejoins_and_catches_up() {
+    let _machine = lock::machine_exclusive();
     let (mut cluster, load) = start("wiped", Options::default());
     cluster.kill(3);
     load.wait_progress("with one node down", PROGRESS_RECORDS, PROGRESS_TIMEOUT);
@@ -174,12 +174,12 @@ fn a_wiped_node_rejoins_and_is_filled() {
 #[test]
 #[ignore = "needs root: run tests/run-ignored"]
 fn full_disk_of_one_node_does_not_stop_the_others() {
-    let _machine = lock::alone();
+    let _machine = lock::machine_exclusive();
     let Some(disk) = LoopDisk::mount(1024) else { return };
     let options = Options::default().shards(&[1, 1, 1]).data_dir(3, &disk.path().join("data"));
     let cluster = Cluster::start_with("full-disk-of-one", options);
     create_replicated(&mut cluster.connect(1), TOPIC, PARTITIONS, &[]);
-    let mut options = workload::Options::usual(&cluster.bootstrap(), TOPIC, PARTITIONS);
+    let mut options = workload::Options::standard(&cluster.bootstrap(), TOPIC, PARTITIONS);
     // Use large records, so that the full node soon exhausts its preallocated space.
     (options.value_bytes, options.records_per_second) = (20_000, 150);
     let mut cluster = cluster;
@@ -199,7 +199,7 @@ fn full_disk_of_one_node_does_not_stop_the_others() {
 #[test]
 #[ignore = "slow: run tests/run-ignored"]
 fn a_flipped_byte_is_repaired_from_the_peers() {
-    let _machine = lock::alone();
+    let _machine = lock::machine_exclusive();
     let (mut cluster, load) = start("flipped", Options::default());
     load.wait_progress("before the WAL is corrupted", 500, PROGRESS_TIMEOUT);
     cluster.kill(2);

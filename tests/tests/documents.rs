@@ -41,8 +41,8 @@ fn every_link_resolves() {
             let (file, anchor) = link.split_once('#').unwrap_or((&link, ""));
             let target =
                 if file.is_empty() { paths::repository().join(&page.path) } else { directory.join(file) };
-            let is_there = match (target.exists(), anchor) {
-                (is_there, "") => is_there,
+            let exists = match (target.exists(), anchor) {
+                (exists, "") => exists,
                 (false, _) => false,
                 (true, anchor) => {
                     let path = target.canonicalize().expect("the link target exists");
@@ -52,7 +52,7 @@ fn every_link_resolves() {
                     Page::at(&path).anchors().iter().any(|name| name == anchor)
                 }
             };
-            if !is_there {
+            if !exists {
                 dead.push(format!("{}:{line}: {link}", page.path));
             }
         }
@@ -75,7 +75,7 @@ fn every_safety_rule_names_tests_that_exist() {
             rule.split_once("\nTests: ").unwrap_or_else(|| panic!("rule {number} does not list its tests"));
         for name in tests.split('`').skip(1).step_by(2) {
             let last = name.rsplit("::").next().unwrap_or(name);
-            let is_there = match last.ends_with(".rs") {
+            let exists = match last.ends_with(".rs") {
                 true => paths::repository().join(last).exists() || paths::repository().join(name).exists(),
                 false => [
                     format!("fn {last}("),
@@ -86,7 +86,7 @@ fn every_safety_rule_names_tests_that_exist() {
                 .iter()
                 .any(|form| sources.contains(form.as_str())),
             };
-            assert!(is_there || last.contains('.'), "rule {number}: there is no {name}");
+            assert!(exists || last.contains('.'), "rule {number}: there is no {name}");
         }
     }
     assert_eq!(rules.next(), None, "the page has more than {RULES} rules");
@@ -103,16 +103,17 @@ fn every_toml_block_is_a_node_file() {
 }
 
 /// Returns the code spans of a table cell, without their backticks.
-fn codes(cell: &str) -> Vec<String> {
+fn code_spans(cell: &str) -> Vec<String> {
     cell.split('`').skip(1).step_by(2).map(str::to_owned).collect()
 }
 
 #[test]
 fn documented_settings_match_the_code() {
     let page = Page::at("core/docs/configuration.md");
-    let mut shown: BTreeSet<[String; 3]> = BTreeSet::new();
+    let mut documented: BTreeSet<[String; 3]> = BTreeSet::new();
     for row in page.rows_after("## Settings of a node") {
-        shown.insert([0, 1, 2].map(|column| codes(&row[column]).into_iter().next().unwrap_or_default()));
+        documented
+            .insert([0, 1, 2].map(|column| code_spans(&row[column]).into_iter().next().unwrap_or_default()));
     }
     let lists = [
         ["listeners.NAME.bind", "--listener", LISTENERS_VARIABLE],
@@ -122,18 +123,18 @@ fn documented_settings_match_the_code() {
     ];
     let single = SETTINGS.iter().map(|setting| [setting.key, setting.flag, setting.variable]);
     let known: BTreeSet<[String; 3]> = single.chain(lists).map(|names| names.map(str::to_owned)).collect();
-    assert_eq!(shown, known, "the table of settings must match the lists in config/cli.rs");
+    assert_eq!(documented, known, "the table of settings must match the lists in config/cli.rs");
 }
 
 /// Environment variables that are used only between test programs, and are therefore not documented.
-const HANDED_ON: [&str; 3] = ["CHRONIK_NODE_MODULES", "CHRONIK_STRESS", "CHRONIK_TEST_REPLICAS"];
+const INTERNAL_VARIABLES: [&str; 3] = ["CHRONIK_NODE_MODULES", "CHRONIK_STRESS", "CHRONIK_TEST_REPLICAS"];
 
 #[test]
 fn documented_test_variables_match_the_code() {
-    let shown: BTreeSet<String> = Page::at("tests/README.md")
+    let documented: BTreeSet<String> = Page::at("tests/README.md")
         .rows_after("| variable |")
         .iter()
-        .flat_map(|row| codes(&row[0]))
+        .flat_map(|row| code_spans(&row[0]))
         .collect();
     let of_tests = |path: &Path| path.components().any(|part| part.as_os_str() == "tests");
     let mut read = BTreeSet::from(["UPDATE_DOCS".to_owned()]);
@@ -150,9 +151,9 @@ fn documented_test_variables_match_the_code() {
         of_nodes.contains(name) || lists.contains(&name)
     };
     read.retain(|name| {
-        !is_of_nodes(name) && !HANDED_ON.contains(&name.as_str()) && !name.ends_with("_CHILD")
+        !is_of_nodes(name) && !INTERNAL_VARIABLES.contains(&name.as_str()) && !name.ends_with("_CHILD")
     });
-    assert_eq!(shown, read, "the table of variables must list exactly those that the tests read");
+    assert_eq!(documented, read, "the table of variables must list exactly those that the tests read");
 }
 
 /// `tests/run-ignored` selects tests by name, and readers go by the reason that `cargo test` prints.
@@ -171,14 +172,14 @@ fn ignored_tests_say_how_they_are_run() {
 #[test]
 fn generated_tables_match_the_code() {
     let mut configuration = Page::at("core/docs/configuration.md");
-    configuration.holds("topics", &tables::topics());
-    configuration.holds("groups", &tables::groups());
-    configuration.holds("brokers", &tables::brokers());
-    configuration.holds("elsewhere", &tables::elsewhere());
-    Page::at("core/docs/commands.md").holds("commands", &tables::commands());
-    Page::at("core/docs/monitoring.md").holds("metrics", &tables::metrics());
+    configuration.assert_table("topics", &tables::topics());
+    configuration.assert_table("groups", &tables::groups());
+    configuration.assert_table("brokers", &tables::brokers());
+    configuration.assert_table("elsewhere", &tables::other_broker_configs());
+    Page::at("core/docs/commands.md").assert_table("commands", &tables::commands());
+    Page::at("core/docs/monitoring.md").assert_table("metrics", &tables::metrics());
     let mut protocol = Page::at("core/docs/protocol.md");
-    protocol.holds("apis", &tables::apis());
+    protocol.assert_table("apis", &tables::apis());
     let missing = protocol.rows_after("## Unsupported APIs");
     let named = |name: &str| missing.iter().any(|row| row[1].split(", ").any(|api| api == name));
     let built: Vec<&str> =
@@ -187,7 +188,7 @@ fn generated_tables_match_the_code() {
 }
 
 /// Third-party programs. The manual may show their commands, but this test does not check their arguments.
-const OF_OTHERS: [&str; 21] = [
+const THIRD_PARTY_PROGRAMS: [&str; 21] = [
     "apt",
     "chromium",
     "curl",
@@ -214,7 +215,7 @@ const OF_OTHERS: [&str; 21] = [
 /// Returns the Kafka scripts that `works-with.md` lists as tested.
 fn kafka_scripts() -> Vec<String> {
     let page = Page::at("core/docs/works-with.md");
-    codes(&page.text.replace('\n', " ")).into_iter().filter(|code| code.ends_with(".sh")).collect()
+    code_spans(&page.text.replace('\n', " ")).into_iter().filter(|code| code.ends_with(".sh")).collect()
 }
 
 #[test]
@@ -261,7 +262,7 @@ fn problem(words: &[String], scripts: &[String]) -> Option<String> {
             (!paths::repository().join(program).exists()).then(|| format!("there is no {program}"))
         }
         program if scripts.iter().any(|script| script == program) => None,
-        program => (!OF_OTHERS.contains(&program)).then(|| format!("{program} is not known")),
+        program => (!THIRD_PARTY_PROGRAMS.contains(&program)).then(|| format!("{program} is not known")),
     }
 }
 
@@ -273,7 +274,7 @@ fn cargo_problem(arguments: &[&str]) -> Option<String> {
     let manifests: String =
         manifests.iter().map(|path| fs::read_to_string(path).expect("a manifest")).collect();
     own.windows(2).find_map(|pair| {
-        let is_there = match pair[0] {
+        let exists = match pair[0] {
             "-p" | "--package" => manifests.contains(&format!("name = \"{}\"", pair[1])),
             "--bin" => {
                 let file = format!("src/bin/{}.rs", pair[1]);
@@ -286,7 +287,7 @@ fn cargo_problem(arguments: &[&str]) -> Option<String> {
             }
             _ => true,
         };
-        (!is_there).then(|| format!("there is no {}", pair[1]))
+        (!exists).then(|| format!("there is no {}", pair[1]))
     })
 }
 
@@ -308,8 +309,8 @@ fn manual_sections_cited_in_comments_exist() {
             let numbers = cited.split([')', ';', ':', '.']).next().unwrap_or_default();
             let numbers = numbers.split(|c: char| !c.is_ascii_digit());
             let numbers: Vec<usize> = numbers.filter_map(|number| number.parse().ok()).collect();
-            let is_there = !numbers.is_empty() && numbers.iter().all(|number| (1..=RULES).contains(number));
-            assert!(is_there, "{path} cites safety rules {numbers:?}, which do not all exist");
+            let exists = !numbers.is_empty() && numbers.iter().all(|number| (1..=RULES).contains(number));
+            assert!(exists, "{path} cites safety rules {numbers:?}, which do not all exist");
         }
         for cited in text.split("core/docs/design.md, ").skip(1) {
             let name = cited.split([')', ';', ':', '.', ',']).next().unwrap_or_default().to_lowercase();

@@ -16,9 +16,9 @@ const PROTOCOLS: [&str; 2] = ["classic", "streams"];
 /// Number of rounds. Each round kills every broker and then one of the two instances.
 const ROUNDS: usize = 2;
 /// Time between two kills, long enough for a few commits.
-const STAY: Duration = Duration::from_secs(3);
+const KILL_INTERVAL: Duration = Duration::from_secs(3);
 /// Time for a JVM to start and a group to form on two busy cores.
-const FIRST_STAY: Duration = Duration::from_secs(8);
+const FIRST_KILL_DELAY: Duration = Duration::from_secs(8);
 
 fn program(cluster: &Cluster, scenario: &str) -> Command {
     let mut command = java();
@@ -41,7 +41,7 @@ fn streams_count_each_record_once_while_all_are_killed() {
     if !Toolchain::Java.ready() {
         return;
     }
-    let _machine = lock::alone();
+    let _machine = lock::machine_exclusive();
     let mut cluster = Cluster::start_with("exactly-once", Options::default().quick_groups());
     alter_group(&mut cluster.connect(1), "exactly-once-streams", &[("streams.session.timeout.ms", "6000")]);
     for topic in ["numbers", "classic", "streams"] {
@@ -59,18 +59,18 @@ fn streams_count_each_record_once_while_all_are_killed() {
     });
 
     let mut instances = [0, 1].map(|number| instance(&cluster, number));
-    std::thread::sleep(FIRST_STAY);
+    std::thread::sleep(FIRST_KILL_DELAY);
     for round in 0..ROUNDS {
         for id in cluster.ids() {
             cluster.kill(id);
-            std::thread::sleep(STAY / 3);
+            std::thread::sleep(KILL_INTERVAL / 3);
             cluster.restart(id);
             cluster.wait_formed(FORM_TIMEOUT);
-            std::thread::sleep(STAY);
+            std::thread::sleep(KILL_INTERVAL);
         }
         instances[round % 2].kill();
         instances[round % 2] = instance(&cluster, round % 2);
-        std::thread::sleep(FIRST_STAY);
+        std::thread::sleep(FIRST_KILL_DELAY);
     }
     let input = feeder.child().stdin.as_mut().expect("standard input is a pipe");
     input.write_all(b"stop\n").expect("the producer can be told to stop");

@@ -8,7 +8,7 @@
 //! the machine can cause an election, however, so seconds with a stall do not count.
 
 use chronik_tests::cluster::Cluster;
-use chronik_tests::stalls::Stalls;
+use chronik_tests::stalls::StallDetector;
 use chronik_tests::topics::create_replicated;
 use chronik_tests::workload::{self, Load};
 use chronik_tests::{lock, number, report};
@@ -17,7 +17,7 @@ use std::time::Duration;
 
 const TOPIC: &str = "soak";
 const PARTITIONS: i32 = 6;
-const SETTLE_TIMEOUT: Duration = Duration::from_secs(20);
+const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(20);
 /// Interval between topic creations.
 const TOPIC_INTERVAL: Duration = Duration::from_secs(1);
 /// A CPU core that stalls for this long may cause an election. The value is half of the minimum election
@@ -30,14 +30,14 @@ const LENGTHS_MAX: u64 = 4;
 #[test]
 #[ignore = "slow: run tests/run-ignored"]
 fn only_the_leader_proposes() {
-    let _machine = lock::alone();
+    let _machine = lock::machine_exclusive();
     let seconds = number("CHRONIK_SOAK_SECONDS").unwrap_or(15);
     let mut cluster = Cluster::start("report-003");
     preferred_replicas_lead_first(&mut cluster);
     create_replicated(&mut cluster.connect(1), TOPIC, PARTITIONS, &[]);
-    cluster.wait_in_sync(TOPIC, SETTLE_TIMEOUT);
-    let load = Load::start(&workload::Options::usual(&cluster.bootstrap(), TOPIC, PARTITIONS));
-    load.wait_progress("the soak begins", 100, SETTLE_TIMEOUT);
+    cluster.wait_in_sync(TOPIC, CONVERGENCE_TIMEOUT);
+    let load = Load::start(&workload::Options::standard(&cluster.bootstrap(), TOPIC, PARTITIONS));
+    load.wait_progress("the soak begins", 100, CONVERGENCE_TIMEOUT);
     let created = soak(&cluster, seconds);
     let addresses: Vec<String> = cluster.ids().into_iter().map(|id| cluster.address(id)).collect();
     let findings = load.finish(&addresses).assert_clean(1000);
@@ -53,15 +53,15 @@ fn only_the_leader_proposes() {
 /// Creates topics until `seconds` stall-free intervals have passed, and asserts that none of them had an
 /// election. Returns the number of topics created.
 fn soak(cluster: &Cluster, seconds: u64) -> u64 {
-    let stalls = Stalls::watch();
-    let (mut created, mut calm) = (0, 0);
+    let stalls = StallDetector::watch();
+    let (mut created, mut stall_free_intervals) = (0, 0);
     let mut before = epochs(cluster);
     // An election may also happen just after a stall has ended.
-    let mut stood_still = false;
-    while calm < seconds {
+    let mut has_stalled = false;
+    while stall_free_intervals < seconds {
         assert!(
             created < seconds * LENGTHS_MAX,
-            "the machine stalls too often: only {calm} stall-free seconds"
+            "the machine stalls too often: only {stall_free_intervals} stall-free seconds"
         );
         let id = 1 + i32::try_from(created % 3).expect("a small number");
         create_replicated(&mut cluster.connect(id), &format!("made-{created}"), 3, &[]);
@@ -73,13 +73,13 @@ fn soak(cluster: &Cluster, seconds: u64) -> u64 {
             std::thread::sleep(TOPIC_INTERVAL);
         }
         let worst = stalls.take_worst();
-        if worst < STALL && !stood_still {
+        if worst < STALL && !has_stalled {
             assert_eq!(before, after, "an election happened without a stall");
-            calm += 1;
+            stall_free_intervals += 1;
         } else {
             report(&format!("the machine stalled for {worst:?}"));
         }
-        stood_still = worst >= STALL;
+        has_stalled = worst >= STALL;
         before = after;
     }
     created
@@ -94,7 +94,7 @@ fn epochs(cluster: &Cluster) -> BTreeMap<i32, (i32, i32)> {
 /// Asserts that the first leaders of a new topic's partitions are spread evenly over the nodes.
 fn preferred_replicas_lead_first(cluster: &mut Cluster) {
     create_replicated(&mut cluster.connect(1), "first", 6, &[]);
-    let mut leaders: Vec<i32> = cluster.wait_leaders("first", SETTLE_TIMEOUT).into_values().collect();
+    let mut leaders: Vec<i32> = cluster.wait_leaders("first", CONVERGENCE_TIMEOUT).into_values().collect();
     leaders.sort_unstable();
     assert_eq!(leaders, [1, 1, 2, 2, 3, 3]);
 }

@@ -19,12 +19,12 @@ use chronik_tests::wire::Connection;
 use chronik_tests::{lock, number, report};
 use std::time::{Duration, Instant};
 
-const SETTLE_TIMEOUT: Duration = Duration::from_secs(60);
+const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[test]
 #[ignore = "needs Java and Python: run tests/run-ignored"]
 fn standard_clients_see_all_brokers_and_create_topics() {
-    let _machine = lock::alone();
+    let _machine = lock::machine_exclusive();
     let mut cluster = Cluster::start("report-004");
     create_topics_of_all_versions(&cluster);
     for id in cluster.ids() {
@@ -69,7 +69,7 @@ fn stress_on_one_connection_a_thread(cluster: &mut Cluster) {
         });
         report(&format!("{topics} topics from {threads} threads in {:?}", started.elapsed()));
         let prefix = format!("stress-{threads}-");
-        cluster.wait("every node lists all topics with their leaders", SETTLE_TIMEOUT, |cluster| {
+        cluster.wait("every node lists all topics with their leaders", CONVERGENCE_TIMEOUT, |cluster| {
             cluster.ids().into_iter().all(|id| {
                 let view = cluster.view(id);
                 let led = |view: &chronik_tests::cluster::view::View| {

@@ -20,7 +20,7 @@ const TOTAL_BYTES_MAX: u64 = 512 << 20;
 
 #[test]
 fn a_thousand_idle_connections_and_two_hundred_busy_ones() {
-    let _machine = lock::alone();
+    let _machine = lock::machine_exclusive();
     let mut broker = Broker::start("connections");
     create(&mut broker.connect(), "busy", 8, &[]);
     let empty = broker.process().resident_bytes();
@@ -71,7 +71,7 @@ fn a_thousand_idle_connections_and_two_hundred_busy_ones() {
 #[test]
 #[ignore = "slow: run tests/run-ignored"]
 fn three_thousand_topics_from_a_hundred_connections() {
-    let _machine = lock::alone();
+    let _machine = lock::machine_exclusive();
     let mut broker = Broker::start("many-topics");
     let started = Instant::now();
     std::thread::scope(|scope| {

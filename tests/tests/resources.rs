@@ -13,7 +13,7 @@ use chronik_tests::cgroup::MemoryLimit;
 use chronik_tests::cluster::{self, Cluster, FORM_TIMEOUT};
 use chronik_tests::http::metric;
 use chronik_tests::loopdisk::LoopDisk;
-use chronik_tests::process::{Process, eventually, set_open_files, soon, status_kib};
+use chronik_tests::process::{Process, eventually, poll_until, set_open_files, status_kib};
 use chronik_tests::program::run;
 use chronik_tests::records::batch;
 use chronik_tests::wire::Connection;
@@ -39,7 +39,7 @@ fn command(broker: &Broker, arguments: &str) {
 #[test]
 #[ignore = "slow: run tests/run-ignored"]
 fn thirty_two_idle_shards_are_small_also_after_restarts() {
-    let _machine = lock::alone();
+    let _machine = lock::machine_exclusive();
     let mut broker = Broker::start_with("idle-shards", Options::default().shards(32));
     command(&broker, "topic create idle --partitions 64");
     for _ in 0..5 {
@@ -79,7 +79,7 @@ fn stalled_consumer(address: &str, offset: i64) -> Connection {
 #[test]
 #[ignore = "needs root: run tests/run-ignored"]
 fn a_node_with_512_mib_serves_producers_10_000_connections_and_200_stalled_consumers() {
-    let _machine = lock::alone();
+    let _machine = lock::machine_exclusive();
     let limit = MemoryLimit::create(512 << 20);
     let mut options = Options::default().shards(2);
     if limit.is_none() {
@@ -98,7 +98,7 @@ fn a_node_with_512_mib_serves_producers_10_000_connections_and_200_stalled_consu
     assert!(broker.log().contains("memory_mib=512"), "{}", broker.log());
     command(&broker, "topic create load --partitions 24");
     let own_mib = |server: &Process| status_kib(server.id(), "RssAnon") >> 10;
-    let at_first = own_mib(&server);
+    let initial_mib = own_mib(&server);
 
     let idle: Vec<_> =
         (0..10_000).map(|_| TcpStream::connect(&address).expect("the connection is accepted")).collect();
@@ -119,7 +119,7 @@ fn a_node_with_512_mib_serves_producers_10_000_connections_and_200_stalled_consu
         peak = peak.max(own_mib(&server));
         std::thread::sleep(Duration::from_millis(30));
     }
-    let produced = bench_run::end(producers, &directory).succeeded();
+    let produced = bench_run::wait_for_report(producers, &directory).assert_success();
     peak = peak.max(own_mib(&server));
     assert!(
         server.exited().is_none() && peak < 400,
@@ -132,11 +132,11 @@ fn a_node_with_512_mib_serves_producers_10_000_connections_and_200_stalled_consu
 
     drop((idle, stalled));
     command(&broker, "topic delete load");
-    let has_shrunk = soon(Duration::from_secs(30), || own_mib(&server) <= at_first + 40);
-    let (at_last, records) = (own_mib(&server), produced.number("messages"));
+    let has_shrunk = poll_until(Duration::from_secs(30), || own_mib(&server) <= initial_mib + 40);
+    let (final_mib, records) = (own_mib(&server), produced.number("messages"));
     report(&format!(
-        "memory: {at_first} MiB at the start, {with_connections} MiB with the idle connections, {peak} MiB \
-         at the peak, {at_last} MiB at the end; {records} records"
+        "memory: {initial_mib} MiB at the start, {with_connections} MiB with the idle connections, {peak} MiB \
+         at the peak, {final_mib} MiB at the end; {records} records"
     ));
     assert!(has_shrunk, "freed memory must be returned to the operating system");
     assert_eq!(
@@ -149,7 +149,7 @@ fn a_node_with_512_mib_serves_producers_10_000_connections_and_200_stalled_consu
 
 #[test]
 fn a_start_after_a_crash_keeps_within_the_memory_budget() {
-    let _machine = lock::alone();
+    let _machine = lock::machine_exclusive();
     let mut broker = Broker::start_with(
         "small-start",
         Options::default().shards(2).argument("--memory").argument("128MiB"),
@@ -168,8 +168,8 @@ fn a_start_after_a_crash_keeps_within_the_memory_budget() {
     }
     broker.kill();
     broker.restart();
-    let of_files = status_kib(broker.process().id(), "RssFile") << 10;
-    let peak = (broker.process().peak_resident_bytes() - of_files) >> 20;
+    let file_rss_bytes = status_kib(broker.process().id(), "RssFile") << 10;
+    let peak = (broker.process().peak_resident_bytes() - file_rss_bytes) >> 20;
     assert!(peak < 100, "recovery used {peak} MiB of memory");
     assert_eq!(metric(&broker.admin_address(), "chronik_partition_log_end_offset{topic=\"wide\""), 5_000.0);
 }
@@ -183,7 +183,7 @@ fn hard_open_files_limit() -> u64 {
 #[test]
 #[ignore = "needs root: run tests/run-ignored"]
 fn preallocation_does_not_waste_disk_space() {
-    let _machine = lock::alone();
+    let _machine = lock::machine_exclusive();
     let Some(disk) = LoopDisk::mount(1_024) else { return };
     let broker =
         Broker::start_with("preallocation", Options::default().shards(1).data_dir(&disk.path().join("d")));
@@ -201,7 +201,7 @@ fn preallocation_does_not_waste_disk_space() {
 #[test]
 #[ignore = "needs root: run tests/run-ignored"]
 fn deleting_part_of_the_records_frees_every_full_disk() {
-    let _machine = lock::alone();
+    let _machine = lock::machine_exclusive();
     let Some(disks) = [260, 420, 900].map(LoopDisk::mount).into_iter().collect::<Option<Vec<_>>>() else {
         return;
     };

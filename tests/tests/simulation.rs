@@ -24,7 +24,7 @@ const FRESH_CLUSTERS: Duration = Duration::from_secs(40);
 
 /// Runs the requested seed or fresh seeds, and prints statistics.
 #[expect(clippy::print_stderr, reason = "the developer needs to see the seeds")]
-fn fresh(for_so_long: Duration, plan: impl Fn(u64) -> RunPlan) {
+fn fresh(duration: Duration, plan: impl Fn(u64) -> RunPlan) {
     if let Some(seed) = number("CHRONIK_SEED") {
         let _ = tracing_subscriber::fmt()
             .with_env_filter(tracing_subscriber::EnvFilter::from_default_env())
@@ -39,7 +39,7 @@ fn fresh(for_so_long: Duration, plan: impl Fn(u64) -> RunPlan) {
     let (mut failures, mut counts) = (0, BTreeMap::<&str, u64>::new());
     let (mut steps, mut faults, mut virtual_ms, mut pairs) = (0, 0, 0, Pairs::default());
     for done in 0.. {
-        if count.map_or(started_at.elapsed() > for_so_long, |count| done >= count) {
+        if count.map_or(started_at.elapsed() > duration, |count| done >= count) {
             eprintln!(
                 "{done} seeds from {first}: {steps} steps, {faults} faults, {} s of virtual time",
                 virtual_ms / 1_000
@@ -119,23 +119,23 @@ fn fresh_seeds_of_lasting_faults() {
         let others =
             [HungDisk, HungDataDisk, AllDisksHung, SlowDisk, AllDisksSlow, FullDisk, Starved, corruption];
         let firewall = Firewall(1 + ((seed / 12 * 4 + seed % 4) * 11 % 63) as u8);
-        RunPlan::with_lasting(seed, others.get(seed as usize % 12).copied().unwrap_or(firewall))
+        RunPlan::with_lasting_fault(seed, others.get(seed as usize % 12).copied().unwrap_or(firewall))
     });
 }
 
 #[test]
 fn fresh_seeds_of_lost_directories() {
-    fresh(FRESH / 10, |seed| RunPlan::with_lasting(seed, LastingFault::LostDirectories));
+    fresh(FRESH / 10, |seed| RunPlan::with_lasting_fault(seed, LastingFault::LostDirectories));
 }
 
 #[test]
 fn fresh_seeds_of_removed_replicas() {
-    fresh(FRESH / 10, |seed| RunPlan::with_lasting(seed, LastingFault::CorruptReplicaKept));
+    fresh(FRESH / 10, |seed| RunPlan::with_lasting_fault(seed, LastingFault::CorruptReplicaKept));
 }
 
 #[test]
 fn fresh_seeds_of_overload() {
-    fresh(FRESH / 10, |seed| RunPlan::with_lasting(seed, LastingFault::Overloaded));
+    fresh(FRESH / 10, |seed| RunPlan::with_lasting_fault(seed, LastingFault::Overloaded));
 }
 
 /// In these runs, the overloaded node leads the metadata quorum or a partition, and its heartbeats arrive in time.
@@ -143,7 +143,7 @@ fn fresh_seeds_of_overload() {
 #[ignore = "slow: run tests/run-ignored"]
 fn an_overloaded_leader_is_replaced() {
     for seed in [23, 110, 200] {
-        run(&RunPlan::with_lasting(seed, LastingFault::Overloaded))
+        run(&RunPlan::with_lasting_fault(seed, LastingFault::Overloaded))
             .unwrap_or_else(|reason| panic!("{reason}"));
     }
 }
@@ -153,7 +153,7 @@ fn an_overloaded_leader_is_replaced() {
 #[test]
 #[ignore = "slow: run tests/run-ignored"]
 fn planted_bugs_of_lasting_faults_are_found() {
-    use chronik_tests::sim::{Bug, Planted};
+    use chronik_tests::sim::{Bug, PlantedBug};
     for (bug, fault) in [
         (Bug::ImpairedLeaderStays, LastingFault::HungDisk),
         (Bug::ImpairedLeaderStays, LastingFault::Firewall(0b11)),
@@ -162,9 +162,11 @@ fn planted_bugs_of_lasting_faults_are_found() {
         (Bug::LostFilesIgnored, LastingFault::LostDirectories),
         (Bug::KeptCopyUnverified, LastingFault::CorruptReplicaKept),
     ] {
-        find_planted(Planted::Within(bug), 0, |seed| RunPlan::with_lasting(seed, fault));
+        find_planted(PlantedBug::InBroker(bug), 0, |seed| RunPlan::with_lasting_fault(seed, fault));
     }
-    find_planted(Planted::CompletionsQueued, 0, |seed| RunPlan::with_lasting(seed, LastingFault::Overloaded));
+    find_planted(PlantedBug::CompletionsQueued, 0, |seed| {
+        RunPlan::with_lasting_fault(seed, LastingFault::Overloaded)
+    });
 }
 
 /// Write caching, with kills and power cuts just after early acknowledgements.
@@ -226,7 +228,7 @@ fn plan_for_pair(seed: u64, missing: (&str, &str)) -> RunPlan {
         retains: true,
         deletes_records: true,
         recreates: true,
-        moves: true,
+        reassigns: true,
         acls: true,
         groups: true,
         small_limits: true,
@@ -243,13 +245,13 @@ fn plan_for_pair(seed: u64, missing: (&str, &str)) -> RunPlan {
         // Data is damaged only while all replicas exist, which other faults and reassignments mostly prevent.
         (feature, fault @ ("bit rot" | "lost disk")) => RunPlan {
             nodes: 3,
-            joiners: 0,
+            joining_nodes: 0,
             crashes: 20,
-            moves: feature == "reassignment",
+            reassigns: feature == "reassignment",
             bit_rot: true,
             wipes: fault == "lost disk",
-            cuts: false,
-            disorder: false,
+            network_partitions: false,
+            reorders: false,
             disk_faults: false,
             store_faults: false,
             ..all
@@ -344,20 +346,20 @@ const SCRIPT_SEED: u64 = 20_260_101;
 #[expect(clippy::print_stderr, reason = "prints how each bug was detected")]
 #[ignore = "slow: run tests/run-ignored"]
 fn planted_bugs_are_found() {
-    use chronik_tests::sim::{Bug, Planted};
+    use chronik_tests::sim::{Bug, PlantedBug};
     let bugs = [
-        Planted::Within(Bug::RecycledEarly),
-        Planted::DurableBeforeWrite,
-        Planted::TurnNotSynced,
-        Planted::TurnCutShort,
-        Planted::FilesNotSynced,
-        Planted::NamesNotSynced,
-        Planted::ProducersForgotten,
-        Planted::WriteErrorIgnored,
-        Planted::RefusedTurnPassedOver,
-        Planted::AnsweredTwice,
-        Planted::AnswerLost,
-        Planted::WatermarkAhead,
+        PlantedBug::InBroker(Bug::RecycledEarly),
+        PlantedBug::DurableBeforeWrite,
+        PlantedBug::WalWriteNotSynced,
+        PlantedBug::WalWriteTruncated,
+        PlantedBug::FilesNotSynced,
+        PlantedBug::DirectoriesNotSynced,
+        PlantedBug::ProducerSnapshotsLost,
+        PlantedBug::WriteErrorIgnored,
+        PlantedBug::RejectedWalWriteIgnored,
+        PlantedBug::ResponseDuplicated,
+        PlantedBug::ResponseLost,
+        PlantedBug::WatermarkAhead,
     ];
     for planted in bugs {
         let found = (0..40).find_map(|seed| {
@@ -377,7 +379,7 @@ fn planted_bugs_are_found() {
 #[test]
 #[ignore = "slow: run tests/run-ignored"]
 fn planted_bugs_of_transactions_are_found() {
-    use chronik_tests::sim::{Bug, Planted};
+    use chronik_tests::sim::{Bug, PlantedBug};
     // Each entry has the bug, the number of nodes, and the seed to try first. That seed is known to have
     // detected the bug, which keeps the suite fast.
     let bugs = [
@@ -388,7 +390,7 @@ fn planted_bugs_of_transactions_are_found() {
         (Bug::OpenCompacted, 1, 218),
     ];
     let find = |(bug, nodes, first): (Bug, usize, u64)| {
-        find_planted(Planted::Within(bug), first, |seed| {
+        find_planted(PlantedBug::InBroker(bug), first, |seed| {
             let plan = match nodes {
                 1 => RunPlan::random(seed),
                 nodes => RunPlan { wipes: false, bit_rot: false, ..RunPlan::fixed_cluster(seed, nodes) },
@@ -408,7 +410,7 @@ fn planted_bugs_of_transactions_are_found() {
 #[test]
 #[ignore = "slow: run tests/run-ignored"]
 fn planted_bugs_of_producer_state_are_found() {
-    use chronik_tests::sim::{Bug, Planted};
+    use chronik_tests::sim::{Bug, PlantedBug};
     // Each entry has the bug, the number of nodes, and the seed to try first. That seed is known to have
     // detected the bug, which keeps the suite fast.
     let bugs = [
@@ -419,7 +421,7 @@ fn planted_bugs_of_producer_state_are_found() {
         (Bug::VerifiedByName, 1, 2),
     ];
     for (bug, nodes, first) in bugs {
-        find_planted(Planted::Within(bug), first, |seed| RunPlan::mixed(seed, nodes));
+        find_planted(PlantedBug::InBroker(bug), first, |seed| RunPlan::mixed(seed, nodes));
     }
 }
 
@@ -428,10 +430,10 @@ fn planted_bugs_of_producer_state_are_found() {
 #[test]
 #[ignore = "slow: run tests/run-ignored"]
 fn planted_bugs_of_fetch_marks_are_found() {
-    use chronik_tests::sim::{Bug, Planted};
+    use chronik_tests::sim::{Bug, PlantedBug};
     for (bug, nodes, first) in [(Bug::LeaderChangeNotMarked, 3, 0), (Bug::EarlyAckNotMarked, 1, 0)] {
         let caching = Some(Caching::Lossless);
-        find_planted(Planted::Within(bug), first, |seed| RunPlan {
+        find_planted(PlantedBug::InBroker(bug), first, |seed| RunPlan {
             watches: true,
             caching,
             ..RunPlan::mixed(seed, nodes)
@@ -444,7 +446,7 @@ fn planted_bugs_of_fetch_marks_are_found() {
 #[test]
 #[ignore = "slow: run tests/run-ignored"]
 fn planted_bugs_of_direct_writes_are_found() {
-    use chronik_tests::sim::{Bug, Planted};
+    use chronik_tests::sim::{Bug, PlantedBug};
     // Each bug is listed with the seed to try first. That seed is known to have detected it, which keeps the
     // suite fast.
     let bugs = [
@@ -454,7 +456,7 @@ fn planted_bugs_of_direct_writes_are_found() {
         (Bug::PlacedLeftBehind, 215),
     ];
     let find = |(bug, first): (Bug, u64)| {
-        find_planted(Planted::Within(bug), first, |seed| RunPlan {
+        find_planted(PlantedBug::InBroker(bug), first, |seed| RunPlan {
             direct_writes: true,
             ..RunPlan::random(seed)
         });
@@ -466,9 +468,9 @@ fn planted_bugs_of_direct_writes_are_found() {
 #[cfg(debug_assertions)]
 #[test]
 fn a_planted_bug_of_the_segment_pool_is_found() {
-    use chronik_tests::sim::{Bug, Planted};
+    use chronik_tests::sim::{Bug, PlantedBug};
     let plan = |seed| RunPlan { direct_writes: true, pools: true, ..RunPlan::random(seed) };
-    find_planted(Planted::Within(Bug::StaleBytesExposed), 2, plan);
+    find_planted(PlantedBug::InBroker(Bug::StaleBytesExposed), 2, plan);
 }
 
 /// Bugs that only affect clusters. Most are planted inside the broker's code.
@@ -476,24 +478,24 @@ fn a_planted_bug_of_the_segment_pool_is_found() {
 #[test]
 #[ignore = "slow: run tests/run-ignored"]
 fn planted_bugs_of_clusters_are_found() {
-    use chronik_tests::sim::{Bug, Planted};
+    use chronik_tests::sim::{Bug, PlantedBug};
     // Each bug is listed with the seed to try first. That seed is known to have detected it, which keeps the
     // suite fast.
     let bugs = [
-        (Planted::WipedVotes, 4_001),
-        (Planted::DurableBeforeWrite, 189),
-        (Planted::Within(Bug::HardStateDropped), 2),
-        (Planted::Within(Bug::TruncationSkipped), 3),
-        (Planted::Within(Bug::ProducersForgotten), 0),
-        (Planted::Within(Bug::QuorumUnchecked), 412),
-        (Planted::Within(Bug::WaiterByIndex), 9),
-        (Planted::Within(Bug::TrimmedAlone), 7),
-        (Planted::Within(Bug::TombstoneRemovedEarly), 851),
+        (PlantedBug::WipedVotes, 4_001),
+        (PlantedBug::DurableBeforeWrite, 189),
+        (PlantedBug::InBroker(Bug::HardStateDropped), 2),
+        (PlantedBug::InBroker(Bug::TruncationSkipped), 3),
+        (PlantedBug::InBroker(Bug::ProducersForgotten), 0),
+        (PlantedBug::InBroker(Bug::QuorumUnchecked), 412),
+        (PlantedBug::InBroker(Bug::WaiterByIndex), 9),
+        (PlantedBug::InBroker(Bug::TrimmedAlone), 7),
+        (PlantedBug::InBroker(Bug::TombstoneRemovedEarly), 851),
     ];
-    let find = |(planted, first): (Planted, u64)| {
+    let find = |(planted, first): (PlantedBug, u64)| {
         // Wipe disks only for the bug that requires it. The other bugs are detected sooner without wipes.
-        let wipes = planted == Planted::WipedVotes;
-        let compacts = planted == Planted::Within(Bug::TombstoneRemovedEarly);
+        let wipes = planted == PlantedBug::WipedVotes;
+        let compacts = planted == PlantedBug::InBroker(Bug::TombstoneRemovedEarly);
         let plan = |seed| RunPlan { wipes, bit_rot: false, compacts, ..RunPlan::fixed_cluster(seed, 3) };
         find_planted(planted, first, plan);
     };
@@ -506,7 +508,7 @@ fn planted_bugs_of_clusters_are_found() {
 #[test]
 #[ignore = "slow: run tests/run-ignored"]
 fn planted_bugs_of_incidents_are_found() {
-    use chronik_tests::sim::{Bug, Planted};
+    use chronik_tests::sim::{Bug, PlantedBug};
     // Each bug is listed with the seed to try first. That seed is known to have detected it, which keeps the
     // suite fast.
     let bugs = [
@@ -517,7 +519,7 @@ fn planted_bugs_of_incidents_are_found() {
     for (bug, incident, first) in bugs {
         // Large batches fill a disk sooner.
         let plan = |seed| RunPlan { direct_writes: true, ..RunPlan::with_incident(seed, incident) };
-        find_planted(Planted::Within(bug), first, |seed| RunPlan {
+        find_planted(PlantedBug::InBroker(bug), first, |seed| RunPlan {
             transacts: false,
             churns: false,
             ..plan(seed)
@@ -530,7 +532,7 @@ fn planted_bugs_of_incidents_are_found() {
 #[test]
 #[ignore = "slow: run tests/run-ignored"]
 fn planted_bugs_of_mistakes_are_found() {
-    use chronik_tests::sim::{Bug, Planted};
+    use chronik_tests::sim::{Bug, PlantedBug};
     // Each bug has the seed that is known to detect it.
     let bugs = [
         (Bug::UnopenedReplicaDeleted, Incident::Denied, 1),
@@ -540,7 +542,7 @@ fn planted_bugs_of_mistakes_are_found() {
         (Bug::AbandonedHistoryRestored, Incident::AbandonedHistory, 0),
     ];
     for (bug, incident, first) in bugs {
-        find_planted(Planted::Within(bug), first, |seed| RunPlan::with_mistake(seed, incident));
+        find_planted(PlantedBug::InBroker(bug), first, |seed| RunPlan::with_mistake(seed, incident));
     }
 }
 
@@ -549,7 +551,7 @@ fn planted_bugs_of_mistakes_are_found() {
 #[test]
 #[ignore = "slow: run tests/run-ignored"]
 fn planted_bugs_of_write_caching_are_found() {
-    use chronik_tests::sim::{Bug, Planted};
+    use chronik_tests::sim::{Bug, PlantedBug};
     // Each bug is listed with the seed to try first. That seed is known to have detected it, which keeps the
     // suite fast.
     let bugs = [
@@ -570,7 +572,7 @@ fn planted_bugs_of_write_caching_are_found() {
         // model tracks produced batches only in lossless runs.
         let caching =
             Some(if bug == Bug::LatestBehindAcknowledged { Caching::Lossless } else { Caching::Lossy });
-        find_planted(Planted::Within(bug), first, |seed| RunPlan {
+        find_planted(PlantedBug::InBroker(bug), first, |seed| RunPlan {
             caching,
             forges_old_reports: bug == Bug::CachedInOldTerm,
             ..RunPlan::with_outages(seed)
@@ -584,13 +586,13 @@ fn planted_bugs_of_write_caching_are_found() {
 #[test]
 #[ignore = "slow: run tests/run-ignored"]
 fn planted_bugs_of_authorization_are_found() {
-    use chronik_tests::sim::{Bug, Planted};
+    use chronik_tests::sim::{Bug, PlantedBug};
     // Each bug is listed with the seed to try first. That seed is known to have detected it, which keeps the
     // suite fast.
     let bugs = [(Bug::RightsOutlived, 43), (Bug::RightsOutliveImage, 112)];
     let find = |(bug, first): (Bug, u64)| {
         let plan = |seed| RunPlan { wipes: false, bit_rot: false, ..RunPlan::fixed_cluster(seed, 3) };
-        find_planted(Planted::Within(bug), first, |seed| RunPlan { acls: true, ..plan(seed) });
+        find_planted(PlantedBug::InBroker(bug), first, |seed| RunPlan { acls: true, ..plan(seed) });
     };
     std::thread::scope(|scope| bugs.iter().for_each(|bug| drop(scope.spawn(|| find(*bug)))));
 }
@@ -600,7 +602,7 @@ fn planted_bugs_of_authorization_are_found() {
 #[test]
 #[ignore = "slow: run tests/run-ignored"]
 fn planted_bugs_of_groups_are_found() {
-    use chronik_tests::sim::{Bug, Planted};
+    use chronik_tests::sim::{Bug, PlantedBug};
     // Each bug is listed with the seed to try first. That seed is known to have detected it, which keeps the
     // suite fast.
     let bugs = [
@@ -611,14 +613,17 @@ fn planted_bugs_of_groups_are_found() {
         (Bug::AcquiredCountAsDone, 1),
     ];
     for (bug, first) in bugs {
-        find_planted(Planted::Within(bug), first, |seed| RunPlan { groups: true, ..RunPlan::random(seed) });
+        find_planted(PlantedBug::InBroker(bug), first, |seed| RunPlan {
+            groups: true,
+            ..RunPlan::random(seed)
+        });
     }
-    find_planted(Planted::Within(Bug::AssignedWhileOwned), 4, |seed| RunPlan {
+    find_planted(PlantedBug::InBroker(Bug::AssignedWhileOwned), 4, |seed| RunPlan {
         groups: true,
         streams: true,
         ..RunPlan::random(seed)
     });
-    find_planted(Planted::Within(Bug::ClaimsForgotten), 15, |seed| RunPlan {
+    find_planted(PlantedBug::InBroker(Bug::ClaimsForgotten), 15, |seed| RunPlan {
         groups: true,
         migrates: true,
         ..RunPlan::random(seed)
@@ -630,7 +635,7 @@ fn planted_bugs_of_groups_are_found() {
 #[test]
 #[ignore = "slow: run tests/run-ignored"]
 fn planted_bugs_of_tiered_storage_are_found() {
-    use chronik_tests::sim::{Bug, Planted};
+    use chronik_tests::sim::{Bug, PlantedBug};
     // Each entry has the bug, the number of nodes, and the seed to try first. That seed is known to have
     // detected the bug, which keeps the suite fast.
     let bugs = [
@@ -659,7 +664,7 @@ fn planted_bugs_of_tiered_storage_are_found() {
         (Bug::BackupSweptEarly, 1, 129),
     ];
     let find = |(bug, nodes, first): (Bug, usize, u64)| {
-        find_planted(Planted::Within(bug), first, |seed| {
+        find_planted(PlantedBug::InBroker(bug), first, |seed| {
             let plan = if nodes == 1 { RunPlan::random(seed) } else { RunPlan::fixed_cluster(seed, nodes) };
             let transacts = matches!(bug, Bug::UploadsUnstable | Bug::AbortsByMarkerOnly);
             let plan = RunPlan { tiers: true, store_faults: true, transacts, operations: 400, ..plan };
@@ -689,7 +694,7 @@ fn planted_bugs_of_tiered_storage_are_found() {
 #[test]
 #[ignore = "slow: run tests/run-ignored"]
 fn planted_bugs_of_mirror_topics_are_found() {
-    use chronik_tests::sim::{Bug, Planted};
+    use chronik_tests::sim::{Bug, PlantedBug};
     // Each bug has the seed that is known to detect it.
     let bugs = [
         (Bug::GapNotFilled, 1),
@@ -701,7 +706,7 @@ fn planted_bugs_of_mirror_topics_are_found() {
         (Bug::MirrorRewindsGroup, 1),
     ];
     for (bug, first) in bugs {
-        find_planted(Planted::Within(bug), first, |seed| RunPlan {
+        find_planted(PlantedBug::InBroker(bug), first, |seed| RunPlan {
             mirrors: true,
             operations: 400,
             ..RunPlan::random(seed)
@@ -713,10 +718,10 @@ fn planted_bugs_of_mirror_topics_are_found() {
 #[test]
 #[ignore = "slow: run tests/run-ignored"]
 fn planted_bugs_of_dead_letter_topics_are_found() {
-    use chronik_tests::sim::{Bug, Planted};
+    use chronik_tests::sim::{Bug, PlantedBug};
     // Each bug has the seed that is known to detect it.
     for (bug, first) in [(Bug::DeadLetterEarly, 92), (Bug::DeadLetterNotRepeated, 16)] {
-        find_planted(Planted::Within(bug), first, |seed| RunPlan {
+        find_planted(PlantedBug::InBroker(bug), first, |seed| RunPlan {
             groups: true,
             dead_letters: true,
             operations: 500,
@@ -728,7 +733,7 @@ fn planted_bugs_of_dead_letter_topics_are_found() {
 /// Tries seeds from `first` upwards until one detects the planted bug, and panics if none does.
 #[cfg(debug_assertions)]
 #[expect(clippy::print_stderr, reason = "prints how each bug was detected")]
-fn find_planted(planted: chronik_tests::sim::Planted, first: u64, plan: impl Fn(u64) -> RunPlan) {
+fn find_planted(planted: chronik_tests::sim::PlantedBug, first: u64, plan: impl Fn(u64) -> RunPlan) {
     let seeds = number("CHRONIK_SEEDS").unwrap_or(SEEDS_FOR_A_BUG);
     let found = (first..first + seeds).find_map(|seed| {
         let unplanted = plan(seed);

@@ -102,7 +102,7 @@ async fn wal_writes(path: &Path, dsync: bool, write_bytes: usize, count: u64) ->
 async fn wal_writes_by_thread(path: &Path, write_bytes: usize, count: u64) -> Outcome<()> {
     let file = std::fs::OpenOptions::new().write(true).custom_flags(libc::O_DIRECT).open(path)?;
     let eventfd = rustix::event::eventfd(0, rustix::event::EventfdFlags::CLOEXEC)?;
-    let ringer = eventfd.try_clone()?;
+    let notifier = eventfd.try_clone()?;
     // SAFETY: the descriptor has no other owner.
     let eventfd = unsafe { BufferedFile::from_raw_fd(eventfd.into_raw_fd()) };
     let (sender, receiver) = std::sync::mpsc::sync_channel::<u64>(1);
@@ -112,7 +112,7 @@ async fn wal_writes_by_thread(path: &Path, write_bytes: usize, count: u64) -> Ou
             buffer.as_mut_bytes().fill(number as u8);
             file.write_all_at(buffer.as_bytes(), number * write_bytes as u64 % FILE_BYTES)?;
             file.sync_data()?;
-            rustix::io::write(&ringer, &1_u64.to_ne_bytes())?;
+            rustix::io::write(&notifier, &1_u64.to_ne_bytes())?;
         }
         Ok(())
     });

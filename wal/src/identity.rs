@@ -129,7 +129,7 @@ pub fn identity_path(data_directory: &Path) -> PathBuf {
 ///
 /// # Errors
 /// [`IdentityError::OfKafka`]. A directory that cannot be read is left to the caller's own checks.
-pub fn refuse_kafka_directory(disk: &dyn Disk, directory: &Path) -> Result<(), IdentityError> {
+pub fn reject_kafka_directory(disk: &dyn Disk, directory: &Path) -> Result<(), IdentityError> {
     let contents = read_file(disk, &identity_path(directory), FILE_MAX).unwrap_or_default();
     let text = String::from_utf8_lossy(&contents);
     let value =
@@ -201,8 +201,8 @@ impl Identity {
         })?;
         let contents = read_file(disk, &path, FILE_MAX).map_err(fail)?;
         let identity = Self::parse(&contents).map_err(|fault| match fault {
-            ParseFault::Corrupt(reason) => IdentityError::Damaged { path: path.clone(), why: reason },
-            ParseFault::Version(version) => IdentityError::NewerVersion { path: path.clone(), version },
+            ParseError::Corrupt(reason) => IdentityError::Damaged { path: path.clone(), why: reason },
+            ParseError::Version(version) => IdentityError::NewerVersion { path: path.clone(), version },
         })?;
         if identity.node != node {
             return Err(IdentityError::OtherNode { path, found: identity.node, expected: node });
@@ -273,8 +273,8 @@ impl Identity {
         text
     }
 
-    fn parse(contents: &[u8]) -> Result<Self, ParseFault> {
-        let corrupt = |reason: &str| ParseFault::Corrupt(reason.to_owned());
+    fn parse(contents: &[u8]) -> Result<Self, ParseError> {
+        let corrupt = |reason: &str| ParseError::Corrupt(reason.to_owned());
         let text = std::str::from_utf8(contents).map_err(|_| corrupt("it is not text"))?;
         let fields: BTreeMap<&str, &str> = text.lines().filter_map(|line| line.split_once('=')).collect();
         let field =
@@ -282,7 +282,7 @@ impl Identity {
         // Check the version first, because the other fields may have a different meaning in a newer version.
         let version: u32 = field("version")?.parse().map_err(|_| corrupt("version is not a number"))?;
         if version > DIRECTORY_VERSION {
-            return Err(ParseFault::Version(version));
+            return Err(ParseError::Version(version));
         }
         let (body, checksum) = text.split_once("checksum=").ok_or_else(|| corrupt("checksum is missing"))?;
         if checksum.trim_end() != format!("{:08x}", crc32c::crc32c(body.as_bytes())) {
@@ -316,7 +316,7 @@ impl Identity {
     }
 }
 
-enum ParseFault {
+enum ParseError {
     Corrupt(String),
     Version(u32),
 }
@@ -327,11 +327,14 @@ fn parse_hex(text: &str) -> Option<[u8; 16]> {
     Some(number.to_be_bytes())
 }
 
+#[doc(hidden)]
+pub use crate::former::identity::*;
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::disk::SimDisk;
-    use crate::disk::sim::Survival;
+    use crate::disk::sim::CrashPolicy;
     use crate::types::RaftGroupId;
 
     const DATA: &str = "/srv/chronik";
@@ -383,13 +386,13 @@ mod tests {
             old.store(&disk, Path::new(DATA)).unwrap();
             disk.crash_after(step);
             let stored = new.store(&disk, Path::new(DATA)).is_ok();
-            let found = load(&disk.crash(Survival::Random)).unwrap().unwrap();
+            let found = load(&disk.crash(CrashPolicy::Random)).unwrap().unwrap();
             assert!(found == new || (found == old && !stored), "step {step}");
         }
     }
 
     #[test]
-    fn another_node_cluster_or_version_is_refused() {
+    fn another_node_cluster_or_version_is_rejected() {
         let disk = SimDisk::new(1);
         sample().store(&disk, Path::new(DATA)).unwrap();
         let error = Identity::load(&disk, Path::new(DATA), NodeId(4)).unwrap_err().to_string();

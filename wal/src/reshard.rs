@@ -88,7 +88,7 @@ pub struct RepairedGroup {
 ///
 /// # Errors
 /// See [`ReshardError`].
-pub fn mend(
+pub fn repair_wals(
     disk: &dyn Disk,
     data_directory: &Path,
     identity: Identity,
@@ -251,7 +251,7 @@ fn copy_group(
             }
             _ => wal.put_entry(group, from.commit, &reader.read(group, location)?),
         }
-        if wal.pending_bytes() > wal.turn_bytes_max() {
+        if wal.pending_bytes() > wal.write_bytes_max() {
             wal.write_pending(disk)?;
         }
     }
@@ -271,9 +271,9 @@ pub use crate::former::reshard::*;
 mod tests {
     use super::*;
     use crate::disk::SimDisk;
-    use crate::disk::sim::Survival;
+    use crate::disk::sim::CrashPolicy;
     use crate::recovery::recover;
-    use crate::shard_wal::rig::{Model, Rig, found, small_config};
+    use crate::shard_wal::rig::{Model, Rig, recovered_model, small_config};
     use crate::types::NodeId;
 
     const DATA: &str = "/data";
@@ -288,7 +288,7 @@ mod tests {
         let mut rig = Rig::fresh(seed);
         rig.script(25).unwrap();
         identity().store(&rig.disk, Path::new(DATA)).unwrap();
-        let model = rig.model_at(rig.wal.durable_turn());
+        let model = rig.model_at(rig.wal.durable_write());
         assert!(model.len() > 2);
         (rig.disk, model)
     }
@@ -308,7 +308,7 @@ mod tests {
             let recovered = recover(disk, &config).unwrap();
             assert!(recovered.damage.is_empty());
             assert!(recovered.groups.keys().all(|&group| shard_of(group, shards) == shard));
-            model.extend(found(disk, &config, &recovered));
+            model.extend(recovered_model(disk, &config, &recovered));
         }
         without_commit(model)
     }
@@ -342,14 +342,14 @@ mod tests {
         let model = without_commit(model);
         let mut crashes = BTreeMap::new();
         for (from, to) in [(1, 4), (4, 2)] {
-            let before = disk.crash(Survival::SyncedOnly);
+            let before = disk.crash(CrashPolicy::SyncedOnly);
             start(&before, from).unwrap();
             for step in 1.. {
-                let first = before.crash(Survival::SyncedOnly);
+                let first = before.crash(CrashPolicy::SyncedOnly);
                 first.crash_after(step);
                 let done = start(&first, to).is_ok();
                 let crash_policy =
-                    [Survival::SyncedOnly, Survival::Random, Survival::All][(step % 3) as usize];
+                    [CrashPolicy::SyncedOnly, CrashPolicy::Random, CrashPolicy::All][(step % 3) as usize];
                 let second = first.crash(crash_policy);
                 second.crash_after(1 + step % 17);
                 let _ = start(&second, to);

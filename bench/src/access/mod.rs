@@ -22,36 +22,36 @@ use rustls::ClientConfig;
 use rustls::client::Resumption;
 
 pub use self::property::Property;
-pub use self::sessions::{Sessions, TlsUsed};
+pub use self::sessions::{HandshakeCounters, TlsStats};
 use crate::cli::{Client, Mode, Options};
 
 /// Number of TLS sessions that a client caches for resumption. A server issues several in each handshake.
-const SESSIONS_KEPT: usize = 8;
-const INSTEAD: &str = "this build of librdkafka has no TLS support: use --client native";
+const SESSION_CACHE_SIZE: usize = 8;
+const NO_TLS_HINT: &str = "this build of librdkafka has no TLS support: use --client native";
 
 /// Security settings for librdkafka and the native client. Cheap to clone.
 #[derive(Clone, Default)]
 pub struct Access {
     tls: Option<Arc<ClientConfig>>,
-    login: Option<ClientLogin>,
+    credentials: Option<ClientLogin>,
     /// Configuration properties for librdkafka, under librdkafka's names.
     properties: Vec<(String, String)>,
-    sessions: Arc<Sessions>,
+    sessions: Arc<HandshakeCounters>,
 }
 
 impl fmt::Debug for Access {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let tls = self.tls.is_some();
-        f.debug_struct("Access").field("tls", &tls).field("login", &self.login).finish_non_exhaustive()
+        f.debug_struct("Access").field("tls", &tls).field("login", &self.credentials).finish_non_exhaustive()
     }
 }
 
 impl Access {
     /// Builds the settings from the flags and from the files that they refer to.
     pub fn of(options: &Options) -> Result<Self> {
-        let (of_security, others): (Vec<_>, Vec<_>) =
-            options.property.iter().cloned().partition(Property::is_of_security);
-        let security = security(options.command_config.as_deref(), &of_security)?;
+        let (security_properties, others): (Vec<_>, Vec<_>) =
+            options.property.iter().cloned().partition(Property::is_security_setting);
+        let security = security(options.command_config.as_deref(), &security_properties)?;
         if options.client == Client::Librdkafka && !options.mode.is_native() {
             let properties = for_librdkafka(&security, others)?;
             return Ok(Self { properties, ..Self::default() });
@@ -63,10 +63,10 @@ impl Access {
             true => Some(client_of(&security).context("cannot set up TLS")?),
             false => None,
         };
-        let goes_on = options.mode != Mode::Handshakes || options.resume_sessions;
-        let mut access = Self { tls, login: security.login, ..Self::default() };
-        access.set_resumption(match goes_on {
-            true => Resumption::in_memory_sessions(SESSIONS_KEPT),
+        let allows_resumption = options.mode != Mode::Handshakes || options.resume_sessions;
+        let mut access = Self { tls, credentials: security.login, ..Self::default() };
+        access.set_resumption(match allows_resumption {
+            true => Resumption::in_memory_sessions(SESSION_CACHE_SIZE),
             false => Resumption::disabled(),
         });
         Ok(access)
@@ -75,7 +75,7 @@ impl Access {
     /// Returns a copy with its own TLS session cache.
     pub fn with_own_session_cache(&self) -> Self {
         let mut access = self.clone();
-        access.set_resumption(Resumption::in_memory_sessions(SESSIONS_KEPT));
+        access.set_resumption(Resumption::in_memory_sessions(SESSION_CACHE_SIZE));
         access
     }
 
@@ -87,7 +87,7 @@ impl Access {
 
     /// Returns whether the native client is configured for TLS or SASL, which librdkafka may not support.
     pub fn is_secured(&self) -> bool {
-        self.tls.is_some() || self.login.is_some()
+        self.tls.is_some() || self.credentials.is_some()
     }
 
     /// Returns the TLS configuration if the listeners use TLS.
@@ -96,8 +96,8 @@ impl Access {
     }
 
     /// Returns the SASL credentials, if any.
-    pub fn login(&self) -> Option<&ClientLogin> {
-        self.login.as_ref()
+    pub fn credentials(&self) -> Option<&ClientLogin> {
+        self.credentials.as_ref()
     }
 
     /// Returns librdkafka's settings.
@@ -106,7 +106,7 @@ impl Access {
     }
 
     /// Returns the TLS handshake counters.
-    pub fn sessions(&self) -> &Arc<Sessions> {
+    pub fn sessions(&self) -> &Arc<HandshakeCounters> {
         &self.sessions
     }
 }
@@ -126,8 +126,9 @@ fn security(file: Option<&Path>, properties: &[Property]) -> Result<ClientSecuri
     // Check each command-line property on its own first, so that an unknown key is attributed to `-X` and not
     // to the file.
     for Property { key, value } in properties {
-        let alone = [(key.clone(), value.clone()), ("security.protocol".to_owned(), "PLAINTEXT".to_owned())];
-        ClientSecurity::from_pairs(alone.into_iter()).map_err(|error| anyhow!("-X {error}"))?;
+        let single_setting =
+            [(key.clone(), value.clone()), ("security.protocol".to_owned(), "PLAINTEXT".to_owned())];
+        ClientSecurity::from_pairs(single_setting.into_iter()).map_err(|error| anyhow!("-X {error}"))?;
     }
     let Some(file) = file else {
         let pairs = properties.iter().map(|property| (property.key.clone(), property.value.clone()));
@@ -156,10 +157,10 @@ fn escaped(text: &str) -> String {
 
 fn for_librdkafka(security: &ClientSecurity, others: Vec<Property>) -> Result<Vec<(String, String)>> {
     if security.protocol.has_tls() {
-        bail!("security.protocol={}: {INSTEAD}", security.protocol.name());
+        bail!("security.protocol={}: {NO_TLS_HINT}", security.protocol.name());
     }
     let mut properties: Vec<_> = others.into_iter().map(|other| (other.key, other.value)).collect();
-    let of_login = match &security.login {
+    let sasl_properties = match &security.login {
         None => return Ok(properties),
         Some(ClientLogin::Password { mechanism, user, password }) if mechanism == "PLAIN" => [
             ("security.protocol", security.protocol.name()),
@@ -168,16 +169,16 @@ fn for_librdkafka(security: &ClientSecurity, others: Vec<Property>) -> Result<Ve
             ("sasl.password", password),
         ],
         Some(ClientLogin::Password { mechanism, .. }) => {
-            bail!("sasl.mechanism={mechanism} needs the TLS library, and {INSTEAD}")
+            bail!("sasl.mechanism={mechanism} needs the TLS library, and {NO_TLS_HINT}")
         }
         Some(ClientLogin::Delegated { .. }) => {
-            bail!("a delegation token needs the TLS library, and {INSTEAD}")
+            bail!("a delegation token needs the TLS library, and {NO_TLS_HINT}")
         }
         Some(ClientLogin::Bearer { .. }) => {
-            bail!("sasl.mechanism=OAUTHBEARER needs the TLS library, and {INSTEAD}")
+            bail!("sasl.mechanism=OAUTHBEARER needs the TLS library, and {NO_TLS_HINT}")
         }
     };
-    properties.extend(of_login.map(|(key, value)| (key.to_owned(), value.to_owned())));
+    properties.extend(sasl_properties.map(|(key, value)| (key.to_owned(), value.to_owned())));
     Ok(properties)
 }
 

@@ -6,7 +6,7 @@ use std::fmt;
 use serde::{Serialize, Serializer};
 
 /// Security settings whose values are not secret.
-const OPEN: [&str; 13] = [
+const NON_SECRET_KEYS: [&str; 13] = [
     "enable.ssl.certificate.verification",
     "sasl.mechanism",
     "sasl.mechanisms",
@@ -44,7 +44,7 @@ impl Property {
 
     /// Returns whether this is a security setting. Only security settings apply to both librdkafka and the
     /// native client.
-    pub fn is_of_security(&self) -> bool {
+    pub fn is_security_setting(&self) -> bool {
         let key = self.key.as_str();
         ["sasl.", "ssl.", "security.protocol"].iter().any(|family| key.starts_with(family))
             || key == "enable.ssl.certificate.verification"
@@ -53,8 +53,8 @@ impl Property {
 
 impl fmt::Display for Property {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let is_open = !self.is_of_security() || OPEN.contains(&self.key.as_str());
-        write!(f, "{}={}", self.key, if is_open { &self.value } else { "[hidden]" })
+        let is_non_secret = !self.is_security_setting() || NON_SECRET_KEYS.contains(&self.key.as_str());
+        write!(f, "{}={}", self.key, if is_non_secret { &self.value } else { "[hidden]" })
     }
 }
 
@@ -80,8 +80,8 @@ mod tests {
         {
             let property = Property::parse(&format!("{key}=pencil=1")).unwrap();
             assert_eq!(property.value, "pencil=1");
-            let shown = format!("{property} {property:?} {}", serde_json::to_string(&property).unwrap());
-            assert!(shown.contains(key) && !shown.contains("pencil"), "{shown}");
+            let formatted = format!("{property} {property:?} {}", serde_json::to_string(&property).unwrap());
+            assert!(formatted.contains(key) && !formatted.contains("pencil"), "{formatted}");
         }
         let open = Property::parse("ssl.ca.location = ca.pem").unwrap();
         assert_eq!(open.to_string(), "ssl.ca.location=ca.pem");

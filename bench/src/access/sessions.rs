@@ -9,16 +9,16 @@ use serde::{Deserialize, Serialize};
 /// Handshake counters shared by all threads of a run. They are updated at most a few thousand times per
 /// second.
 #[derive(Debug, Default)]
-pub struct Sessions {
+pub struct HandshakeCounters {
     /// Version and cipher suite, which are the same for all connections to a cluster.
-    agreed: OnceLock<(String, String)>,
+    negotiated: OnceLock<(String, String)>,
     full_count: AtomicU64,
     resumed_count: AtomicU64,
 }
 
 /// The TLS statistics as they appear in the report.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct TlsUsed {
+pub struct TlsStats {
     /// Version of the protocol.
     pub version: String,
     /// Cipher suite.
@@ -29,7 +29,7 @@ pub struct TlsUsed {
     pub resumed_handshakes: u64,
 }
 
-impl Sessions {
+impl HandshakeCounters {
     /// Counts a completed handshake.
     pub fn count(&self, state: &CommonState) {
         let count = match state.handshake_kind() {
@@ -37,7 +37,7 @@ impl Sessions {
             _ => &self.full_count,
         };
         count.fetch_add(1, Ordering::Relaxed);
-        self.agreed.get_or_init(|| {
+        self.negotiated.get_or_init(|| {
             let version = state.protocol_version().map(|version| format!("{version:?}"));
             let cipher = state.negotiated_cipher_suite().map(|suite| format!("{:?}", suite.suite()));
             // Convert rustls's names to the conventional spelling.
@@ -49,9 +49,9 @@ impl Sessions {
     }
 
     /// Returns the statistics, or `None` if there was no handshake.
-    pub fn used(&self) -> Option<TlsUsed> {
-        let (version, cipher) = self.agreed.get()?.clone();
-        Some(TlsUsed {
+    pub fn stats(&self) -> Option<TlsStats> {
+        let (version, cipher) = self.negotiated.get()?.clone();
+        Some(TlsStats {
             version,
             cipher,
             full_handshakes: self.full_count.load(Ordering::Relaxed),

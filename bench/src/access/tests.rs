@@ -26,7 +26,7 @@ fn rejection(line: &str) -> String {
 fn native_client_takes_credentials_from_the_flags() {
     let access = access(&format!("--client native {SCRAM}")).unwrap();
     assert!(access.is_secured() && access.tls().is_none() && access.properties().is_empty());
-    let Some(ClientLogin::Password { mechanism, user, password }) = access.login() else {
+    let Some(ClientLogin::Password { mechanism, user, password }) = access.credentials() else {
         panic!("no credentials were configured")
     };
     assert_eq!((&**mechanism, &**user, &**password), ("SCRAM-SHA-512", "alice", "pencil"));
@@ -60,7 +60,7 @@ fn librdkafka_gets_its_settings_and_no_tls() {
 }
 
 #[test]
-fn unknown_settings_are_refused_by_name() {
+fn unknown_settings_are_rejected_by_name() {
     let wrong = rejection("--client native -X security.protocol=SSL -X ssl.ca.locaton=pencil");
     assert_eq!(wrong, "-X ssl.ca.locaton is not known; the nearest known key is ssl.ca.location");
     assert!(rejection("-X sasl.pasword=pencil").contains("sasl.pasword"));
@@ -80,7 +80,7 @@ fn flags_override_the_file_and_file_errors_name_the_line() {
     std::fs::write(&path, text).unwrap();
     assert_eq!(bootstrap_servers(&path).unwrap().as_deref(), Some("a:1,b:2"));
     let found = access(&format!("{file} -X sasl.password=pen\\cil:1")).unwrap();
-    let Some(ClientLogin::Password { user, password, .. }) = found.login() else {
+    let Some(ClientLogin::Password { user, password, .. }) = found.credentials() else {
         panic!("no credentials were configured")
     };
     assert_eq!((&**user, &**password), ("alice", "pen\\cil:1"));

@@ -7,8 +7,8 @@ impl Options {
     /// Rejects incompatible flags.
     pub fn check(&self) -> anyhow::Result<()> {
         let has_header = matches!(self.mode, Mode::RoundTrip | Mode::EndToEnd);
-        let sends = matches!(self.mode, Mode::Produce | Mode::Backlog);
-        let needs_header = has_header || (self.validate && sends);
+        let is_producing = matches!(self.mode, Mode::Produce | Mode::Backlog);
+        let needs_header = has_header || (self.validate && is_producing);
         if needs_header && self.message_size < HEADER_BYTES {
             anyhow::bail!(
                 "--message-size {} is too small: --validate, round-trip mode and end-to-end mode need a \
@@ -67,8 +67,9 @@ impl Options {
 
     fn check_transactions(&self) -> anyhow::Result<()> {
         let Some(size) = self.transaction_size else { return Ok(()) };
-        let sends = matches!(self.mode, Mode::Produce | Mode::EndToEnd | Mode::Backlog | Mode::Scenario);
-        if !sends {
+        let is_producing =
+            matches!(self.mode, Mode::Produce | Mode::EndToEnd | Mode::Backlog | Mode::Scenario);
+        if !is_producing {
             anyhow::bail!(
                 "--transaction-size is for produce, end-to-end and backlog mode, not for {}",
                 self.mode.name()
@@ -82,21 +83,21 @@ impl Options {
 
     /// Rejects flags that the native client does not support.
     fn check_native(&self) -> anyhow::Result<()> {
-        let instead = "use --client librdkafka";
+        let hint = "use --client librdkafka";
         if self.compression != Compression::None {
             anyhow::bail!(
-                "--client native does not support --compression {}: {instead}, or omit --compression",
+                "--client native does not support --compression {}: {hint}, or omit --compression",
                 self.compression.name()
             );
         }
         if self.transaction_size.is_some() {
             anyhow::bail!(
-                "--client native does not support --transaction-size: {instead}, or omit --transaction-size"
+                "--client native does not support --transaction-size: {hint}, or omit --transaction-size"
             );
         }
         if self.consumer_group.is_some() {
             anyhow::bail!(
-                "--client native does not support --consumer-group: {instead}, or omit --consumer-group"
+                "--client native does not support --consumer-group: {hint}, or omit --consumer-group"
             );
         }
         Ok(())

@@ -64,7 +64,7 @@ fn combinations_are_checked() {
 }
 
 #[test]
-fn values_out_of_range_are_refused_with_the_name_of_the_flag() {
+fn values_out_of_range_are_rejected_with_the_name_of_the_flag() {
     for (flag, value) in [
         ("--partitions", "0"),
         ("--replication-factor", "0"),

@@ -60,14 +60,14 @@ impl Admin {
             configs: topic_config::effective(&options.topic_config),
         };
         // Try each address of the host name, because the broker may not listen on all of them.
-        let mut reached = admin.reach();
+        let mut connect_result = admin.wait_until_connected();
         for _ in 1..admin.channel.socket_address_count() {
-            if reached.is_ok() {
+            if connect_result.is_ok() {
                 break;
             }
-            reached = admin.reach();
+            connect_result = admin.wait_until_connected();
         }
-        reached.with_context(|| format!("cannot connect to {address}"))?;
+        connect_result.with_context(|| format!("cannot connect to {address}"))?;
         Ok(admin)
     }
 
@@ -106,21 +106,22 @@ impl Admin {
     pub fn create(&mut self, topic: &str) -> Result<()> {
         let shape = (self.partitions, self.replicas);
         let (configs, timeout_ms) = (self.configs.clone(), self.timeout_ms);
-        let encode = |header: &RequestHeader| encode_creation(header, topic, shape, &configs, timeout_ms);
+        let encode =
+            |header: &RequestHeader| encode_create_topics(header, topic, shape, &configs, timeout_ms);
         let response = self.send((ApiKey::CreateTopics, CREATE_TOPICS_VERSION), encode)?;
         check(response, topic, true)
     }
 
     /// Returns a topic's configs. The result is empty if the broker does not know the topic.
     pub fn configs(&mut self, topic: &str) -> Result<Described> {
-        let encode = |header: &RequestHeader| encode_description(header, topic);
-        decode_description(self.send((ApiKey::DescribeConfigs, DESCRIBE_CONFIGS_VERSION), encode)?)
+        let encode = |header: &RequestHeader| encode_describe_configs(header, topic);
+        decode_describe_configs(self.send((ApiKey::DescribeConfigs, DESCRIBE_CONFIGS_VERSION), encode)?)
     }
 
     /// Deletes a topic.
     pub fn delete(&mut self, topic: &str) -> Result<()> {
         let timeout_ms = self.timeout_ms;
-        let encode = |header: &RequestHeader| encode_deletion(header, topic, timeout_ms);
+        let encode = |header: &RequestHeader| encode_delete_topics(header, topic, timeout_ms);
         let response = self.send((ApiKey::DeleteTopics, DELETE_TOPICS_VERSION), encode)?;
         check(response, topic, false)
     }
@@ -132,7 +133,7 @@ impl Admin {
         api: (ApiKey, i16),
         encode: impl FnOnce(&RequestHeader) -> Result<ResponseFrame, EncodeError>,
     ) -> Result<FrameReader> {
-        self.reach()?;
+        self.wait_until_connected()?;
         let now_ns = self.clock.now_ns();
         let sent = self.channel.send(api, encode, |_| (), true, now_ns);
         let response = sent.map_err(Into::into).and_then(|()| self.receive());
@@ -152,14 +153,14 @@ impl Admin {
     }
 
     /// Waits until the connection is established.
-    fn reach(&mut self) -> Result<()> {
+    fn wait_until_connected(&mut self) -> Result<()> {
         while !self.channel.is_up() {
             let now_ns = self.clock.now_ns();
             if self.channel.can_connect(now_ns) {
                 self.channel.connect(&self.poller, now_ns)?;
             }
-            let reached = self.wait().and_then(|()| Ok(self.channel.advance()?));
-            if let Err(error) = reached {
+            let connect_result = self.wait().and_then(|()| Ok(self.channel.advance()?));
+            if let Err(error) = connect_result {
                 self.channel.close(self.clock.now_ns());
                 return Err(error);
             }
@@ -173,7 +174,7 @@ impl Admin {
             self.channel.wake();
         }
         ensure!(
-            !self.channel.is_overdue(self.clock.now_ns()),
+            !self.channel.has_timed_out(self.clock.now_ns()),
             "{}: timed out waiting for a response",
             self.channel.address()
         );
@@ -185,7 +186,7 @@ fn text(value: &str) -> StrBytes {
     StrBytes::from_string(value.to_owned())
 }
 
-fn encode_creation(
+fn encode_create_topics(
     header: &RequestHeader,
     topic: &str,
     (partitions, replicas): (i32, i16),
@@ -204,7 +205,7 @@ fn encode_creation(
     header.encode_request(&request)
 }
 
-fn encode_deletion(
+fn encode_delete_topics(
     header: &RequestHeader,
     topic: &str,
     timeout_ms: i32,
@@ -213,7 +214,7 @@ fn encode_deletion(
     header.encode_request(&DeleteTopicsRequest::default().with_topic_names(names).with_timeout_ms(timeout_ms))
 }
 
-fn encode_description(header: &RequestHeader, topic: &str) -> Result<ResponseFrame, EncodeError> {
+fn encode_describe_configs(header: &RequestHeader, topic: &str) -> Result<ResponseFrame, EncodeError> {
     // A null list of keys requests all configs.
     let resource = DescribeConfigsResource::default()
         .with_resource_type(TOPIC_RESOURCE)
@@ -222,7 +223,7 @@ fn encode_description(header: &RequestHeader, topic: &str) -> Result<ResponseFra
     header.encode_request(&DescribeConfigsRequest::default().with_resources(vec![resource]))
 }
 
-fn decode_description(mut response: FrameReader) -> Result<Described> {
+fn decode_describe_configs(mut response: FrameReader) -> Result<Described> {
     let decoded = response.read(|reader| {
         let _throttle_time_ms = reader.i32()?;
         let (mut error, mut configs) = (ErrorCode::None, Described::new());
@@ -311,7 +312,8 @@ mod tests {
     fn create_topics_encoding_matches_the_reference_codec() {
         let version = CREATE_TOPICS_VERSION;
         let mut bytes = body(ApiKey::CreateTopics, version, |header| {
-            encode_creation(header, "made", (6, 3), &[TopicConfig::parse("a=1").unwrap()], 5_000).unwrap()
+            encode_create_topics(header, "made", (6, 3), &[TopicConfig::parse("a=1").unwrap()], 5_000)
+                .unwrap()
         });
         let request = CreateTopicsRequest::decode(&mut bytes, version).unwrap();
         let topic = &request.topics[0];
@@ -338,7 +340,7 @@ mod tests {
     fn describe_configs_encoding_matches_the_reference_codec() {
         let version = DESCRIBE_CONFIGS_VERSION;
         let mut bytes =
-            body(ApiKey::DescribeConfigs, version, |header| encode_description(header, "t").unwrap());
+            body(ApiKey::DescribeConfigs, version, |header| encode_describe_configs(header, "t").unwrap());
         let request = DescribeConfigsRequest::decode(&mut bytes, version).unwrap();
         let resource = &request.resources[0];
         assert_eq!((resource.resource_type, &*resource.resource_name), (TOPIC_RESOURCE, "t"));
@@ -353,7 +355,7 @@ mod tests {
         let decoded = |error: ErrorCode| {
             let configs = vec![config("a", Some("1")), config("b", None)];
             let result = DescribeConfigsResult::default().with_error_code(error.code()).with_configs(configs);
-            decode_description(frame_of(
+            decode_describe_configs(frame_of(
                 &DescribeConfigsResponse::default().with_results(vec![result]),
                 version,
             ))
@@ -367,8 +369,9 @@ mod tests {
     #[test]
     fn delete_topics_encoding_matches_the_reference_codec() {
         let version = DELETE_TOPICS_VERSION;
-        let mut bytes =
-            body(ApiKey::DeleteTopics, version, |header| encode_deletion(header, "gone", 5_000).unwrap());
+        let mut bytes = body(ApiKey::DeleteTopics, version, |header| {
+            encode_delete_topics(header, "gone", 5_000).unwrap()
+        });
         let request = DeleteTopicsRequest::decode(&mut bytes, version).unwrap();
         assert_eq!((&**request.topic_names[0], request.timeout_ms, bytes.len()), ("gone", 5_000, 0));
 

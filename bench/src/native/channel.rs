@@ -12,7 +12,7 @@ use std::net::{SocketAddr, ToSocketAddrs};
 use chronik_net::codec::{ApiKey, EncodeError, FrameReader, RequestHeader, ResponseFrame, StrBytes};
 
 use super::connection::Connection;
-use super::login::Login;
+use super::login::SaslAuthenticator;
 use super::poller::Poller;
 use super::tls::Tls;
 use crate::access::Access;
@@ -32,9 +32,9 @@ pub struct Channel<T> {
     access: Access,
     connection: Option<Connection>,
     /// The SASL exchange in progress. `None` once authentication is complete.
-    login: Option<Login>,
-    has_started_login: bool,
-    connect_by_ns: u64,
+    sasl: Option<SaslAuthenticator>,
+    has_started_sasl: bool,
+    connect_deadline_ns: u64,
     reconnect_at_ns: u64,
     in_flight: VecDeque<InFlight<T>>,
     next_correlation_id: i32,
@@ -45,13 +45,13 @@ pub struct Channel<T> {
 
 struct InFlight<T> {
     header: RequestHeader,
-    kept: T,
-    due: Due,
+    context: T,
+    completes_on: CompletesOn,
     response_deadline_ns: u64,
 }
 
 /// The condition that completes a request.
-enum Due {
+enum CompletesOn {
     /// The response has arrived.
     Response,
     /// The total number of bytes written to the socket has reached this value. Used for acks=0, which has no
@@ -62,7 +62,7 @@ enum Due {
 /// A completed request.
 pub struct Finished<T> {
     /// The caller's context for the request.
-    pub kept: T,
+    pub context: T,
     /// The response body, or `None` for a request that has no response.
     pub response: Option<FrameReader>,
 }
@@ -78,9 +78,9 @@ impl<T> Channel<T> {
             attempt_count: 0,
             access: access.clone(),
             connection: None,
-            login: None,
-            has_started_login: false,
-            connect_by_ns: 0,
+            sasl: None,
+            has_started_sasl: false,
+            connect_deadline_ns: 0,
             reconnect_at_ns: 0,
             in_flight: VecDeque::new(),
             next_correlation_id: 0,
@@ -101,7 +101,7 @@ impl<T> Channel<T> {
 
     /// Returns whether requests can be sent.
     pub fn is_up(&self) -> bool {
-        self.login.is_none() && self.connection.as_ref().is_some_and(Connection::is_established)
+        self.sasl.is_none() && self.connection.as_ref().is_some_and(Connection::is_established)
     }
 
     /// Returns the number of outstanding requests.
@@ -111,7 +111,7 @@ impl<T> Channel<T> {
 
     /// Returns the contexts of the outstanding requests, oldest first.
     pub fn in_flight_mut(&mut self) -> impl Iterator<Item = &mut T> {
-        self.in_flight.iter_mut().map(|request| &mut request.kept)
+        self.in_flight.iter_mut().map(|request| &mut request.context)
     }
 
     /// Returns whether the channel is disconnected and the reconnect backoff has passed.
@@ -122,23 +122,23 @@ impl<T> Channel<T> {
     /// Starts connecting to the next of the broker's addresses.
     pub fn connect(&mut self, poller: &Poller, now_ns: u64) -> io::Result<()> {
         self.reconnect_at_ns = now_ns + RECONNECT_BACKOFF_NS;
-        self.connect_by_ns = now_ns + CONNECT_TIMEOUT_NS;
+        self.connect_deadline_ns = now_ns + CONNECT_TIMEOUT_NS;
         let socket_address = self.socket_addresses[self.attempt_count % self.socket_addresses.len()];
         self.attempt_count += 1;
         let tls = Tls::begin(&self.access, host_of(&self.address))?;
-        self.login = self.access.login().map(Login::new).transpose()?;
-        self.has_started_login = false;
+        self.sasl = self.access.credentials().map(SaslAuthenticator::new).transpose()?;
+        self.has_started_sasl = false;
         self.connection = Some(Connection::open(socket_address, tls, poller, self.token)?);
         Ok(())
     }
 
-    /// Sends a request. `kept` builds the request's context, which is stored until the request completes. The
+    /// Sends a request. `context` builds the request's context, which is stored until the request completes. The
     /// channel must be connected and authenticated.
     pub fn send(
         &mut self,
         (api, api_version): (ApiKey, i16),
         encode: impl FnOnce(&RequestHeader) -> Result<ResponseFrame, EncodeError>,
-        kept: impl FnOnce(&ResponseFrame) -> T,
+        context: impl FnOnce(&ResponseFrame) -> T,
         has_response: bool,
         now_ns: u64,
     ) -> io::Result<()> {
@@ -149,11 +149,12 @@ impl<T> Channel<T> {
         let client_id = Some(StrBytes::from_static_str("chronik-bench"));
         let header = RequestHeader { api, api_version, correlation_id: self.next_correlation_id, client_id };
         let frame = encode(&header).map_err(io::Error::other)?;
-        let kept = kept(&frame);
+        let context = context(&frame);
         let written_at = connection.queued_bytes() + frame.length() as u64;
-        let due = if has_response { Due::Response } else { Due::Written(written_at) };
+        let completes_on =
+            if has_response { CompletesOn::Response } else { CompletesOn::Written(written_at) };
         let response_deadline_ns = now_ns + self.response_timeout_ns;
-        self.in_flight.push_back(InFlight { header, kept, due, response_deadline_ns });
+        self.in_flight.push_back(InFlight { header, context, completes_on, response_deadline_ns });
         connection.send(frame)
     }
 
@@ -168,23 +169,23 @@ impl<T> Channel<T> {
             Some(connection) if std::mem::take(&mut self.woken) => connection.on_ready()?,
             _ => return Ok(()),
         }
-        self.log_in()
+        self.authenticate()
     }
 
     /// Advances the SASL exchange with the responses received so far.
-    fn log_in(&mut self) -> io::Result<()> {
-        let (Some(connection), Some(login)) = (&mut self.connection, &mut self.login) else { return Ok(()) };
+    fn authenticate(&mut self) -> io::Result<()> {
+        let (Some(connection), Some(sasl)) = (&mut self.connection, &mut self.sasl) else { return Ok(()) };
         if !connection.is_established() {
             return Ok(());
         }
-        if !std::mem::replace(&mut self.has_started_login, true) {
-            connection.send(login.begin()?)?;
+        if !std::mem::replace(&mut self.has_started_sasl, true) {
+            connection.send(sasl.begin()?)?;
         }
         while let Some(frame) = connection.next_frame()? {
-            match login.on_response(frame)? {
+            match sasl.on_response(frame)? {
                 Some(next) => connection.send(next)?,
                 None => {
-                    self.login = None;
+                    self.sasl = None;
                     return Ok(());
                 }
             }
@@ -193,12 +194,12 @@ impl<T> Channel<T> {
     }
 
     /// Returns whether the connection setup or the oldest request has timed out.
-    pub fn is_overdue(&self, now_ns: u64) -> bool {
+    pub fn has_timed_out(&self, now_ns: u64) -> bool {
         if self.connection.is_none() {
             return false;
         }
         match self.in_flight.front() {
-            _ if !self.is_up() => now_ns >= self.connect_by_ns,
+            _ if !self.is_up() => now_ns >= self.connect_deadline_ns,
             Some(oldest) => now_ns >= oldest.response_deadline_ns,
             None => false,
         }
@@ -207,24 +208,24 @@ impl<T> Channel<T> {
     /// Returns the next completed request, if any. After an error the caller must close the connection.
     pub fn next_finished(&mut self) -> io::Result<Option<Finished<T>>> {
         self.advance()?;
-        if self.login.is_some() {
+        if self.sasl.is_some() {
             return Ok(None);
         }
         let Some(connection) = &mut self.connection else { return Ok(None) };
-        if let Some(InFlight { due: Due::Written(at), .. }) = self.in_flight.front() {
+        if let Some(InFlight { completes_on: CompletesOn::Written(at), .. }) = self.in_flight.front() {
             if connection.written_bytes() < *at {
                 // No response is expected, but reading detects whether the broker has closed the connection.
                 return unexpected(connection.next_frame()?.is_some()).map(|()| None);
             }
             let oldest = self.in_flight.pop_front();
-            return Ok(oldest.map(|request| Finished { kept: request.kept, response: None }));
+            return Ok(oldest.map(|request| Finished { context: request.context, response: None }));
         }
         let Some(frame) = connection.next_frame()? else { return Ok(None) };
         let Some(request) = self.in_flight.pop_front() else { return unexpected(true).map(|()| None) };
         let mut response = FrameReader::new(frame, false);
         match request.header.decode_response_header(&mut response) {
             Ok(id) if id == request.header.correlation_id => {
-                Ok(Some(Finished { kept: request.kept, response: Some(response) }))
+                Ok(Some(Finished { context: request.context, response: Some(response) }))
             }
             // Put the request back, so that its context is reported to the caller as lost.
             Ok(_) | Err(_) => {
@@ -239,7 +240,7 @@ impl<T> Channel<T> {
 
     /// Closes a connection that is no longer needed. The next connection may be opened without a backoff, and
     /// uses the same socket address.
-    pub fn hang_up(&mut self) {
+    pub fn disconnect(&mut self) {
         self.attempt_count -= 1;
         (self.connection, self.woken) = (None, false);
         self.reconnect_at_ns = 0;
@@ -249,7 +250,7 @@ impl<T> Channel<T> {
     pub fn close(&mut self, now_ns: u64) -> Vec<T> {
         (self.connection, self.woken) = (None, false);
         self.reconnect_at_ns = now_ns + RECONNECT_BACKOFF_NS;
-        self.in_flight.drain(..).map(|request| request.kept).collect()
+        self.in_flight.drain(..).map(|request| request.context).collect()
     }
 }
 

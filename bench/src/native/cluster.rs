@@ -55,7 +55,7 @@ pub struct Cluster<T> {
     ready: VecDeque<usize>,
     lookup: Lookup,
     lookup_count: usize,
-    last_reason: Option<String>,
+    last_error: Option<String>,
 }
 
 /// State of the metadata lookup.
@@ -72,7 +72,7 @@ pub enum Event<T> {
     /// A connection was lost, along with its outstanding requests.
     Lost {
         /// Contexts of the lost requests.
-        kept: Vec<T>,
+        context: Vec<T>,
         /// Description of the failure.
         reason: String,
     },
@@ -94,13 +94,13 @@ impl<T> Cluster<T> {
             ready: VecDeque::new(),
             lookup: Lookup::At(0),
             lookup_count: 0,
-            last_reason: None,
+            last_error: None,
         };
         let deadline_ns = clock.now_ns() + START_TIMEOUT.as_nanos() as u64;
         while !cluster.is_complete() {
             let now_ns = clock.now_ns();
             if now_ns > deadline_ns {
-                let reason = cluster.last_reason.unwrap_or_else(|| "no response".to_owned());
+                let reason = cluster.last_error.unwrap_or_else(|| "no response".to_owned());
                 bail!("cannot reach the leaders of {}: {reason}", cluster.topic);
             }
             cluster.step(now_ns)?;
@@ -148,21 +148,21 @@ impl<T> Cluster<T> {
         }
     }
 
-    /// Sends a request on a channel that is up. `kept` builds the request's context from the encoded frame.
+    /// Sends a request on a channel that is up. `context` builds the request's context from the encoded frame.
     pub fn send(
         &mut self,
         index: usize,
         api: (ApiKey, i16),
         encode: impl FnOnce(&RequestHeader) -> Result<ResponseFrame, EncodeError>,
-        kept: impl FnOnce(&ResponseFrame) -> T,
+        context: impl FnOnce(&ResponseFrame) -> T,
         has_response: bool,
         now_ns: u64,
     ) -> Option<Event<T>> {
-        let sent = self.channels[index].send(api, encode, kept, has_response, now_ns);
+        let sent = self.channels[index].send(api, encode, context, has_response, now_ns);
         if !has_response {
             self.ready.push_back(index);
         }
-        sent.err().map(|error| self.lose(index, &error, now_ns))
+        sent.err().map(|error| self.close_channel(index, &error, now_ns))
     }
 
     /// Sleeps until a socket is ready, for at most `timeout_ns`. Does not sleep while events are pending.
@@ -192,14 +192,14 @@ impl<T> Cluster<T> {
 
     /// Performs the background work of one loop iteration: metadata lookups, new connections and timeouts.
     pub fn step(&mut self, now_ns: u64) -> Result<()> {
-        self.look_up(now_ns)?;
+        self.request_metadata(now_ns)?;
         for index in 0..self.channels.len() {
-            if self.channels[index].is_overdue(now_ns) {
+            if self.channels[index].has_timed_out(now_ns) {
                 self.ready.push_back(index);
             } else if self.channels[index].can_connect(now_ns) && self.leaders.contains(&Some(index)) {
                 // If connecting fails immediately, it is retried after the usual backoff.
                 if let Err(error) = self.channels[index].connect(&self.poller, now_ns) {
-                    self.note(format!("{}: {error}", self.channels[index].address()));
+                    self.record_error(format!("{}: {error}", self.channels[index].address()));
                 }
             }
         }
@@ -212,15 +212,15 @@ impl<T> Cluster<T> {
             let channel = &mut self.channels[index];
             match channel.next_finished() {
                 Ok(Some(finished)) => return Some(Event::Finished(finished)),
-                Ok(None) if channel.is_overdue(now_ns) => {
+                Ok(None) if channel.has_timed_out(now_ns) => {
                     self.ready.pop_front();
                     let error = io::Error::new(io::ErrorKind::TimedOut, "timed out waiting for a response");
-                    return Some(self.lose(index, &error, now_ns));
+                    return Some(self.close_channel(index, &error, now_ns));
                 }
                 Ok(None) => drop(self.ready.pop_front()),
                 Err(error) => {
                     self.ready.pop_front();
-                    return Some(self.lose(index, &error, now_ns));
+                    return Some(self.close_channel(index, &error, now_ns));
                 }
             }
         }
@@ -228,21 +228,21 @@ impl<T> Cluster<T> {
     }
 
     /// Closes a channel's connection and schedules a metadata request.
-    fn lose(&mut self, index: usize, error: &io::Error, now_ns: u64) -> Event<T> {
+    fn close_channel(&mut self, index: usize, error: &io::Error, now_ns: u64) -> Event<T> {
         let channel = &mut self.channels[index];
         let reason = format!("{}: {error}", channel.address());
-        let kept = channel.close(now_ns);
-        self.note(reason.clone());
+        let context = channel.close(now_ns);
+        self.record_error(reason.clone());
         self.refresh(now_ns);
-        Event::Lost { kept, reason }
+        Event::Lost { context, reason }
     }
 
-    fn note(&mut self, reason: String) {
+    fn record_error(&mut self, reason: String) {
         print_log(false, &format!("native: {reason}"));
-        self.last_reason = Some(reason);
+        self.last_error = Some(reason);
     }
 
-    fn look_up(&mut self, now_ns: u64) -> Result<()> {
+    fn request_metadata(&mut self, now_ns: u64) -> Result<()> {
         match &mut self.lookup {
             Lookup::At(at_ns) if now_ns >= *at_ns => {
                 let address = self.next_address();
@@ -250,7 +250,7 @@ impl<T> Cluster<T> {
                     Ok(channel) => {
                         self.lookup = Lookup::Requesting { channel: Box::new(channel), is_requested: false };
                     }
-                    Err(error) => self.look_up_again(error.to_string(), now_ns),
+                    Err(error) => self.retry_metadata(error.to_string(), now_ns),
                 }
             }
             Lookup::Idle | Lookup::At(_) => return Ok(()),
@@ -258,16 +258,16 @@ impl<T> Cluster<T> {
         }
         match self.poll_metadata(now_ns) {
             Ok(None) => Ok(()),
-            Ok(Some(response)) => self.learn(&response, now_ns),
+            Ok(Some(response)) => self.apply_metadata(&response, now_ns),
             Err(error) => {
-                self.look_up_again(error.to_string(), now_ns);
+                self.retry_metadata(error.to_string(), now_ns);
                 Ok(())
             }
         }
     }
 
-    fn look_up_again(&mut self, reason: String, now_ns: u64) {
-        self.note(reason);
+    fn retry_metadata(&mut self, reason: String, now_ns: u64) {
+        self.record_error(reason);
         self.lookup = Lookup::At(now_ns + RETRY_NS);
     }
 
@@ -287,7 +287,7 @@ impl<T> Cluster<T> {
         if channel.can_connect(now_ns) {
             channel.connect(&self.poller, now_ns).map_err(named)?;
         }
-        if channel.is_overdue(now_ns) {
+        if channel.has_timed_out(now_ns) {
             return Err(named(io::Error::new(io::ErrorKind::TimedOut, "timed out waiting for a response")));
         }
         channel.advance().map_err(named)?;
@@ -307,12 +307,12 @@ impl<T> Cluster<T> {
     }
 
     /// Updates the brokers and leaders from a Metadata response.
-    fn learn(&mut self, response: &MetadataResponse, now_ns: u64) -> Result<()> {
+    fn apply_metadata(&mut self, response: &MetadataResponse, now_ns: u64) -> Result<()> {
         self.lookup = Lookup::Idle;
         let is_ours =
             |listing: &&chronik_net::codec::TopicListing| listing.name.as_deref() == Some(&*self.topic);
         let Some(listing) = response.topics.iter().find(is_ours) else {
-            self.look_up_again(format!("the broker does not list {}", self.topic), now_ns);
+            self.retry_metadata(format!("the broker does not list {}", self.topic), now_ns);
             return Ok(());
         };
         if listing.error != ErrorCode::None && !listing.error.retriable() {
@@ -334,7 +334,7 @@ impl<T> Cluster<T> {
             }
         }
         if missing {
-            self.last_reason = Some(format!("{} has partitions without a leader", self.topic));
+            self.last_error = Some(format!("{} has partitions without a leader", self.topic));
             self.lookup = Lookup::At(now_ns + RETRY_NS);
         }
         Ok(())

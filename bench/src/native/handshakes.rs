@@ -90,12 +90,12 @@ impl Tasks {
             let ready = self.poller.wait(sleep_ns).context("epoll failed")?;
             for index in ready.iter().map(|token| *token as usize).collect::<Vec<_>>() {
                 self.channels[index].wake();
-                self.go_on(index, recorder);
+                self.on_ready(index, recorder);
             }
             let now_ns = self.run.clock.now_ns();
             recorder.advance(now_ns);
             for index in 0..self.channels.len() {
-                if self.channels[index].is_overdue(now_ns) {
+                if self.channels[index].has_timed_out(now_ns) {
                     let error = io::Error::new(io::ErrorKind::TimedOut, "timed out waiting for a response");
                     self.fail(index, &error, recorder);
                 }
@@ -104,7 +104,7 @@ impl Tasks {
             if ended && self.free.len() == self.channels.len() {
                 return Ok(());
             }
-            self.begin_some(pacing, window, recorder);
+            self.start_connections(pacing, window, recorder);
             let next_ns = pacing.next_ns().filter(|_| !self.free.is_empty() && !ended);
             sleep_ns = next_ns
                 .map_or(SLEEP_NS_MAX, |next_ns| next_ns.saturating_sub(self.run.clock.now_ns()))
@@ -114,7 +114,7 @@ impl Tasks {
 
     /// Starts new connections for idle tasks. A task whose last connection failed waits for the backoff
     /// first.
-    fn begin_some(&mut self, pacing: &mut Pacing, window: Window, recorder: &mut Recorder) {
+    fn start_connections(&mut self, pacing: &mut Pacing, window: Window, recorder: &mut Recorder) {
         let now_ns = self.run.clock.now_ns();
         while let Some(at) = self.free.iter().position(|index| self.channels[*index].can_connect(now_ns)) {
             let Some(intended_ns) = pacing.take_due(now_ns) else { return };
@@ -130,12 +130,12 @@ impl Tasks {
     }
 
     /// Handles a poller event on a connection.
-    fn go_on(&mut self, index: usize, recorder: &mut Recorder) {
+    fn on_ready(&mut self, index: usize, recorder: &mut Recorder) {
         match self.step(index) {
             Ok(false) => {}
             Ok(true) => {
                 recorder.complete(self.run.clock.now_ns(), self.intended_ns[index], 0);
-                self.channels[index].hang_up();
+                self.channels[index].disconnect();
                 self.free.push_back(index);
             }
             Err(error) => self.fail(index, &error, recorder),

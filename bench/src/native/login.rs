@@ -16,15 +16,15 @@ const HANDSHAKE_VERSION: i16 = 1;
 const AUTHENTICATE_VERSION: i16 = 0;
 
 /// A SASL exchange in progress.
-pub struct Login {
+pub struct SaslAuthenticator {
     exchange: ClientExchange,
     header: RequestHeader,
 }
 
-impl Login {
+impl SaslAuthenticator {
     /// Creates an exchange that has not sent anything yet.
-    pub fn new(login: &ClientLogin) -> io::Result<Self> {
-        let exchange = login.exchange().map_err(denied)?;
+    pub fn new(authenticator: &ClientLogin) -> io::Result<Self> {
+        let exchange = authenticator.exchange().map_err(authentication_error)?;
         let client_id = Some(StrBytes::from_static_str("chronik-bench"));
         let (api, api_version) = (ApiKey::SaslHandshake, HANDSHAKE_VERSION);
         Ok(Self { exchange, header: RequestHeader { api, api_version, correlation_id: 0, client_id } })
@@ -47,17 +47,17 @@ impl Login {
         let mechanism = self.exchange.mechanism().name();
         let next = match self.header.api {
             ApiKey::SaslHandshake => {
-                let (error, known) = chosen(&mut response).map_err(malformed)?;
+                let (error, known) = decode_handshake(&mut response).map_err(malformed)?;
                 match error {
                     ErrorCode::None => {}
                     ErrorCode::UnsupportedSaslMechanism => {
                         let known = known.join(", ");
-                        return Err(denied(format!(
+                        return Err(authentication_error(format!(
                             "the broker does not support {mechanism}; it supports {known}"
                         )));
                     }
                     error => {
-                        return Err(denied(format!(
+                        return Err(authentication_error(format!(
                             "the broker rejected the SASL mechanism {mechanism}: {error}"
                         )));
                     }
@@ -67,11 +67,13 @@ impl Login {
                 Some(self.exchange.first())
             }
             _ => {
-                let (error, token) = checked(&mut response).map_err(malformed)?;
+                let (error, token) = decode_authenticate(&mut response).map_err(malformed)?;
                 if error != ErrorCode::None {
-                    return Err(denied(format!("{mechanism} authentication failed: {error}")));
+                    return Err(authentication_error(format!("{mechanism} authentication failed: {error}")));
                 }
-                self.exchange.step(&token).map_err(|error| denied(format!("{mechanism}: {error}")))?
+                self.exchange
+                    .step(&token)
+                    .map_err(|error| authentication_error(format!("{mechanism}: {error}")))?
             }
         };
         self.header.correlation_id += 1;
@@ -81,7 +83,7 @@ impl Login {
 }
 
 /// Decodes a SaslHandshake response into its error code and the broker's mechanisms.
-fn chosen(response: &mut FrameReader) -> Result<(ErrorCode, Vec<String>), WireError> {
+fn decode_handshake(response: &mut FrameReader) -> Result<(ErrorCode, Vec<String>), WireError> {
     response.read(|reader| {
         let error = ErrorCode::from_wire(reader.i16()?);
         // A string takes at least two bytes.
@@ -91,7 +93,7 @@ fn chosen(response: &mut FrameReader) -> Result<(ErrorCode, Vec<String>), WireEr
 }
 
 /// Decodes a SaslAuthenticate response into its error code and the broker's token.
-fn checked(response: &mut FrameReader) -> Result<(ErrorCode, Vec<u8>), WireError> {
+fn decode_authenticate(response: &mut FrameReader) -> Result<(ErrorCode, Vec<u8>), WireError> {
     response.read(|reader| {
         let error = ErrorCode::from_wire(reader.i16()?);
         let _message = reader.nullable_string()?;
@@ -101,7 +103,7 @@ fn checked(response: &mut FrameReader) -> Result<(ErrorCode, Vec<u8>), WireError
 }
 
 /// Creates an error for an authentication failure, which retrying cannot fix.
-fn denied(reason: String) -> io::Error {
+fn authentication_error(reason: String) -> io::Error {
     io::Error::new(ErrorKind::PermissionDenied, reason)
 }
 
@@ -116,9 +118,10 @@ mod tests {
 
     use super::*;
 
-    fn login() -> Login {
+    fn login() -> SaslAuthenticator {
         let (user, password) = ("alice".to_owned(), "pencil".to_owned());
-        Login::new(&ClientLogin::Password { mechanism: "PLAIN".to_owned(), user, password }).unwrap()
+        SaslAuthenticator::new(&ClientLogin::Password { mechanism: "PLAIN".to_owned(), user, password })
+            .unwrap()
     }
 
     fn body<T: Decodable>(frame: &ResponseFrame, version: i16) -> T {
@@ -137,15 +140,15 @@ mod tests {
 
     #[test]
     fn sasl_encoding_matches_the_reference_codec() {
-        let mut login = login();
-        let first: SaslHandshakeRequest = body(&login.begin().unwrap(), HANDSHAKE_VERSION);
+        let mut authenticator = login();
+        let first: SaslHandshakeRequest = body(&authenticator.begin().unwrap(), HANDSHAKE_VERSION);
         assert_eq!(&*first.mechanism, "PLAIN");
-        let taken = frame_of(0, &SaslHandshakeResponse::default(), HANDSHAKE_VERSION);
-        let next = login.on_response(taken).unwrap().expect("a token");
+        let accepted = frame_of(0, &SaslHandshakeResponse::default(), HANDSHAKE_VERSION);
+        let next = authenticator.on_response(accepted).unwrap().expect("a token");
         let token: SaslAuthenticateRequest = body(&next, AUTHENTICATE_VERSION);
         assert_eq!(&token.auth_bytes[..], b"\0alice\0pencil");
         let good = frame_of(1, &SaslAuthenticateResponse::default(), AUTHENTICATE_VERSION);
-        assert!(login.on_response(good).unwrap().is_none());
+        assert!(authenticator.on_response(good).unwrap().is_none());
     }
 
     #[test]
@@ -157,11 +160,12 @@ mod tests {
         assert_eq!(error.kind(), ErrorKind::PermissionDenied);
         assert_eq!(error.to_string(), "the broker does not support PLAIN; it supports SCRAM-SHA-512");
 
-        let mut login = login();
-        login.on_response(frame_of(0, &SaslHandshakeResponse::default(), HANDSHAKE_VERSION)).unwrap();
+        let mut authenticator = login();
+        authenticator.on_response(frame_of(0, &SaslHandshakeResponse::default(), HANDSHAKE_VERSION)).unwrap();
         let wrong =
             SaslAuthenticateResponse::default().with_error_code(ErrorCode::SaslAuthenticationFailed.code());
-        let error = login.on_response(frame_of(1, &wrong, AUTHENTICATE_VERSION)).err().unwrap().to_string();
+        let error =
+            authenticator.on_response(frame_of(1, &wrong, AUTHENTICATE_VERSION)).err().unwrap().to_string();
         assert!(error.contains("PLAIN authentication failed") && !error.contains("pencil"), "{error}");
     }
 }

@@ -31,7 +31,7 @@ const START_TIMEOUT: Duration = Duration::from_secs(30);
 const CONNECTING_MAX: usize = 128;
 
 /// Timing of the initial connection setup.
-pub struct Connecting {
+pub struct ConnectStats {
     /// Time taken to establish all connections.
     pub elapsed_ns: u64,
     /// Time taken to establish each connection.
@@ -67,7 +67,7 @@ impl Rotation {
     }
 
     /// Puts a channel whose request has completed at the back of the queue.
-    fn give_back(&mut self, index: usize) {
+    fn requeue(&mut self, index: usize) {
         self.0.push_back(index);
     }
 
@@ -77,20 +77,20 @@ impl Rotation {
 }
 
 /// Connection attempts in progress, by channel.
-struct Beginning<'a> {
-    began_ns: BTreeMap<usize, u64>,
-    connecting: &'a mut Connecting,
+struct ConnectAttempts<'a> {
+    started_ns: BTreeMap<usize, u64>,
+    connecting: &'a mut ConnectStats,
     last_connected_ns: u64,
 }
 
 /// Starts the threads. Each thread sends `Event::Done` when it finishes.
-pub fn start(options: &Options, run: &Arc<Run>) -> Result<(Vec<JoinHandle<Outcome>>, Connecting)> {
-    let began_ns = run.clock.now_ns();
-    let mut connecting = Connecting { elapsed_ns: 0, latency_us: histogram() };
+pub fn start(options: &Options, run: &Arc<Run>) -> Result<(Vec<JoinHandle<Outcome>>, ConnectStats)> {
+    let started_ns = run.clock.now_ns();
+    let mut connecting = ConnectStats { elapsed_ns: 0, latency_us: histogram() };
     let all: Vec<_> = (0..options.clients)
         .map(|client| Ok((client, Tasks::connect(options, run, client, &mut connecting)?)))
         .collect::<Result<_>>()?;
-    connecting.elapsed_ns = run.clock.now_ns() - began_ns;
+    connecting.elapsed_ns = run.clock.now_ns() - started_ns;
     let window = run.begin();
     let begin = |(client, mut tasks): (u32, Tasks)| {
         let mut pacing = Pacing::new(options, window, client, options.clients);
@@ -109,7 +109,12 @@ pub fn start(options: &Options, run: &Arc<Run>) -> Result<(Vec<JoinHandle<Outcom
 
 impl Tasks {
     /// Connects all tasks of a client.
-    fn connect(options: &Options, run: &Arc<Run>, client: u32, connecting: &mut Connecting) -> Result<Self> {
+    fn connect(
+        options: &Options,
+        run: &Arc<Run>,
+        client: u32,
+        connecting: &mut ConnectStats,
+    ) -> Result<Self> {
         let addresses = bootstrap_addresses(options);
         if addresses.is_empty() {
             bail!("--bootstrap-servers is empty");
@@ -128,17 +133,20 @@ impl Tasks {
             request: metadata_request(&options.topic),
             errors: BTreeSet::new(),
         };
-        let mut beginning =
-            Beginning { began_ns: BTreeMap::new(), connecting, last_connected_ns: run.clock.now_ns() };
+        let mut attempts = ConnectAttempts {
+            started_ns: BTreeMap::new(),
+            connecting,
+            last_connected_ns: run.clock.now_ns(),
+        };
         while !tasks.channels.iter().all(Channel::is_up) {
             let now_ns = run.clock.now_ns();
-            if now_ns > beginning.last_connected_ns + START_TIMEOUT.as_nanos() as u64 {
+            if now_ns > attempts.last_connected_ns + START_TIMEOUT.as_nanos() as u64 {
                 let reason = tasks.errors.first().map_or("no response", String::as_str);
                 bail!("cannot connect all {count} task(s): {reason}");
             }
-            tasks.connect_some(&mut beginning, now_ns);
+            tasks.start_connections(&mut attempts, now_ns);
             for index in tasks.wait(SLEEP_NS_MAX)? {
-                tasks.connected(index, &mut beginning);
+                tasks.connected(index, &mut attempts);
             }
         }
         tasks.errors.clear();
@@ -146,33 +154,33 @@ impl Tasks {
     }
 
     /// Starts connection attempts, up to the limit of concurrent attempts.
-    fn connect_some(&mut self, beginning: &mut Beginning<'_>, now_ns: u64) {
+    fn start_connections(&mut self, attempts: &mut ConnectAttempts<'_>, now_ns: u64) {
         for index in 0..self.channels.len() {
-            if beginning.began_ns.len() >= CONNECTING_MAX {
+            if attempts.started_ns.len() >= CONNECTING_MAX {
                 return;
             }
             if !self.channels[index].can_connect(now_ns) {
                 continue;
             }
             match self.channels[index].connect(&self.poller, now_ns) {
-                Ok(()) => drop(beginning.began_ns.insert(index, now_ns)),
-                Err(error) => drop(self.lose(index, &error, now_ns)),
+                Ok(()) => drop(attempts.started_ns.insert(index, now_ns)),
+                Err(error) => drop(self.close_channel(index, &error, now_ns)),
             }
         }
     }
 
     /// Handles a poller event on a connection attempt, which may have succeeded or failed.
-    fn connected(&mut self, index: usize, beginning: &mut Beginning<'_>) {
+    fn connected(&mut self, index: usize, attempts: &mut ConnectAttempts<'_>) {
         let result = self.channels[index].advance();
         let now_ns = self.run.clock.now_ns();
         if let Err(error) = result {
-            beginning.began_ns.remove(&index);
-            self.lose(index, &error, now_ns);
+            attempts.started_ns.remove(&index);
+            self.close_channel(index, &error, now_ns);
         } else if self.channels[index].is_up()
-            && let Some(began_ns) = beginning.began_ns.remove(&index)
+            && let Some(started_ns) = attempts.started_ns.remove(&index)
         {
-            beginning.connecting.latency_us.saturating_record((now_ns - began_ns) / 1_000);
-            beginning.last_connected_ns = now_ns;
+            attempts.connecting.latency_us.saturating_record((now_ns - started_ns) / 1_000);
+            attempts.last_connected_ns = now_ns;
         }
     }
 
@@ -228,8 +236,8 @@ impl Tasks {
             let now_ns = self.run.clock.now_ns();
             match finished {
                 Ok(None) => return,
-                Ok(Some(Finished { kept: intended_ns, response: reply })) => {
-                    self.free.give_back(index);
+                Ok(Some(Finished { context: intended_ns, response: reply })) => {
+                    self.free.requeue(index);
                     let reply = reply.context("no response").and_then(|reply| Ok(decode_metadata(reply)?));
                     match reply.and_then(|response| check(&response, &self.topic)) {
                         Ok(()) => recorder.complete(now_ns, intended_ns, 0),
@@ -249,7 +257,7 @@ impl Tasks {
 
     fn fail_timed_out(&mut self, now_ns: u64, recorder: &mut Recorder) {
         for index in 0..self.channels.len() {
-            if self.channels[index].is_overdue(now_ns) {
+            if self.channels[index].has_timed_out(now_ns) {
                 let error =
                     std::io::Error::new(std::io::ErrorKind::TimedOut, "timed out waiting for a response");
                 self.fail(index, &error, now_ns, recorder);
@@ -259,13 +267,13 @@ impl Tasks {
 
     /// Closes a lost connection and counts its outstanding request as failed.
     fn fail(&mut self, index: usize, error: &std::io::Error, now_ns: u64, recorder: &mut Recorder) {
-        for _intended_ns in self.lose(index, error, now_ns) {
+        for _intended_ns in self.close_channel(index, error, now_ns) {
             recorder.fail(now_ns);
-            self.free.give_back(index);
+            self.free.requeue(index);
         }
     }
 
-    fn lose(&mut self, index: usize, error: &std::io::Error, now_ns: u64) -> Vec<u64> {
+    fn close_channel(&mut self, index: usize, error: &std::io::Error, now_ns: u64) -> Vec<u64> {
         let reason = format!("{}: {error}", self.channels[index].address());
         print_log(false, &format!("native: {reason}"));
         self.errors.insert(reason);
@@ -277,7 +285,7 @@ impl Tasks {
             if self.channels[index].can_connect(now_ns)
                 && let Err(error) = self.channels[index].connect(&self.poller, now_ns)
             {
-                self.lose(index, &error, now_ns);
+                self.close_channel(index, &error, now_ns);
             }
         }
     }
@@ -311,7 +319,7 @@ mod tests {
         let next_task = |_| {
             let index = rotation.next(&is_up)?;
             rotation.take();
-            rotation.give_back(index);
+            rotation.requeue(index);
             Some(index)
         };
         (0..count).map_while(next_task).collect()

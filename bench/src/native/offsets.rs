@@ -24,11 +24,11 @@ const PARTITION_BYTES: usize = 22;
 
 /// The offset to query.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Place {
+pub enum OffsetSpec {
     /// The log start offset, which is the offset of the first available record.
-    First,
+    Earliest,
     /// The end offset, which is the offset of the next record to be written.
-    Next,
+    Latest,
 }
 
 /// Connections to the leaders of a topic.
@@ -50,7 +50,7 @@ impl Offsets {
     }
 
     /// Queries one offset, retrying until a leader returns it.
-    pub fn query(&mut self, partition: i32, position: Place) -> Result<i64> {
+    pub fn query(&mut self, partition: i32, position: OffsetSpec) -> Result<i64> {
         let deadline_ns = self.clock.now_ns() + TIMEOUT_NS;
         let (mut is_requested, mut reason) = (false, "no response".to_owned());
         loop {
@@ -71,11 +71,13 @@ impl Offsets {
             let current = self.request_count;
             match lost.or_else(|| self.cluster.next_event(now_ns)) {
                 None => self.cluster.wait(SLEEP_NS_MAX)?,
-                Some(Event::Lost { kept, reason: lost }) => {
+                Some(Event::Lost { context: kept, reason: lost }) => {
                     is_requested &= !kept.contains(&current);
                     reason = lost;
                 }
-                Some(Event::Finished(Finished { kept, response: Some(mut response) })) if kept == current => {
+                Some(Event::Finished(Finished { context: kept, response: Some(mut response) }))
+                    if kept == current =>
+                {
                     match decode(&mut response, partition)
                         .context("cannot decode the ListOffsets response")?
                     {
@@ -101,11 +103,11 @@ fn encode(
     header: &RequestHeader,
     topic: &str,
     partition: i32,
-    position: Place,
+    position: OffsetSpec,
 ) -> Result<ResponseFrame, EncodeError> {
     let timestamp = match position {
-        Place::First => -2,
-        Place::Next => -1,
+        OffsetSpec::Earliest => -2,
+        OffsetSpec::Latest => -1,
     };
     let partition = ListOffsetsPartition::default().with_partition_index(partition).with_timestamp(timestamp);
     let name = TopicName(topic.to_owned().into());
@@ -149,7 +151,7 @@ mod tests {
         let (api, api_version) = (ApiKey::ListOffsets, LIST_OFFSETS_VERSION);
         let client_id = Some(StrBytes::from_static_str("c"));
         let header = RequestHeader { api, api_version, correlation_id: 7, client_id };
-        let frame = encode(&header, "t", 3, Place::First).unwrap().to_contiguous();
+        let frame = encode(&header, "t", 3, OffsetSpec::Earliest).unwrap().to_contiguous();
         // Skip the request header: length, API key, version, correlation id, and a client id of one byte.
         let mut body = frame.slice(4 + 2 + 2 + 4 + 2 + 1..);
         let request = ListOffsetsRequest::decode(&mut body, LIST_OFFSETS_VERSION).unwrap();

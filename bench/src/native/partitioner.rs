@@ -3,12 +3,12 @@
 
 /// Chooses the partition for messages without a key.
 #[derive(Debug)]
-pub struct Sticky {
+pub struct StickyPartitioner {
     current: usize,
     partition_count: usize,
 }
 
-impl Sticky {
+impl StickyPartitioner {
     /// Creates a partitioner whose first partition depends on the client, so that clients start on different
     /// partitions.
     pub fn new(client: u32, partition_count: usize) -> Self {
@@ -37,7 +37,7 @@ mod tests {
 
     #[test]
     fn a_partition_is_kept_until_its_batch_is_closed() {
-        let mut sticky = Sticky::new(4, 3);
+        let mut sticky = StickyPartitioner::new(4, 3);
         assert_eq!(sticky.current(), 1);
         sticky.batch_closed(0, |_| true);
         assert_eq!(sticky.current(), 1, "a batch of another partition changes nothing");

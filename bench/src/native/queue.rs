@@ -16,13 +16,13 @@ use crate::message::Message;
 #[derive(Default)]
 pub struct Queue {
     /// Batches to retry. They are older than all other batches.
-    returned: VecDeque<Batch>,
+    retries: VecDeque<Batch>,
     full: VecDeque<OpenBatch>,
     open: Option<OpenBatch>,
     /// Producer id for assigning sequence numbers. It becomes `None` when the client loses track of which
     /// batches the broker has stored.
     producer: Option<ProducerId>,
-    next_record_number: i32,
+    next_producer_sequence: i32,
     /// Number of in-flight requests that contain a batch of this partition.
     pub in_flight_count: u32,
     /// End of the retry backoff. Nothing is sent before this time.
@@ -56,7 +56,7 @@ impl Queue {
 
     /// Returns whether the queue is empty.
     pub fn is_empty(&self) -> bool {
-        self.open.is_none() && self.full.is_empty() && self.returned.is_empty()
+        self.open.is_none() && self.full.is_empty() && self.retries.is_empty()
     }
 
     /// Returns the size of the open batch, or 0 if there is none.
@@ -66,12 +66,12 @@ impl Queue {
 
     /// Returns whether the next batch to send is the open one.
     pub fn next_is_open(&self) -> bool {
-        self.returned.is_empty() && self.full.is_empty() && self.open.is_some()
+        self.retries.is_empty() && self.full.is_empty() && self.open.is_some()
     }
 
     /// Returns the time at which the next batch may be sent, or `None` if the queue is empty.
     pub fn due_ns(&self, linger_ns: u64) -> Option<u64> {
-        let is_closed = !self.returned.is_empty() || !self.full.is_empty();
+        let is_closed = !self.retries.is_empty() || !self.full.is_empty();
         let due_ns = match &self.open {
             _ if is_closed => 0,
             Some(open) => open.first_ns() + linger_ns,
@@ -82,37 +82,37 @@ impl Queue {
 
     /// Takes the oldest batch, whether or not it is due.
     pub fn take(&mut self) -> Result<Option<Batch>, BatchError> {
-        if let Some(batch) = self.returned.pop_front() {
+        if let Some(batch) = self.retries.pop_front() {
             return Ok(Some(batch));
         }
-        let numbered = self.producer.map(|producer| (producer, self.next_record_number));
+        let numbered = self.producer.map(|producer| (producer, self.next_producer_sequence));
         let open = self.full.pop_front().or_else(|| self.open.take());
         open.map(|open| open.close(numbered)).transpose()
     }
 
     /// Requeues a batch for a retry, ahead of all newer batches.
-    pub fn put_back(&mut self, batch: Batch) {
-        let index = self.returned.partition_point(|other| other.first_sequence() < batch.first_sequence());
-        self.returned.insert(index, batch);
+    pub fn requeue(&mut self, batch: Batch) {
+        let index = self.retries.partition_point(|other| other.first_sequence() < batch.first_sequence());
+        self.retries.insert(index, batch);
     }
 
     /// Advances the sequence number after the broker has stored a batch.
     pub fn stored(&mut self, record_count: i32) {
-        self.next_record_number = sequence_plus(self.next_record_number, record_count);
+        self.next_producer_sequence = sequence_plus(self.next_producer_sequence, record_count);
     }
 
     /// Stops assigning sequence numbers. Called when the broker rejects a batch or its outcome is unknown,
     /// because later sequence numbers would then have a gap.
-    pub fn stop_numbering(&mut self) {
+    pub fn disable_idempotence(&mut self) {
         self.producer = None;
     }
 
     /// Removes the batches whose first message was added before `oldest_ns`, and returns their messages.
     pub fn expire(&mut self, oldest_ns: u64) -> Vec<Stamp> {
         let mut expired = Vec::new();
-        while self.returned.front().is_some_and(|batch| batch.first_ns < oldest_ns) {
-            self.stop_numbering();
-            expired.extend(self.returned.pop_front().into_iter().flat_map(|batch| batch.stamps));
+        while self.retries.front().is_some_and(|batch| batch.first_ns < oldest_ns) {
+            self.disable_idempotence();
+            expired.extend(self.retries.pop_front().into_iter().flat_map(|batch| batch.stamps));
         }
         while self.full.front().is_some_and(|batch| batch.first_ns() < oldest_ns) {
             expired.extend(self.full.pop_front().into_iter().flat_map(OpenBatch::into_stamps));
@@ -165,8 +165,8 @@ mod tests {
         let first = queue.take().unwrap().unwrap();
         let second = queue.take().unwrap().unwrap();
         queue.retry_at_ns = 900;
-        queue.put_back(second);
-        queue.put_back(first);
+        queue.requeue(second);
+        queue.requeue(first);
         assert_eq!(queue.due_ns(0), Some(900));
         let order: Vec<u64> =
             std::iter::from_fn(|| queue.take().unwrap()).flat_map(|batch| sequences(&batch)).collect();
@@ -180,7 +180,7 @@ mod tests {
         push(&mut queue, 1, 200, 1);
         push(&mut queue, 2, 300, 10_000);
         let first = queue.take().unwrap().unwrap();
-        queue.put_back(first);
+        queue.requeue(first);
         assert_eq!(queue.expire(100), []);
         let expired: Vec<u64> = queue.expire(201).iter().map(|stamp| stamp.sequence).collect();
         assert_eq!(expired, [0, 1]);
@@ -200,13 +200,13 @@ mod tests {
         let first = queue.take().unwrap().unwrap();
         assert_eq!(number(&first), (9, 2, 0));
         push(&mut queue, 3, 100, 10_000);
-        queue.put_back(first);
+        queue.requeue(first);
         assert_eq!(number(&queue.take().unwrap().unwrap()), (9, 2, 0), "a retry has the same base sequence");
         queue.stored(3);
         let second = queue.take().unwrap().unwrap();
         assert_eq!(number(&second), (9, 2, 3));
         // The batch expires with an unknown outcome, so later batches cannot get sequence numbers.
-        queue.put_back(second);
+        queue.requeue(second);
         assert_eq!(queue.expire(101).len(), 1);
         push(&mut queue, 4, 200, 10_000);
         assert_eq!(number(&queue.take().unwrap().unwrap()), (-1, -1, -1));

@@ -37,9 +37,9 @@ pub fn start(options: &Options, run: &Arc<Run>, partitions: i32) -> Result<Vec<J
         let (options, run) = (options.clone(), Arc::clone(run));
         let work = move || {
             let timeout = Duration::from_millis(options.message_timeout_ms.into());
-            let mut checker = options.validate.then(|| Checker::of_client(run.id, client));
-            let with = (window, Completion::Receipt);
-            let mut producer = Producer::new(options, &run, client, connected, with);
+            let mut checker = options.validate.then(|| Checker::for_client(run.id, client));
+            let window_and_completion = (window, Completion::Receipt);
+            let mut producer = Producer::new(options, &run, client, connected, window_and_completion);
             let take = |producer: &mut Producer, record: Received<'_>| {
                 let header = match &mut checker {
                     Some(checker) => checker.record(record.partition, record.value),

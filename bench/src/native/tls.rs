@@ -14,12 +14,12 @@ use rustls::pki_types::ServerName;
 use rustls::unbuffered::{ConnectionState, EncodeError, EncodeTlsData, EncryptError, UnbufferedStatus};
 use rustls::{AlertDescription, CertificateError, Error};
 
-use crate::access::{Access, Sessions};
+use crate::access::{Access, HandshakeCounters};
 
 /// Maximum ciphertext bytes per read. This also limits the size of a handshake message.
 const RECEIVE_BYTES: usize = 64 << 10;
 /// Maximum bytes encrypted at once, chosen so that a socket can accept them quickly.
-const SEAL_BYTES_MAX: usize = 256 << 10;
+const ENCRYPT_BYTES_MAX: usize = 256 << 10;
 /// Maximum payload of one TLS record.
 const RECORD_BYTES: usize = 16 << 10;
 /// Maximum overhead of one TLS record.
@@ -28,23 +28,23 @@ const RECORD_OVERHEAD_BYTES: usize = 64;
 /// The client side of a TLS connection.
 pub struct Tls {
     engine: Box<UnbufferedClientConnection>,
-    sessions: Arc<Sessions>,
-    /// Receive buffer. Its first `held` bytes belong to an incomplete record or handshake message.
+    sessions: Arc<HandshakeCounters>,
+    /// Receive buffer. Its first `received_bytes` bytes belong to an incomplete record or handshake message.
     received: Box<[u8]>,
-    held: usize,
+    received_bytes: usize,
     /// Plaintext that did not fit into the caller's buffer. The bytes before `rest_start` have been consumed.
     rest: Vec<u8>,
     rest_start: usize,
-    sealed: Sealed,
-    /// Number of plaintext bytes whose ciphertext is in `sealed`.
-    sealed_payload_bytes: usize,
+    ciphertext: Ciphertext,
+    /// Number of plaintext bytes whose ciphertext is in `ciphertext`.
+    encrypted_payload_bytes: usize,
     is_open: bool,
     is_ended: bool,
 }
 
 /// Outgoing ciphertext. The bytes between `start` and `end` are unsent.
 #[derive(Default)]
-struct Sealed {
+struct Ciphertext {
     buffer: Vec<u8>,
     start: usize,
     end: usize,
@@ -62,11 +62,11 @@ impl Tls {
             engine: Box::new(engine),
             sessions: Arc::clone(access.sessions()),
             received: vec![0; RECEIVE_BYTES].into_boxed_slice(),
-            held: 0,
+            received_bytes: 0,
             rest: Vec::new(),
             rest_start: 0,
-            sealed: Sealed::default(),
-            sealed_payload_bytes: 0,
+            ciphertext: Ciphertext::default(),
+            encrypted_payload_bytes: 0,
             is_open: false,
             is_ended: false,
         };
@@ -82,7 +82,7 @@ impl Tls {
 
     /// Returns the size of the payload that is encrypted but not yet completely written to the socket.
     pub fn unsent_payload_bytes(&self) -> usize {
-        self.sealed_payload_bytes
+        self.encrypted_payload_bytes
     }
 
     /// Reads like [`Read::read`] on a nonblocking socket.
@@ -100,7 +100,7 @@ impl Tls {
             if self.is_ended {
                 return Ok(0);
             }
-            let space = &mut self.received[self.held..];
+            let space = &mut self.received[self.received_bytes..];
             if space.is_empty() {
                 return Err(io::Error::new(
                     ErrorKind::InvalidData,
@@ -109,7 +109,7 @@ impl Tls {
             }
             match socket.read(space)? {
                 0 => return Ok(0),
-                count => self.held += count,
+                count => self.received_bytes += count,
             }
             match self.decrypt(buffer)? {
                 0 => {}
@@ -122,7 +122,7 @@ impl Tls {
     fn decrypt(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let (mut used, mut written) = (0, 0);
         loop {
-            let input = &mut self.received[used..self.held];
+            let input = &mut self.received[used..self.received_bytes];
             let UnbufferedStatus { mut discard, state } = self.engine.process_tls_records(input);
             let is_waiting = match state.map_err(explain)? {
                 ConnectionState::ReadTraffic(mut traffic) => {
@@ -138,10 +138,10 @@ impl Tls {
                     false
                 }
                 ConnectionState::EncodeTlsData(mut data) => {
-                    self.sealed.encode(&mut data)?;
+                    self.ciphertext.encode(&mut data)?;
                     false
                 }
-                // The data is already in `sealed`, which is sent in order.
+                // The data is already in `ciphertext`, which is sent in order.
                 ConnectionState::TransmitTlsData(data) => {
                     data.done();
                     false
@@ -160,8 +160,8 @@ impl Tls {
                 break;
             }
         }
-        self.received.copy_within(used..self.held, 0);
-        self.held -= used;
+        self.received.copy_within(used..self.received_bytes, 0);
+        self.received_bytes -= used;
         if !self.is_open && !self.engine.is_handshaking() {
             self.is_open = true;
             self.sessions.count(&self.engine);
@@ -172,29 +172,34 @@ impl Tls {
     /// Encrypts and sends data from the queue until the queue is empty or the socket would block.
     pub fn flush(&mut self, socket: &TcpStream, queue: &mut OutQueue) -> io::Result<()> {
         let mut joined = Vec::new();
-        while self.sealed.send(socket)? {
-            self.sealed_payload_bytes = 0;
+        while self.ciphertext.send(socket)? {
+            self.encrypted_payload_bytes = 0;
             if !self.is_open || queue.is_empty() {
                 break;
             }
-            while self.sealed_payload_bytes < SEAL_BYTES_MAX && !queue.is_empty() {
+            while self.encrypted_payload_bytes < ENCRYPT_BYTES_MAX && !queue.is_empty() {
                 let first = queue.first();
                 let count = if first.len() >= RECORD_BYTES {
-                    let count = first.len().min(SEAL_BYTES_MAX);
-                    seal(
+                    let count = first.len().min(ENCRYPT_BYTES_MAX);
+                    encrypt_payload(
                         &mut self.engine,
-                        &mut self.received[..self.held],
-                        &mut self.sealed,
+                        &mut self.received[..self.received_bytes],
+                        &mut self.ciphertext,
                         &first[..count],
                     )?;
                     queue.advance(count);
                     count
                 } else {
                     join(queue, &mut joined);
-                    seal(&mut self.engine, &mut self.received[..self.held], &mut self.sealed, &joined)?;
+                    encrypt_payload(
+                        &mut self.engine,
+                        &mut self.received[..self.received_bytes],
+                        &mut self.ciphertext,
+                        &joined,
+                    )?;
                     joined.len()
                 };
-                self.sealed_payload_bytes += count;
+                self.encrypted_payload_bytes += count;
             }
         }
         Ok(())
@@ -206,12 +211,12 @@ impl Tls {
         if !self.is_open || self.is_ended {
             return;
         }
-        let input = &mut self.received[..self.held];
+        let input = &mut self.received[..self.received_bytes];
         if let Ok(ConnectionState::WriteTraffic(mut traffic)) = self.engine.process_tls_records(input).state {
-            let space = self.sealed.free_space(RECORD_OVERHEAD_BYTES);
+            let space = self.ciphertext.free_space(RECORD_OVERHEAD_BYTES);
             if let Ok(count) = traffic.queue_close_notify(space) {
-                self.sealed.end += count;
-                let _ = self.sealed.send(socket);
+                self.ciphertext.end += count;
+                let _ = self.ciphertext.send(socket);
             }
         }
     }
@@ -228,12 +233,12 @@ fn join(queue: &mut OutQueue, joined: &mut Vec<u8>) {
     }
 }
 
-/// Encrypts `payload` and appends it to `sealed`. `received` holds no complete record, so this call decrypts
+/// Encrypts `payload` and appends it to `ciphertext`. `received` holds no complete record, so this call decrypts
 /// nothing.
-fn seal(
+fn encrypt_payload(
     engine: &mut UnbufferedClientConnection,
     received: &mut [u8],
-    sealed: &mut Sealed,
+    ciphertext: &mut Ciphertext,
     payload: &[u8],
 ) -> io::Result<()> {
     let state = engine.process_tls_records(received).state;
@@ -242,9 +247,9 @@ fn seal(
     };
     let mut needed = payload.len() + payload.len().div_ceil(RECORD_BYTES) * RECORD_OVERHEAD_BYTES;
     loop {
-        match traffic.encrypt(payload, sealed.free_space(needed)) {
+        match traffic.encrypt(payload, ciphertext.free_space(needed)) {
             Ok(count) => {
-                sealed.end += count;
+                ciphertext.end += count;
                 return Ok(());
             }
             Err(EncryptError::InsufficientSize(more)) if more.required_size > needed => {
@@ -255,7 +260,7 @@ fn seal(
     }
 }
 
-impl Sealed {
+impl Ciphertext {
     /// Returns free space of at least `byte_count` bytes after the unsent data.
     fn free_space(&mut self, byte_count: usize) -> &mut [u8] {
         if self.buffer.len() - self.end < byte_count {

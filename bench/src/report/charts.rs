@@ -2,8 +2,8 @@
 
 use maud::Markup;
 
-use crate::report::format::{figure, grouped, plain, short};
-use crate::report::plot::{ACROSS, Axis, Plot, Series, Style, UPWARDS};
+use crate::report::format::{grouped, plain, short, significant};
+use crate::report::plot::{Axis, Plot, Series, Style, X_RANGE, Y_RANGE};
 use crate::report::scale::{
     Scale, logarithmic_domain, logarithmic_ticks, nines, nines_label, ticks_from_zero, time_label,
     time_ticks, time_unit,
@@ -15,7 +15,7 @@ pub fn throughput(time_line: &[Interval], unit: &str) -> Markup {
     let rates: Vec<_> = time_line.iter().map(|interval| Some(interval.messages_per_second)).collect();
     let ticks = ticks_from_zero(greatest(&rates));
     let y = Axis {
-        scale: Scale::linear((0.0, ticks[ticks.len() - 1]), UPWARDS),
+        scale: Scale::linear((0.0, ticks[ticks.len() - 1]), Y_RANGE),
         ticks: ticks.into_iter().map(|tick| (tick, short(tick))).collect(),
         title: format!("{unit}/s"),
     };
@@ -80,7 +80,7 @@ pub fn percentiles(latency: &Latency, what: &str) -> Markup {
     if last.fract() > 0.35 {
         ticks.push((last, "max".to_owned()));
     }
-    let x = Axis { scale: Scale::linear((0.0, last), ACROSS), ticks, title: "percentile (%)".to_owned() };
+    let x = Axis { scale: Scale::linear((0.0, last), X_RANGE), ticks, title: "percentile (%)".to_owned() };
     let y = milliseconds_axis(&values);
     let name = what.to_owned();
     let series = vec![Series { name, class: "curve", style: Style::Line, values, text: milliseconds }];
@@ -90,7 +90,7 @@ pub fn percentiles(latency: &Latency, what: &str) -> Markup {
 }
 
 fn milliseconds(value: f64) -> String {
-    format!("{} ms", figure(value))
+    format!("{} ms", significant(value))
 }
 
 fn greatest(values: &[Option<f64>]) -> f64 {
@@ -101,7 +101,7 @@ fn milliseconds_axis(values: &[Option<f64>]) -> Axis {
     let least = values.iter().flatten().copied().fold(f64::INFINITY, f64::min);
     let domain = logarithmic_domain(least.min(greatest(values)), greatest(values));
     Axis {
-        scale: Scale::logarithmic(domain, UPWARDS),
+        scale: Scale::logarithmic(domain, Y_RANGE),
         ticks: logarithmic_ticks(domain).into_iter().map(|tick| (tick, plain(tick))).collect(),
         title: "ms (logarithmic)".to_owned(),
     }
@@ -119,7 +119,7 @@ fn over_time(id: &'static str, title: &str, time_line: &[Interval], y: Axis, ser
         format!("{from} to {to} {}{phase}", time_unit(length))
     };
     let x = Axis {
-        scale: Scale::linear((first, last), ACROSS),
+        scale: Scale::linear((first, last), X_RANGE),
         ticks: time_ticks(first, last).into_iter().map(|tick| (tick, time_label(tick, length))).collect(),
         title: format!("time since the start of the measurement ({})", time_unit(length)),
     };

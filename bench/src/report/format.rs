@@ -14,7 +14,7 @@ pub fn grouped(number: u64) -> String {
 }
 
 /// Formats a number with three significant digits, or with all its integer digits if it has more.
-pub fn figure(number: f64) -> String {
+pub fn significant(number: f64) -> String {
     if !number.is_finite() {
         return "–".to_owned();
     }
@@ -53,8 +53,8 @@ pub fn plain(number: f64) -> String {
 pub fn bytes(count: u64) -> String {
     let count = count as f64;
     match count {
-        _ if count >= 1024.0 * 1024.0 * 1024.0 => format!("{} GiB", figure(count / f64::from(1 << 30))),
-        _ => format!("{} MiB", figure(count / f64::from(1 << 20))),
+        _ if count >= 1024.0 * 1024.0 * 1024.0 => format!("{} GiB", significant(count / f64::from(1 << 30))),
+        _ => format!("{} MiB", significant(count / f64::from(1 << 20))),
     }
 }
 
@@ -68,12 +68,12 @@ mod tests {
     }
 
     #[test]
-    fn figures_have_three_significant_digits() {
+    fn numbers_have_three_significant_digits() {
         let numbers = [0.0, 0.001, 0.5, 1.0, 9.99, 9.996, 12.34, 99.94, 99.96, 1234.5, -1234.5];
         let texts = ["0", "0.001", "0.500", "1.00", "9.99", "10.0", "12.3", "99.9", "100", "1,235", "-1,235"];
-        assert_eq!(numbers.map(figure), texts);
-        assert_eq!(figure(f64::NAN), "–");
-        assert_eq!(figure(f64::INFINITY), "–");
+        assert_eq!(numbers.map(significant), texts);
+        assert_eq!(significant(f64::NAN), "–");
+        assert_eq!(significant(f64::INFINITY), "–");
     }
 
     #[test]

@@ -15,11 +15,11 @@ use std::collections::BTreeMap;
 use hdrhistogram::Histogram;
 use serde::{Deserialize, Serialize};
 
-use crate::access::TlsUsed;
+use crate::access::TlsStats;
 use crate::broker_process::BrokerProcess;
 use crate::cli::Options;
 use crate::host::Host;
-use crate::notes::{self, Ending};
+use crate::notes::{self, RunOutcome};
 use crate::proc::Cost;
 use crate::run::Measurement;
 use crate::schedule::{Extent, Span};
@@ -75,7 +75,7 @@ pub struct Report<S = Options, H = Host> {
     pub broker_file_system: Option<String>,
     /// TLS statistics of the native client's connections.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub tls: Option<TlsUsed>,
+    pub tls: Option<TlsStats>,
     /// The validation's findings, with `--validate`.
     pub validation: Option<Findings>,
     /// Distinct error messages.
@@ -135,7 +135,7 @@ pub struct Secondary {
 impl Secondary {
     /// Builds the result from the secondary part of a measurement, which ran concurrently with the main part.
     pub fn of_part(name: &'static str, measurement: &Measurement) -> Self {
-        Self::of_sample(name, &measurement.totals.beside, measurement.elapsed_ns)
+        Self::of_sample(name, &measurement.totals.secondary, measurement.elapsed_ns)
     }
 
     /// Builds the result from the main part of a separate measurement.
@@ -229,7 +229,7 @@ impl Report {
             start.cost_until(end, measured.byte_count, measured.message_count)
         };
         let process = options.broker_pid.map(BrokerProcess::read).unwrap_or_default();
-        let ending = Ending {
+        let ending = RunOutcome {
             messages: measured.message_count,
             elapsed_seconds,
             is_interrupted: measurement.is_interrupted,
@@ -252,7 +252,7 @@ impl Report {
             broker: measurement.usage.as_ref().map(cost),
             broker_version: process.version,
             broker_file_system: process.file_system,
-            tls: options.access.sessions().used(),
+            tls: options.access.sessions().stats(),
             validation,
             errors,
             notes: notes::after(options, ending),

@@ -22,12 +22,12 @@ const BOTTOM: f64 = 50.0;
 /// Maximum number of points that get individual circles. More circles would hide the line.
 const CIRCLES_MAX: usize = 60;
 /// Number of points above which a thinner line is used.
-const DENSE: usize = 300;
+const DENSE_POINT_COUNT: usize = 300;
 
 /// Horizontal coordinate range, from left to right.
-pub const ACROSS: (f64, f64) = (LEFT, WIDTH - RIGHT);
+pub const X_RANGE: (f64, f64) = (LEFT, WIDTH - RIGHT);
 /// Vertical coordinate range, from bottom to top. SVG coordinates increase downwards.
-pub const UPWARDS: (f64, f64) = (HEIGHT - BOTTOM, TOP);
+pub const Y_RANGE: (f64, f64) = (HEIGHT - BOTTOM, TOP);
 
 /// An axis.
 pub struct Axis {
@@ -121,11 +121,11 @@ impl Plot {
             self.points.len()
         );
         html! {
-            svg.dense[self.points.len() > DENSE] viewBox={ "0 0 " (WIDTH) " " (HEIGHT) } role="img" aria-label=(label) tabindex="0" {
+            svg.dense[self.points.len() > DENSE_POINT_COUNT] viewBox={ "0 0 " (WIDTH) " " (HEIGHT) } role="img" aria-label=(label) tabindex="0" {
                 (self.shade())
                 (self.axes())
                 @for series in &self.series { (self.path(series)) }
-                line.hair x1="0" x2="0" y1=(UPWARDS.1) y2=(UPWARDS.0) visibility="hidden" {}
+                line.hair x1="0" x2="0" y1=(Y_RANGE.1) y2=(Y_RANGE.0) visibility="hidden" {}
                 @for series in &self.series {
                     circle class={ "spot " (series.class) } r="4.5" visibility="hidden" {}
                 }
@@ -137,26 +137,26 @@ impl Plot {
         let Some((from, to, name)) = self.shaded else { return html! {} };
         let (from, to) = (self.x.scale.coordinate(from), self.x.scale.coordinate(to));
         html! {
-            rect.shade x=(short(from)) width=(short(to - from)) y=(UPWARDS.1) height=(UPWARDS.0 - UPWARDS.1) {}
-            @if to - from > 60.0 { text.shade x=(short(from + 6.0)) y=(UPWARDS.1 + 14.0) { (name) } }
+            rect.shade x=(short(from)) width=(short(to - from)) y=(Y_RANGE.1) height=(Y_RANGE.0 - Y_RANGE.1) {}
+            @if to - from > 60.0 { text.shade x=(short(from + 6.0)) y=(Y_RANGE.1 + 14.0) { (name) } }
         }
     }
 
     fn axes(&self) -> Markup {
-        let middle = (f64::midpoint(ACROSS.0, ACROSS.1), f64::midpoint(UPWARDS.0, UPWARDS.1));
+        let middle = (f64::midpoint(X_RANGE.0, X_RANGE.1), f64::midpoint(Y_RANGE.0, Y_RANGE.1));
         html! {
             g.grid {
                 @for (value, label) in &self.y.ticks {
                     @let y = short(self.y.scale.coordinate(*value));
-                    line x1=(ACROSS.0) x2=(ACROSS.1) y1=(y) y2=(y) {}
-                    text.y x=(ACROSS.0 - 8.0) y=(y) dy="0.35em" { (label) }
+                    line x1=(X_RANGE.0) x2=(X_RANGE.1) y1=(y) y2=(y) {}
+                    text.y x=(X_RANGE.0 - 8.0) y=(y) dy="0.35em" { (label) }
                 }
                 @for (value, label) in &self.x.ticks {
                     @let x = short(self.x.scale.coordinate(*value));
-                    line x1=(x) x2=(x) y1=(UPWARDS.0) y2=(UPWARDS.0 + 5.0) {}
-                    text.x x=(x) y=(UPWARDS.0 + 18.0) { (label) }
+                    line x1=(x) x2=(x) y1=(Y_RANGE.0) y2=(Y_RANGE.0 + 5.0) {}
+                    text.x x=(x) y=(Y_RANGE.0 + 18.0) { (label) }
                 }
-                line.axis x1=(ACROSS.0) x2=(ACROSS.1) y1=(UPWARDS.0) y2=(UPWARDS.0) {}
+                line.axis x1=(X_RANGE.0) x2=(X_RANGE.1) y1=(Y_RANGE.0) y2=(Y_RANGE.0) {}
             }
             text.title x=(middle.0) y=(HEIGHT - 8.0) { (self.x.title) }
             text.title transform={ "translate(14 " (middle.1) ") rotate(-90)" } { (self.y.title) }
@@ -180,7 +180,7 @@ impl Plot {
     /// Returns the coordinates of a series' points.
     fn coordinates(&self, series: &Series) -> Vec<(f64, Option<f64>)> {
         let y = |value: f64| match series.style {
-            Style::Marks => UPWARDS.0,
+            Style::Marks => Y_RANGE.0,
             Style::Line | Style::Area => self.y.scale.coordinate(value),
         };
         let xs = self.points.iter().map(|(at, _)| self.x.scale.coordinate(*at));
@@ -237,11 +237,11 @@ fn area(coordinates: &[(f64, Option<f64>)]) -> String {
     let mut path = String::new();
     for run in coordinates.split(|(_, y)| y.is_none()) {
         let (Some((first, _)), Some((last, _))) = (run.first(), run.last()) else { continue };
-        let _ = write!(path, "M{} {}", short(*first), UPWARDS.0);
+        let _ = write!(path, "M{} {}", short(*first), Y_RANGE.0);
         for (x, y) in run.iter().filter_map(|(x, y)| Some((x, (*y)?))) {
             let _ = write!(path, "L{} {}", short(*x), short(y));
         }
-        let _ = write!(path, "L{} {}Z", short(*last), UPWARDS.0);
+        let _ = write!(path, "L{} {}Z", short(*last), Y_RANGE.0);
     }
     path
 }
@@ -279,7 +279,7 @@ mod tests {
 
     #[test]
     fn an_area_closes_each_run_at_the_axis() {
-        let bottom = UPWARDS.0;
+        let bottom = Y_RANGE.0;
         let coordinates = [(0.0, Some(1.0)), (1.0, Some(2.0)), (2.0, None), (3.0, Some(4.0))];
         let expected = format!("M0 {bottom}L0 1L1 2L1 {bottom}ZM3 {bottom}L3 4L3 {bottom}Z");
         assert_eq!(area(&coordinates), expected);

@@ -89,9 +89,9 @@ pub fn logarithmic_ticks((first, last): (f64, f64)) -> Vec<f64> {
 }
 
 fn marks(multiples: &[f64]) -> Vec<f64> {
-    let of_power = |power: f64| multiples.iter().map(move |multiple| multiple * power);
+    let multiples_of = |power: f64| multiples.iter().map(move |multiple| multiple * power);
     // Round by formatting and parsing, because the computed value of 10^-3 differs from the literal 0.001.
-    EXPONENTS.flat_map(|exponent| of_power(10_f64.powi(exponent))).map(tidy).collect()
+    EXPONENTS.flat_map(|exponent| multiples_of(10_f64.powi(exponent))).map(tidy).collect()
 }
 
 fn tidy(number: f64) -> f64 {

@@ -16,12 +16,12 @@ pub fn render(report: &Report) -> String {
         if report.bytes > 0 {
             rows.push(("  per GB", format!("{:.3} s", broker.cpu_seconds_per_gb)));
         }
-        let per_one = match report.settings.mode {
+        let cpu_label = match report.settings.mode {
             Mode::Topics => "  per topic",
             Mode::Handshakes => "  per connection",
             _ => "  per message",
         };
-        rows.push((per_one, format!("{:.3} µs", broker.cpu_seconds_per_million)));
+        rows.push((cpu_label, format!("{:.3} µs", broker.cpu_seconds_per_million)));
         let mebibytes = |bytes: u64| bytes as f64 / f64::from(1 << 20);
         let [all, own, peak] =
             [broker.resident_bytes, broker.anonymous_bytes, broker.resident_peak_bytes].map(mebibytes);

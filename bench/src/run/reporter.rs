@@ -11,7 +11,7 @@ use anyhow::Result;
 use super::{Event, Run};
 use crate::cli::Options;
 use crate::interrupt;
-use crate::live::Live;
+use crate::live::LiveMetrics;
 use crate::proc::Usage;
 use crate::progress::Progress;
 use crate::schedule::{Extent, Span, Window};
@@ -40,17 +40,17 @@ pub struct Reporter<'a> {
     run: Arc<Run>,
     totals: Totals,
     progress: Progress,
-    live: Option<&'a Live>,
+    live: Option<&'a LiveMetrics>,
     window: Option<Window>,
     usage: (Option<Usage>, Option<Usage>),
     next_line: i64,
     /// Whether a signal ends the run.
-    heeds_signals: bool,
+    stops_on_signal: bool,
 }
 
 impl<'a> Reporter<'a> {
     /// Creates a reporter for `run` that also updates the `live` metrics.
-    pub fn new(options: &'a Options, run: &Arc<Run>, live: Option<&'a Live>) -> Self {
+    pub fn new(options: &'a Options, run: &Arc<Run>, live: Option<&'a LiveMetrics>) -> Self {
         Self {
             options,
             run: Arc::clone(run),
@@ -60,14 +60,14 @@ impl<'a> Reporter<'a> {
             window: None,
             usage: (None, None),
             next_line: 0,
-            heeds_signals: true,
+            stops_on_signal: true,
         }
     }
 
     /// Makes the run ignore a stop requested by a signal, so that it runs to completion. Used for cleanup
     /// steps.
     pub fn until_done(self) -> Self {
-        Self { heeds_signals: false, ..self }
+        Self { stops_on_signal: false, ..self }
     }
 
     /// Waits until `thread_count` threads are done.
@@ -75,7 +75,7 @@ impl<'a> Reporter<'a> {
         let mut running = thread_count;
         let mut failure = None;
         while running > 0 {
-            if self.heeds_signals && self.run.interrupted_ns().is_none() && interrupt::is_requested() {
+            if self.stops_on_signal && self.run.interrupted_ns().is_none() && interrupt::is_requested() {
                 self.run.interrupt();
                 self.progress.print(
                     "interrupted: waiting for outstanding messages; interrupt again to exit immediately",
@@ -97,10 +97,10 @@ impl<'a> Reporter<'a> {
                 Err(RecvTimeoutError::Timeout) => {}
                 Err(RecvTimeoutError::Disconnected) => break,
             }
-            self.on_time(self.run.clock.now_ns());
+            self.on_tick(self.run.clock.now_ns());
         }
         let now_ns = self.run.clock.now_ns();
-        self.on_time(now_ns);
+        self.on_tick(now_ns);
         let extent = self.extent(self.end_ns(now_ns));
         self.report_remaining_intervals(extent);
         self.progress.finish();
@@ -136,7 +136,7 @@ impl<'a> Reporter<'a> {
         Duration::from_nanos(next_ns.saturating_sub(now_ns).min(100_000_000))
     }
 
-    fn on_time(&mut self, now_ns: u64) {
+    fn on_tick(&mut self, now_ns: u64) {
         let Some(window) = self.window else { return };
         if self.usage.0.is_none() && now_ns >= window.start_ns {
             self.usage.0 = self.read_usage();

@@ -88,7 +88,7 @@ fn an_interrupted_run_reports_what_it_measured() {
 
 /// Proxies `first` and all later connections of the listener to `server`.
 fn forward(first: TcpStream, listener: TcpListener, server: String) {
-    let carry = move |client: TcpStream| {
+    let proxy = move |client: TcpStream| {
         let broker = TcpStream::connect(&server).unwrap();
         let directions = [(client.try_clone().unwrap(), broker.try_clone().unwrap()), (broker, client)];
         for (mut from, mut to) in directions {
@@ -97,15 +97,15 @@ fn forward(first: TcpStream, listener: TcpListener, server: String) {
         }
     };
     std::thread::spawn(move || {
-        carry(first);
-        listener.incoming().for_each(|client| carry(client.unwrap()));
+        proxy(first);
+        listener.incoming().for_each(|client| proxy(client.unwrap()));
     });
 }
 
 /// Sends a signal while nothing is being measured: the second run is waiting for its broker to respond.
 #[test]
 fn between_runs_first_signal_is_deferred_and_second_terminates() {
-    for once_more in [false, true] {
+    for sends_second_signal in [false, true] {
         let (cluster, directory) = (cluster(), tempfile::tempdir().unwrap());
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let (servers, late) = (cluster.bootstrap_servers(), listener.local_addr().unwrap());
@@ -125,7 +125,7 @@ fn between_runs_first_signal_is_deferred_and_second_terminates() {
             .unwrap();
         let (first, _) = listener.accept().unwrap();
         interrupt(&run);
-        if once_more {
+        if sends_second_signal {
             let status = loop {
                 std::thread::sleep(Duration::from_millis(50));
                 match run.try_wait().unwrap() {

@@ -257,7 +257,7 @@ fn connections_mode_holds_connections_and_sends_periodic_requests() {
 }
 
 #[test]
-fn a_wrong_number_of_partitions_is_refused_with_one_line() {
+fn a_wrong_number_of_partitions_is_rejected_with_one_line() {
     let cluster = cluster("t", 3);
     let output = bench(&cluster, "-t t -p 5 -d 1s");
     assert_eq!(output.status.code(), Some(1));

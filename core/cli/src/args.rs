@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use chronik_core_config::cli::ClientArgs;
-use chronik_net_client::position::Place;
+use chronik_net_client::position::OffsetSpec;
 use chronik_text::path::expand_home;
 use clap::builder::{PathBufValueParser, TypedValueParser as _};
 use clap::{Args, Subcommand};
@@ -140,7 +140,7 @@ Examples:
         /// The new position: earliest, latest, an offset, -N for N records before the end, a time
         /// (2026-01-31T12:00) or an age (10m, 2h, 1d).
         #[arg(long, value_name = "POSITION", allow_hyphen_values = true)]
-        to: Place,
+        to: OffsetSpec,
         /// Only show the resulting offsets.
         #[arg(long)]
         dry_run: bool,
@@ -236,7 +236,7 @@ pub struct ConsumeArgs {
     /// (2026-01-31T12:00, with or without a zone) or an age (90s, 10m, 2h, 1d). Default: end, or beginning
     /// with --until-end or --group.
     #[arg(long, value_name = "POSITION", allow_hyphen_values = true)]
-    pub from: Option<Place>,
+    pub from: Option<OffsetSpec>,
     /// Exit after N records.
     #[arg(long, value_name = "N")]
     pub count: Option<u64>,

@@ -14,3 +14,7 @@ pub(crate) mod root {
         pub use crate::topic::run as topic;
     }
 }
+
+pub(crate) mod cluster {
+    pub use crate::cluster::print_outcome as tell;
+}

@@ -8,14 +8,14 @@ use std::time::Duration;
 use chronik_net_client::local_admin::local_listeners;
 use serde_json::Value;
 
-use crate::cluster::{Failure, Outcome, tell, waiting};
+use crate::cluster::{Failure, Outcome, print_outcome, waiting};
 
 const TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Runs the command.
 #[must_use]
 pub fn run() -> ExitCode {
-    tell(
+    print_outcome(
         false,
         check()
             .map(|kafka| {

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use bytes::{Buf as _, Bytes};
 use chronik_net_client::brokers::Brokers;
-use chronik_net_client::error::said;
+use chronik_net_client::error::error_text;
 use chronik_net_client::requests::topic_name;
 use chronik_net_codec::{ApiKey, tags};
 use kafka_protocol::messages::describe_log_dirs_request::DescribableLogDirTopic;
@@ -94,12 +94,15 @@ impl StoreView {
         let mut view = Self::default();
         for node in brokers.nodes()?.into_iter().filter(|node| is_requested(*node)) {
             let Ok(response) =
-                brokers.ask::<_, DescribeLogDirsResponse>(node, ApiKey::DescribeLogDirs, &request)
+                brokers.send::<_, DescribeLogDirsResponse>(node, ApiKey::DescribeLogDirs, &request)
             else {
                 continue;
             };
             if response.error_code != 0 {
-                return Err(Failure::Refused(format!("node {node}: {}", said(response.error_code, None))));
+                return Err(Failure::Refused(format!(
+                    "node {node}: {}",
+                    error_text(response.error_code, None)
+                )));
             }
             view.add(node, &response);
         }
@@ -136,12 +139,12 @@ impl StoreView {
     /// Returns the problems of all nodes with tiered storage.
     #[must_use]
     pub fn warnings(&self) -> Vec<String> {
-        let of_node = |(node, store): (&i32, &Option<NodeStore>)| match store {
+        let node_warnings = |(node, store): (&i32, &Option<NodeStore>)| match store {
             Some(store) => store.warnings.iter().map(|warning| format!("node {node}: {warning}")).collect(),
             None => {
                 vec![format!("node {node} has no object store, but other nodes have one; set its store.url")]
             }
         };
-        self.nodes.iter().filter(|_| self.store().is_some()).flat_map(of_node).collect()
+        self.nodes.iter().filter(|_| self.store().is_some()).flat_map(node_warnings).collect()
     }
 }

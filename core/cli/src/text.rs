@@ -64,7 +64,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn escapes_are_read_and_wrong_ones_refused() {
+    fn escapes_are_decoded_and_invalid_ones_rejected() {
         assert_eq!(unescape(r"a\tb\n\0\\\x0aé").unwrap(), "a\tb\n\0\\\né".as_bytes());
         assert_eq!(unescape(r"\xff").unwrap(), &[0xff][..]);
         assert_eq!(unescape("").unwrap(), "");

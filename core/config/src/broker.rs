@@ -16,7 +16,7 @@ pub const STANDARD_AUTHORIZER: &str = "org.apache.kafka.metadata.authorizer.Stan
 
 /// Minimum value of `sasl.server.max.receive.size`. The only SASL messages that are longer are bearer tokens
 /// that list many groups.
-const LOGIN_BYTES_MIN: i64 = 8 << 10;
+const SASL_RECEIVE_BYTES_MIN: i64 = 8 << 10;
 
 /// The default of a rate config, which means unlimited.
 const NO_LIMIT: u64 = i64::MAX as u64;
@@ -260,8 +260,8 @@ fn check(definition: &'static ConfigDefinition, value: &str) -> Result<String, C
         "authorizer.class.name" if !value.is_empty() && value != STANDARD_AUTHORIZER => {
             reject(format!("Java classes are not loaded; {STANDARD_AUTHORIZER} is built in"))
         }
-        "sasl.server.max.receive.size" if number < LOGIN_BYTES_MIN => {
-            reject(format!("Value must be at least {LOGIN_BYTES_MIN}"))
+        "sasl.server.max.receive.size" if number < SASL_RECEIVE_BYTES_MIN => {
+            reject(format!("Value must be at least {SASL_RECEIVE_BYTES_MIN}"))
         }
         "log.roll.ms" if number < 1 => reject("Value must be at least 1".to_owned()),
         "log.roll.jitter.ms" if number < 0 => reject("Value must be at least 0".to_owned()),

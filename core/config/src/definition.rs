@@ -163,7 +163,7 @@ impl Validator {
             Some(rest) => (rest, true),
             None => (text, false),
         };
-        let (bracket, besides) = match text.split_once(" or ") {
+        let (bracket, extra_value) = match text.split_once(" or ") {
             Some((bracket, number)) => (bracket, Some(number.parse().ok()?)),
             None => (text, None),
         };
@@ -173,7 +173,7 @@ impl Validator {
                 Some(high) => high.parse().ok()?,
                 None => f64::INFINITY,
             };
-            return Some(Validator::Range(low.parse().ok()?, high, besides));
+            return Some(Validator::Range(low.parse().ok()?, high, extra_value));
         }
         Some(Validator::OneOf(inner.split(", ").collect(), ignore_case))
     }
@@ -244,18 +244,18 @@ impl ConfigDefinition {
     /// If the value is invalid, or chronik does not support it.
     pub fn check(&self, value: &str) -> Result<String, ConfigError> {
         let value = value.trim();
-        let normal = match self.kind {
+        let normalized = match self.kind {
             Kind::List => split_list(value).join(","),
             Kind::Boolean => value.to_ascii_lowercase(),
             _ => value.to_owned(),
         };
-        self.check_type(&normal)?;
-        self.check_range(&normal)?;
-        self.check_support(&normal)?;
-        Ok(normal)
+        self.check_type(&normalized)?;
+        self.check_range(&normalized)?;
+        self.check_support(&normalized)?;
+        Ok(normalized)
     }
 
-    fn bad(&self, value: &str, reason: impl Into<String>) -> ConfigError {
+    fn invalid_value(&self, value: &str, reason: impl Into<String>) -> ConfigError {
         ConfigError::BadValue { name: self.name, value: value.to_owned(), reason: reason.into() }
     }
 
@@ -265,7 +265,7 @@ impl ConfigDefinition {
                 if value == "true" || value == "false" {
                     return Ok(());
                 }
-                return Err(self.bad(value, "Expected value to be either true or false"));
+                return Err(self.invalid_value(value, "Expected value to be either true or false"));
             }
             Kind::Int => value.parse::<i32>().is_ok(),
             Kind::Short => value.parse::<i16>().is_ok(),
@@ -273,15 +273,19 @@ impl ConfigDefinition {
             Kind::Double => value.parse::<f64>().is_ok_and(f64::is_finite),
             Kind::String | Kind::List | Kind::Class | Kind::Password => true,
         };
-        if fits { Ok(()) } else { Err(self.bad(value, format!("Not a number of type {}", self.kind.name()))) }
+        if fits {
+            Ok(())
+        } else {
+            Err(self.invalid_value(value, format!("Not a number of type {}", self.kind.name())))
+        }
     }
 
     fn check_range(&self, value: &str) -> Result<(), ConfigError> {
         match &self.validator {
             Validator::Any => Ok(()),
-            Validator::NonEmpty if value.is_empty() => Err(self.bad(value, "must not be empty")),
+            Validator::NonEmpty if value.is_empty() => Err(self.invalid_value(value, "must not be empty")),
             Validator::NonEmpty => Ok(()),
-            Validator::Range(low, high, besides) => self.check_number(value, *low, *high, *besides),
+            Validator::Range(low, high, extra_value) => self.check_number(value, *low, *high, *extra_value),
             Validator::OneOf(words, ignore_case) => self.check_words(value, words, *ignore_case),
             Validator::ThrottledReplicas => {
                 let is_number = |text: &str| text.parse::<i32>().is_ok_and(|number| number >= 0);
@@ -294,7 +298,7 @@ impl ConfigDefinition {
                 }
                 let form =
                     "must be the literal '*' or a list of replicas in the form [partitionId]:[brokerId],...";
-                Err(self.bad(value, form))
+                Err(self.invalid_value(value, form))
             }
         }
     }
@@ -304,17 +308,17 @@ impl ConfigDefinition {
         value: &str,
         low: f64,
         high: f64,
-        besides: Option<f64>,
+        extra_value: Option<f64>,
     ) -> Result<(), ConfigError> {
-        let number: f64 = value.parse().map_err(|_| self.bad(value, "not a number"))?;
-        if besides == Some(number) {
+        let number: f64 = value.parse().map_err(|_| self.invalid_value(value, "not a number"))?;
+        if extra_value == Some(number) {
             return Ok(());
         }
         if number < low {
-            return Err(self.bad(value, format!("Value must be at least {low}")));
+            return Err(self.invalid_value(value, format!("Value must be at least {low}")));
         }
         if number > high {
-            return Err(self.bad(value, format!("Value must be no more than {high}")));
+            return Err(self.invalid_value(value, format!("Value must be no more than {high}")));
         }
         Ok(())
     }
@@ -329,7 +333,7 @@ impl ConfigDefinition {
         if fits {
             Ok(())
         } else {
-            Err(self.bad(value, format!("String must be one of: {}", words.join(", "))))
+            Err(self.invalid_value(value, format!("String must be one of: {}", words.join(", "))))
         }
     }
 

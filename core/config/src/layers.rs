@@ -17,7 +17,7 @@ use super::definition::ConfigDefinition;
 use super::tables::{broker_config, broker_synonyms};
 
 /// Defaults of a single-node cluster that differ from Kafka's.
-const DEFAULTS_ALONE: [(&str, &str); 1] = [("group.initial.rebalance.delay.ms", "0")];
+const SINGLE_NODE_DEFAULTS: [(&str, &str); 1] = [("group.initial.rebalance.delay.ms", "0")];
 
 /// Configs by name, as they were set.
 pub type ConfigMap = BTreeMap<String, String>;
@@ -101,8 +101,8 @@ impl BrokerLayers {
         if name == "default.replication.factor" {
             return Some(["1", "1", "2", "3"][self.members.min(3)]);
         }
-        let alone = DEFAULTS_ALONE.iter().find(|(of, _)| self.is_alone && *of == name);
-        match alone {
+        let single_node = SINGLE_NODE_DEFAULTS.iter().find(|(of, _)| self.is_alone && *of == name);
+        match single_node {
             Some((_, value)) => Some(value),
             None => broker_config(name).ok().and_then(|definition| definition.default),
         }
@@ -112,7 +112,7 @@ impl BrokerLayers {
     /// for null.
     #[must_use]
     pub fn effective(&self, name: &'static str) -> Option<String> {
-        self.chain(name).into_iter().next().map(|first| first.in_unit_asked_for())
+        self.chain(name).into_iter().next().map(|first| first.in_requested_unit())
     }
 
     /// Returns the value set under exactly this name, as DescribeConfigs shows it.
@@ -126,7 +126,7 @@ impl SourcedValue {
     /// Returns the value in the unit of the requested config. Negative numbers mean "none" in every unit and
     /// are not converted.
     #[must_use]
-    pub fn in_unit_asked_for(self) -> String {
+    pub fn in_requested_unit(self) -> String {
         match self.value.parse::<i64>() {
             Ok(number) if self.factor != 1 && number > 0 => number.saturating_mul(self.factor).to_string(),
             _ => self.value,
@@ -161,7 +161,7 @@ pub fn topic_chain(
 #[must_use]
 pub fn topic_value(definition: &ConfigDefinition, overrides: &ConfigMap, layers: &BrokerLayers) -> String {
     match topic_chain(definition, overrides, layers).into_iter().next() {
-        Some(first) => first.in_unit_asked_for(),
+        Some(first) => first.in_requested_unit(),
         None => definition.default.unwrap_or_default().to_owned(),
     }
 }

@@ -18,6 +18,7 @@ pub mod broker;
 pub mod cli;
 pub mod definition;
 pub mod endpoint;
+mod former;
 
 pub use chronik_text::suggest;
 pub mod group;

@@ -24,12 +24,12 @@ const EXPIRY_CONFIGS: [&str; 5] =
 #[must_use]
 pub fn expiry_defaults(layers: &BrokerLayers) -> ConfigMap {
     let definitions = EXPIRY_CONFIGS.into_iter().flat_map(topic_config);
-    let of_topics =
+    let topic_defaults =
         definitions.map(|definition| (definition.name, topic_value(definition, &ConfigMap::new(), layers)));
-    let of_broker = [RESTORE_GRACE, "transaction.max.timeout.ms"]
+    let broker_defaults = [RESTORE_GRACE, "transaction.max.timeout.ms"]
         .into_iter()
         .filter_map(|name| Some((name, layers.effective(name)?)));
-    of_topics.chain(of_broker).map(|(name, value)| (name.to_owned(), value)).collect()
+    topic_defaults.chain(broker_defaults).map(|(name, value)| (name.to_owned(), value)).collect()
 }
 
 /// Returns `store.restore.grace.ms`.
@@ -45,7 +45,7 @@ const LOCAL_MS: &str = "local.retention.ms";
 const LOCAL_BYTES: &str = "local.retention.bytes";
 
 /// The value of a local limit that means "the same as the total limit".
-const AS_TOTAL: i64 = -2;
+const SAME_AS_TOTAL: i64 = -2;
 
 /// How a topic uses tiered storage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -94,7 +94,7 @@ impl TieringConfig {
     pub(crate) fn resolve(own: &ConfigMap, layers: &BrokerLayers) -> Self {
         let values = Values(own, layers);
         let local_limit = |name| match values.limits(name) {
-            (AS_TOTAL, total) => total,
+            (SAME_AS_TOTAL, total) => total,
             (local, _) => local,
         };
         Self {
@@ -138,7 +138,7 @@ pub fn check_change(
     }
     for name in [LOCAL_BYTES, LOCAL_MS] {
         let ((local, total), total_name) = (values.limits(name), total_name(name));
-        if local == AS_TOTAL || local == total {
+        if local == SAME_AS_TOTAL || local == total {
             continue;
         }
         if total >= 0 && (local < 0 || local > total) {

@@ -25,7 +25,7 @@ use kafka_protocol::messages::{
 use kafka_protocol::protocol::StrBytes;
 
 use super::group::modern::TopicVisibility;
-use super::group::offsets::{in_transaction, plain_commit};
+use super::group::offsets::{to_offset_commit_request, to_txn_offset_commit_response};
 use super::records::Record;
 use super::share::ShareMessage;
 use super::transaction::{ProducerEpoch, WriteMarkerRequest};
@@ -99,7 +99,7 @@ pub enum Action<R = GroupResponse> {
     /// [`marker_written`](super::TransactionCoordinator::marker_written).
     Mark(WriteMarkerRequest),
     /// Send a request about a share group's state, and report the reply with
-    /// [`share_answered`](super::GroupCoordinator::share_answered).
+    /// [`on_share_reply`](super::GroupCoordinator::share_answered).
     Share(ShareMessage),
 }
 
@@ -214,7 +214,7 @@ impl GroupRequest {
 
     /// Returns a response that rejects the whole request with `error`.
     #[must_use]
-    pub fn refused(&self, error: ResponseError) -> GroupResponse {
+    pub fn rejected(&self, error: ResponseError) -> GroupResponse {
         let code = error.code();
         let response = match &self.kind {
             RequestKind::Modern(request, _) => {
@@ -236,7 +236,7 @@ impl GroupRequest {
                 GroupResponse::OffsetCommit(commit_error(request, error))
             }
             RequestKind::TxnOffsetCommit(request) => {
-                in_transaction(commit_error(&plain_commit(request), error))
+                to_txn_offset_commit_response(commit_error(&to_offset_commit_request(request), error))
             }
             RequestKind::OffsetFetch(request) => {
                 let groups = fetch_groups(request, self.version);

@@ -1,8 +1,16 @@
 //! Names that earlier releases exported, kept for existing callers. Each module here is mounted in the module whose
 //! path it spells. Only re-exports and wrappers, which chronik's own code does not use.
 
+#![allow(missing_docs, reason = "the current names have the documentation")]
+
 pub(crate) mod group_modern {
     pub use crate::group::modern::TopicVisibility as TopicSight;
+}
+
+pub(crate) mod share_dead_letters {
+    pub use crate::share::dead_letters::{
+        DeadLetterBatch as Letters, DeadLetterJob as LetterJob, DeadLetterRange as DeadRun,
+    };
 }
 
 pub(crate) mod share_window {
@@ -14,4 +22,57 @@ pub(crate) mod transaction {
         TransactionOperation as TransactionQuestion, TransactionResponse as TransactionAnswer,
         TransactionStats as TransactionFigures, WriteMarkerRequest as MarkerOrder,
     };
+}
+
+mod methods {
+    use crate::TransactionCoordinator;
+    use crate::api::GroupRequest;
+    use crate::api::GroupResponse;
+    use crate::group::service::GroupCoordinator;
+    use crate::share::ShareMessage;
+    use crate::share::window::Holder;
+    use crate::share::window::Window;
+    use crate::transaction::TransactionStats;
+    use chronik_net_codec::ErrorCode;
+    use chronik_net_codec::modern::Acquired;
+    use kafka_protocol::ResponseError;
+
+    #[doc(hidden)]
+    impl GroupCoordinator {
+        pub fn share_answered(&mut self, response: &ShareMessage, now_ms: u64, wall_ms: i64) {
+            self.on_share_reply(response, now_ms, wall_ms);
+        }
+
+        pub fn has_strays(&self) -> bool {
+            self.has_orphaned_offsets()
+        }
+    }
+
+    #[doc(hidden)]
+    impl GroupRequest {
+        pub fn refused(&self, error: ResponseError) -> GroupResponse {
+            self.rejected(error)
+        }
+    }
+
+    #[doc(hidden)]
+    impl ShareMessage {
+        pub fn answer(&self, error: ErrorCode) -> Self {
+            self.reply(error)
+        }
+    }
+
+    #[doc(hidden)]
+    impl TransactionCoordinator {
+        pub fn figures(&self, wall_ms: i64) -> TransactionStats {
+            self.stats(wall_ms)
+        }
+    }
+
+    #[doc(hidden)]
+    impl Window {
+        pub fn take_back(&mut self, from: &Holder, ranges: &[Acquired]) {
+            self.release_undelivered(from, ranges);
+        }
+    }
 }

@@ -76,7 +76,8 @@ impl GroupCoordinator {
                 }
                 let Some(known) = self.topics.topic(topic) else { continue };
                 for (partition, slot) in partitions {
-                    let Some(committed) = slot.committed().filter(|value| known.holds(*partition, value))
+                    let Some(committed) =
+                        slot.committed().filter(|value| known.owns_offset(*partition, value))
                     else {
                         continue;
                     };

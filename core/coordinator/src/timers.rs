@@ -51,7 +51,7 @@ impl<K: Ord + Clone> Timers<K> {
     }
 
     /// Sets the deadline of `key`, unless it has an earlier one.
-    pub(super) fn schedule_by(&mut self, key: K, deadline_ms: u64) {
+    pub(super) fn schedule_no_later_than(&mut self, key: K, deadline_ms: u64) {
         if self.by_key.get(&key).is_none_or(|set_ms| deadline_ms < *set_ms) {
             self.schedule(key, deadline_ms);
         }

@@ -498,7 +498,7 @@ mod tests {
     }
 
     #[test]
-    fn newer_and_malformed_records_are_refused() {
+    fn newer_and_malformed_records_are_rejected() {
         let newer = br#"{"version":99,"command":{"type":"something_new"}}"#;
         assert!(matches!(decode(newer), Err(DecodeError::Newer(99))));
         assert!(matches!(decode(b"{}"), Err(DecodeError::Malformed(_))));

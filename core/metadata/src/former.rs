@@ -14,7 +14,7 @@ pub(crate) mod root {
 }
 
 pub(crate) mod bootstrap {
-    pub use crate::bootstrap::BootstrapStatus as Standing;
+    pub use crate::bootstrap::{BootstrapStatus as Standing, POLL_INTERVAL_MS as ASK_EVERY_MS};
 }
 
 pub(crate) mod command {
@@ -25,6 +25,133 @@ pub(crate) mod controller {
     pub use crate::controller::mutation_quota as mutations;
 }
 
+pub(crate) mod controller_acls {
+    pub use crate::controller::acls::SECURITY_UNSUPPORTED_MESSAGE as NOT_YET;
+}
+
+pub(crate) mod forward {
+    pub use crate::forward::{
+        ForwardReply as Answer, ForwardRequest as Ask, decode_reply as decode_answer,
+        decode_request as decode_ask, encode_reply as encode_answer, encode_request as encode_ask,
+    };
+}
+
 pub(crate) mod freshness {
-    pub use crate::freshness::{Freshness as Recency, STALENESS_MAX_MS as RIGHTS_HOLD_MS};
+    pub use crate::freshness::{
+        FRESHNESS_CHECK_INTERVAL_MS as SURVEY_EVERY_MS, Freshness as Recency, FreshnessCheck as Survey,
+        STALENESS_MAX_MS as RIGHTS_HOLD_MS,
+    };
+}
+
+pub(crate) mod producer_ids {
+    pub use crate::producer_ids::ProducerIdAllocation as Take;
+}
+
+pub(crate) mod requests {
+    pub use crate::requests::ReassignmentReport as Reached;
+}
+
+mod methods {
+    use crate::bootstrap::Bootstrap;
+    use crate::bootstrap::Hello;
+    use crate::command::Replica;
+    use crate::command::RequestId;
+    use crate::controller::Controller;
+    use crate::controller::Plan;
+    use crate::freshness::Freshness;
+    use crate::freshness::FreshnessCheck;
+    use crate::requests::ControllerRequest;
+    use crate::snapshot::Snapshot;
+    use crate::snapshot::SnapshotBuilder;
+    use crate::state::MetadataState;
+    use chronik_core_config::endpoint::Endpoint;
+    use chronik_wal_format::types::NodeId;
+    use chronik_wal_format::types::PeerId;
+    use chronik_wal_format::types::RaftIndex;
+    use uuid::Uuid;
+
+    #[doc(hidden)]
+    impl Bootstrap {
+        pub fn heard(&mut self, from: NodeId, hello: Hello, now_ms: u64) {
+            self.on_status(from, hello, now_ms);
+        }
+
+        pub fn lost(&mut self, node: NodeId) {
+            self.on_unreachable(node);
+        }
+    }
+
+    #[doc(hidden)]
+    impl Controller {
+        pub fn plan_fewer_features(&mut self, version: u16) -> Plan<()> {
+            self.plan_feature_revocation(version)
+        }
+
+        pub fn plan_renewal(&mut self, topic: &Uuid, number: i32, lost: Replica) -> Plan<()> {
+            self.plan_replica_replacement(topic, number, lost)
+        }
+
+        pub fn plan_growth(&mut self, snapshot: &Snapshot) -> Plan<()> {
+            self.plan_replication_increase(snapshot)
+        }
+    }
+
+    #[doc(hidden)]
+    impl ControllerRequest {
+        pub fn is_of_security(&self) -> bool {
+            self.is_security_request()
+        }
+    }
+
+    #[doc(hidden)]
+    impl Freshness {
+        pub fn holds(&self, now_ms: u64) -> bool {
+            self.is_fresh(now_ms)
+        }
+    }
+
+    #[doc(hidden)]
+    impl FreshnessCheck {
+        pub fn asked_ms(&self) -> u64 {
+            self.started_ms()
+        }
+
+        pub fn is_over(&self, now_ms: u64) -> bool {
+            self.is_next_due(now_ms)
+        }
+
+        pub fn lost(&mut self, node: NodeId) {
+            self.on_disconnect(node);
+        }
+
+        pub fn told(&mut self, number: u64, peer: PeerId, end: RaftIndex) {
+            self.on_last_index(number, peer, end);
+        }
+
+        pub fn ended_by(&self, peer: PeerId, index: RaftIndex) -> bool {
+            self.has_last_index_at_most(peer, index)
+        }
+    }
+
+    #[doc(hidden)]
+    impl MetadataState {
+        pub fn is_answered(&self, request: &RequestId) -> bool {
+            self.is_request_completed(request)
+        }
+    }
+
+    #[doc(hidden)]
+    impl SnapshotBuilder {
+        pub fn guest_known(&mut self, node: NodeId, raft: Endpoint) {
+            self.set_joining_node(node, raft);
+        }
+
+        pub fn has_no_room_for_guest(&self, node: NodeId) -> bool {
+            self.is_joining_node_over_limit(node)
+        }
+
+        pub fn shard_count_known(&mut self, node: NodeId, count: u16) {
+            self.set_shard_count(node, count);
+        }
+    }
 }

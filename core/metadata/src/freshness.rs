@@ -8,7 +8,7 @@
 //! committed when it sent the request:
 //!
 //! ```text
-//! shard 0 ──last log index?──▶ members ──▶ [`Survey`]: a majority had no entry beyond those published here
+//! shard 0 ──last log index?──▶ members ──▶ [`FreshnessCheck`]: a majority had no entry beyond those published here
 //!                                            └─▶ [`Freshness`], as of the request ◀── read by every shard, for each authorization
 //! ```
 //! This works without a leader and while the metadata quorum is quiescent. Pure.
@@ -32,7 +32,7 @@ use chronik_wal_format::types::{NodeId, PeerId, RaftIndex};
 pub const STALENESS_MAX_MS: u64 = 10_000;
 
 /// Interval between surveys. Several surveys can fail within [`STALENESS_MAX_MS`] without affecting clients.
-pub const SURVEY_EVERY_MS: u64 = 2_000;
+pub const FRESHNESS_CHECK_INTERVAL_MS: u64 = 2_000;
 
 /// Minimum interval between resends of the survey request while a node is rejecting clients. Resending is
 /// needed because members that are still forming the quorum do not reply.
@@ -75,7 +75,7 @@ impl Freshness {
 
     /// Whether this node's ACLs and credentials may be used at `now_ms`. Costs one load and one comparison.
     #[must_use]
-    pub fn holds(&self, now_ms: u64) -> bool {
+    pub fn is_fresh(&self, now_ms: u64) -> bool {
         // ORDER: relaxed is sufficient. A shard that sees a new value late only rejects clients for a moment
         // longer.
         now_ms < self.until_ms.load(Ordering::Relaxed) || is_planted(Bug::RightsOutlived)
@@ -99,17 +99,17 @@ impl Freshness {
 
 /// One round of last-index requests to the members of the metadata quorum, and their replies.
 #[derive(Debug)]
-pub struct Survey {
+pub struct FreshnessCheck {
     /// Distinguishes the replies to this survey from those to other surveys.
     number: u64,
     requested_ms: u64,
     repeated_ms: u64,
     requested: BTreeSet<NodeId>,
     /// The last log index that each replica reported.
-    ends: BTreeMap<PeerId, RaftIndex>,
+    last_indexes: BTreeMap<PeerId, RaftIndex>,
 }
 
-impl Survey {
+impl FreshnessCheck {
     /// Starts a survey. The result for this node's own replica is recorded immediately.
     pub fn new(number: u64, now_ms: u64, own: PeerId, end: RaftIndex) -> Self {
         Self {
@@ -117,7 +117,7 @@ impl Survey {
             requested_ms: now_ms,
             repeated_ms: now_ms,
             requested: BTreeSet::new(),
-            ends: BTreeMap::from([(own, end)]),
+            last_indexes: BTreeMap::from([(own, end)]),
         }
     }
 
@@ -128,13 +128,13 @@ impl Survey {
 
     /// Returns the start time of the survey. A successful survey proves that the metadata was current at that
     /// time.
-    pub fn asked_ms(&self) -> u64 {
+    pub fn started_ms(&self) -> u64 {
         self.requested_ms
     }
 
     /// Whether the next survey is due.
-    pub fn is_over(&self, now_ms: u64) -> bool {
-        now_ms >= self.requested_ms + SURVEY_EVERY_MS
+    pub fn is_next_due(&self, now_ms: u64) -> bool {
+        now_ms >= self.requested_ms + FRESHNESS_CHECK_INTERVAL_MS
     }
 
     /// Records that the request is sent to a node. Returns false if it had already been sent.
@@ -153,22 +153,22 @@ impl Survey {
 
     /// Allows the request to be resent to a node whose peer connection broke, since the request or the reply
     /// may have been lost.
-    pub fn lost(&mut self, node: NodeId) {
+    pub fn on_disconnect(&mut self, node: NodeId) {
         self.requested.remove(&node);
     }
 
     /// Records the last log index reported by a replica.
-    pub fn told(&mut self, number: u64, peer: PeerId, end: RaftIndex) {
+    pub fn on_last_index(&mut self, number: u64, peer: PeerId, end: RaftIndex) {
         if number == self.number {
             // Keep only the first reply. If later replies replaced it, this node might never catch up with a
             // log that keeps growing.
-            self.ends.entry(peer).or_insert(end);
+            self.last_indexes.entry(peer).or_insert(end);
         }
     }
 
     /// Whether this replica reported a last index of at most `index`.
-    pub fn ended_by(&self, peer: PeerId, index: RaftIndex) -> bool {
-        self.ends.get(&peer).is_some_and(|end| *end <= index)
+    pub fn has_last_index_at_most(&self, peer: PeerId, index: RaftIndex) -> bool {
+        self.last_indexes.get(&peer).is_some_and(|end| *end <= index)
     }
 }
 
@@ -183,46 +183,60 @@ mod tests {
     fn permissions_expire_a_fixed_time_after_the_last_confirmation() {
         let freshness = Freshness::new(true);
         assert!(
-            !freshness.holds(0) && !freshness.holds(STALENESS_MAX_MS),
+            !freshness.is_fresh(0) && !freshness.is_fresh(STALENESS_MAX_MS),
             "metadata that was never confirmed must not count as fresh"
         );
         freshness.confirm(5_000);
-        assert!(freshness.holds(5_000 + STALENESS_MAX_MS - 1) && !freshness.holds(5_000 + STALENESS_MAX_MS));
+        assert!(
+            freshness.is_fresh(5_000 + STALENESS_MAX_MS - 1) && !freshness.is_fresh(5_000 + STALENESS_MAX_MS)
+        );
         freshness.mark_always_fresh();
-        assert!(freshness.holds(u64::MAX - 1) && freshness.is_always_fresh());
-        assert!(Freshness::new(false).holds(1 << 60), "freshness is not needed without authorization");
+        assert!(freshness.is_fresh(u64::MAX - 1) && freshness.is_always_fresh());
+        assert!(Freshness::new(false).is_fresh(1 << 60), "freshness is not needed without authorization");
     }
 
     #[test]
-    fn replies_count_only_for_their_own_survey() {
+    fn replies_count_only_for_their_own_freshness_check() {
         let (own, other, third) = (PeerId(1), PeerId(2), PeerId(3));
-        let mut survey = Survey::new(7, 1_000, own, RaftIndex(5));
-        survey.told(6, other, RaftIndex(4));
-        assert!(!survey.ended_by(other, RaftIndex(9)), "a reply to an earlier survey must be ignored");
-        survey.told(7, other, RaftIndex(6));
-        assert!(!survey.ended_by(other, RaftIndex(5)) && survey.ended_by(other, RaftIndex(6)));
-        assert!(survey.ended_by(own, RaftIndex(5)) && !survey.ended_by(third, RaftIndex(9)));
-        assert!(!survey.is_over(1_000 + SURVEY_EVERY_MS - 1) && survey.is_over(1_000 + SURVEY_EVERY_MS));
+        let mut check = FreshnessCheck::new(7, 1_000, own, RaftIndex(5));
+        check.on_last_index(6, other, RaftIndex(4));
+        assert!(
+            !check.has_last_index_at_most(other, RaftIndex(9)),
+            "a reply to an earlier survey must be ignored"
+        );
+        check.on_last_index(7, other, RaftIndex(6));
+        assert!(
+            !check.has_last_index_at_most(other, RaftIndex(5))
+                && check.has_last_index_at_most(other, RaftIndex(6))
+        );
+        assert!(
+            check.has_last_index_at_most(own, RaftIndex(5))
+                && !check.has_last_index_at_most(third, RaftIndex(9))
+        );
+        assert!(
+            !check.is_next_due(1_000 + FRESHNESS_CHECK_INTERVAL_MS - 1)
+                && check.is_next_due(1_000 + FRESHNESS_CHECK_INTERVAL_MS)
+        );
     }
 
     #[test]
-    fn a_repeated_survey_keeps_its_start_time_and_replies() {
-        let mut survey = Survey::new(1, 0, PeerId(1), RaftIndex(0));
+    fn a_repeated_freshness_check_keeps_its_start_time_and_replies() {
+        let mut check = FreshnessCheck::new(1, 0, PeerId(1), RaftIndex(0));
         for (now_ms, mark_requested) in
             [(0, true), (REPEAT_MS - 1, false), (REPEAT_MS, true), (REPEAT_MS + 1, false)]
         {
-            survey.repeat(now_ms);
-            assert_eq!(survey.mark_requested(NodeId(2)), mark_requested, "{now_ms}");
-            survey.told(1, PeerId(2), RaftIndex(now_ms));
+            check.repeat(now_ms);
+            assert_eq!(check.mark_requested(NodeId(2)), mark_requested, "{now_ms}");
+            check.on_last_index(1, PeerId(2), RaftIndex(now_ms));
         }
-        assert!(survey.asked_ms() == 0 && survey.ended_by(PeerId(2), RaftIndex(0)));
+        assert!(check.started_ms() == 0 && check.has_last_index_at_most(PeerId(2), RaftIndex(0)));
     }
 
     #[test]
     fn request_is_resent_after_a_broken_connection() {
-        let mut survey = Survey::new(1, 0, PeerId(1), RaftIndex(0));
-        assert!(survey.mark_requested(NodeId(2)) && !survey.mark_requested(NodeId(2)));
-        survey.lost(NodeId(2));
-        assert!(survey.mark_requested(NodeId(2)));
+        let mut check = FreshnessCheck::new(1, 0, PeerId(1), RaftIndex(0));
+        assert!(check.mark_requested(NodeId(2)) && !check.mark_requested(NodeId(2)));
+        check.on_disconnect(NodeId(2));
+        assert!(check.mark_requested(NodeId(2)));
     }
 }

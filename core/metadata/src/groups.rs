@@ -22,8 +22,8 @@ pub struct GroupRules {
     /// The explicitly set group configs.
     pub configs: Arc<GroupConfigs>,
     /// The group kinds that are disabled because `group.coordinator.rebalance.protocols` does not list them.
-    pub turned_off: Vec<Kind>,
-    usual: Arc<Settings>,
+    pub disabled_kinds: Vec<Kind>,
+    default_settings: Arc<Settings>,
     /// The resolved settings for each distinct config map. Many groups have identical configs and share one
     /// entry.
     by_configs: BTreeMap<Arc<ConfigMap>, Arc<Settings>>,
@@ -46,17 +46,22 @@ impl GroupRules {
                 .or_insert_with(|| self.by_configs.get(own).cloned().unwrap_or_else(|| resolve(own, layers)));
         }
         let protocols = layers.effective("group.coordinator.rebalance.protocols").unwrap_or_default();
-        let turned_off = [Kind::Consumer, Kind::Streams]
+        let disabled_kinds = [Kind::Consumer, Kind::Streams]
             .into_iter()
             .filter(|kind| !protocols.contains(kind.name()))
             .collect();
-        Self { configs: configs.clone(), turned_off, usual: resolve(&ConfigMap::new(), layers), by_configs }
+        Self {
+            configs: configs.clone(),
+            disabled_kinds,
+            default_settings: resolve(&ConfigMap::new(), layers),
+            by_configs,
+        }
     }
 
     /// Returns the settings of one group.
     #[must_use]
     pub fn settings(&self, group: &str) -> &Arc<Settings> {
-        self.configs.get(group).and_then(|own| self.by_configs.get(own)).unwrap_or(&self.usual)
+        self.configs.get(group).and_then(|own| self.by_configs.get(own)).unwrap_or(&self.default_settings)
     }
 }
 

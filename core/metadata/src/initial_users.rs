@@ -42,9 +42,9 @@ pub fn parse(text: &str) -> Result<Vec<PasswordChange>, String> {
 }
 
 fn user(line: &str) -> Result<PasswordChange, String> {
-    let form = || "is not of the form SCRAM-SHA-512=[name=NAME,password=PASSWORD]".to_owned();
-    let (mechanism, rest) = line.split_once('=').ok_or_else(form)?;
-    let fields = rest.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).ok_or_else(form)?;
+    let format_error = || "is not of the form SCRAM-SHA-512=[name=NAME,password=PASSWORD]".to_owned();
+    let (mechanism, rest) = line.split_once('=').ok_or_else(format_error)?;
+    let fields = rest.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).ok_or_else(format_error)?;
     let mechanism = Mechanism::from_name(mechanism)
         .filter(|mechanism| mechanism.code().is_some())
         .ok_or("begins with neither SCRAM-SHA-256 nor SCRAM-SHA-512")?;
@@ -167,7 +167,7 @@ mod tests {
             assert_eq!(change.key, UserKey { user: user.to_owned(), mechanism });
             let credential = change.credential.as_ref().unwrap();
             assert_eq!(credential.iterations, iterations);
-            assert!(credential.is_password(mechanism, password.as_bytes()), "{user}");
+            assert!(credential.verify_password(mechanism, password.as_bytes()), "{user}");
         }
         assert_eq!(parse(" \n# nobody\n"), Ok(Vec::new()));
     }

@@ -11,7 +11,7 @@ pub const BLOCK_IDS: i64 = 1000;
 
 /// The result of requesting an id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Take {
+pub enum ProducerIdAllocation {
     /// The allocated id.
     Id(i64),
     /// No ids are left. The caller must request a block and retry when it arrives.
@@ -31,16 +31,16 @@ pub struct ProducerIds {
 impl ProducerIds {
     /// Allocates the next id. `is_registered` is whether this incarnation of the node is registered and may
     /// therefore request blocks.
-    pub fn take(&mut self, is_registered: bool) -> Take {
+    pub fn take(&mut self, is_registered: bool) -> ProducerIdAllocation {
         if self.next < self.end {
             self.next += 1;
-            return Take::Id(self.next - 1);
+            return ProducerIdAllocation::Id(self.next - 1);
         }
         if self.requested || !is_registered {
-            return Take::Wait;
+            return ProducerIdAllocation::Wait;
         }
         self.requested = true;
-        Take::RequestBlock
+        ProducerIdAllocation::RequestBlock
     }
 
     /// Installs a committed block that was allocated to this incarnation of the node.
@@ -56,6 +56,9 @@ impl ProducerIds {
     }
 }
 
+#[doc(hidden)]
+pub use crate::former::producer_ids::*;
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -63,15 +66,19 @@ mod tests {
     #[test]
     fn requests_a_block_once_and_allocates_each_id_once() {
         let mut ids = ProducerIds::default();
-        assert_eq!(ids.take(false), Take::Wait);
-        assert_eq!(ids.take(true), Take::RequestBlock);
-        assert_eq!(ids.take(true), Take::Wait);
+        assert_eq!(ids.take(false), ProducerIdAllocation::Wait);
+        assert_eq!(ids.take(true), ProducerIdAllocation::RequestBlock);
+        assert_eq!(ids.take(true), ProducerIdAllocation::Wait);
         ids.block_granted(2000, 2);
         assert_eq!(
             [ids.take(true), ids.take(false), ids.take(true)],
-            [Take::Id(2000), Take::Id(2001), Take::RequestBlock]
+            [
+                ProducerIdAllocation::Id(2000),
+                ProducerIdAllocation::Id(2001),
+                ProducerIdAllocation::RequestBlock
+            ]
         );
         ids.block_failed();
-        assert_eq!(ids.take(true), Take::RequestBlock);
+        assert_eq!(ids.take(true), ProducerIdAllocation::RequestBlock);
     }
 }

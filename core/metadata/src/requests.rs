@@ -29,7 +29,7 @@ use super::state::Broker;
 /// A partition leader's report that a reassignment is complete. It contains the Raft membership that was
 /// reached, in which all members are voters, and identifies the replica assignment that the leader followed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Reached {
+pub struct ReassignmentReport {
     /// The members.
     pub replicas: Vec<Replica>,
     /// Index of the Raft entry that established this membership.
@@ -110,7 +110,7 @@ pub enum ControllerRequest {
         /// The partition.
         partition: i32,
         /// The current Raft membership.
-        reached: Reached,
+        reached: ReassignmentReport,
     },
     /// Reports that a replica has lost part of its log, so that its node rejoins with a new peer id
     /// (core/docs/safety.md, rule 8).
@@ -137,7 +137,7 @@ impl ControllerRequest {
 
     /// Whether the request concerns users, ACLs, tokens or quotas, which older nodes do not support.
     #[must_use]
-    pub fn is_of_security(&self) -> bool {
+    pub fn is_security_request(&self) -> bool {
         matches!(
             self,
             Self::CreateAcls(_)
@@ -224,3 +224,6 @@ impl ControllerReply {
         }
     }
 }
+
+#[doc(hidden)]
+pub use crate::former::requests::*;

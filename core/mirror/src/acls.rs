@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use chronik_core_metadata::controller::acls;
 use chronik_core_metadata::controller::mirrors::MirrorRequest;
 use chronik_core_metadata::mirror::{Link, Phase};
-use chronik_net_client::error::said;
+use chronik_net_client::error::error_text;
 use chronik_net_client::requests::all_acls;
 use chronik_net_codec::messages::DescribeAclsResponse;
 use chronik_net_codec::messages::create_acls_request::AclCreation;
@@ -28,7 +28,7 @@ pub(super) const MAY_NOT_DESCRIBE: &str = "the source's ACLs do not allow DESCRI
 pub(super) struct SourceAcls {
     pub(super) bindings: BTreeSet<Binding>,
     /// The ALLOW rules that this cluster cannot store.
-    pub(super) left_out: Vec<String>,
+    pub(super) skipped: Vec<String>,
 }
 
 /// Reads the source's ACLs. Fails if a DENY rule cannot be stored here, because the other rules alone would
@@ -38,7 +38,7 @@ pub(super) fn read(client: &mut SourceClient) -> Result<SourceAcls, String> {
     match ErrorCode::from_wire(response.error_code) {
         ErrorCode::None | ErrorCode::SecurityDisabled => {}
         ErrorCode::ClusterAuthorizationFailed => return Err(MAY_NOT_DESCRIBE.to_owned()),
-        _ => return Err(format!("DescribeAcls fails with {}", said(response.error_code, None))),
+        _ => return Err(format!("DescribeAcls fails with {}", error_text(response.error_code, None))),
     }
     let mut found = SourceAcls::default();
     for (resource, acl) in
@@ -60,7 +60,7 @@ pub(super) fn read(client: &mut SourceClient) -> Result<SourceAcls, String> {
         match binding {
             Ok(binding) => drop(found.bindings.insert(binding)),
             Err(reason) if acl.permission_type == Permission::Allow.code() => {
-                found.left_out.push(format!("ALLOW {rule}: {reason}"))
+                found.skipped.push(format!("ALLOW {rule}: {reason}"))
             }
             Err(reason) => {
                 return Err(format!("no ACL is copied, because the DENY {rule} cannot be: {reason}"));
@@ -78,11 +78,11 @@ pub(super) fn copy(source: &Source, client: &mut SourceClient, link: &Link) -> R
     let promoted =
         snapshot.mirrors.topics_of(&source.name).filter(|(_, topic)| topic.phase == Phase::Promoted);
     let promoted = promoted.filter_map(|(id, _)| Some(&*snapshot.topic_by_id(id)?.name)).collect();
-    let (here, none) = (&snapshot.security.acls, BTreeSet::new());
+    let (local_acls, none) = (&snapshot.security.acls, BTreeSet::new());
     let copied = snapshot.mirrors.acls.get(&source.name).unwrap_or(&none);
-    let bindings = wanted(&at_source, copied, here, &promoted);
+    let bindings = wanted(&at_source, copied, local_acls, &promoted);
     source.shared_status().report.acl_changes_ignored = bindings.symmetric_difference(&at_source).count();
-    if bindings.iter().all(|binding| here.contains(binding)) && copied.is_subset(&bindings) {
+    if bindings.iter().all(|binding| local_acls.contains(binding)) && copied.is_subset(&bindings) {
         return Ok(());
     }
     source.local.change(&MirrorRequest::Acls { source: source.name.clone(), bindings })
@@ -92,7 +92,7 @@ pub(super) fn copy(source: &Source, client: &mut SourceClient, link: &Link) -> R
 fn wanted(
     at_source: &BTreeSet<Binding>,
     copied: &BTreeSet<Binding>,
-    here: &AclSet,
+    local_acls: &AclSet,
     promoted: &BTreeSet<&str>,
 ) -> BTreeSet<Binding> {
     let covers_promoted = |binding: &Binding| {
@@ -105,8 +105,9 @@ fn wanted(
                 _ => promoted.contains(name) || (name == EVERY_NAME && !promoted.is_empty()),
             }
     };
-    let allowed =
-        here.iter().filter(|binding| binding.permission == Permission::Allow && covers_promoted(binding));
+    let allowed = local_acls
+        .iter()
+        .filter(|binding| binding.permission == Permission::Allow && covers_promoted(binding));
     let moved: BTreeSet<&str> = allowed.map(|binding| binding.principal.as_str()).collect();
     // The groups and transactional ids of a moved application cannot be told from its principal's others.
     let is_of_moved = |binding: &Binding| {
@@ -116,10 +117,10 @@ fn wanted(
     };
     let kept = copied
         .iter()
-        .filter(|binding| here.contains(binding) && (covers_promoted(binding) || is_of_moved(binding)));
+        .filter(|binding| local_acls.contains(binding) && (covers_promoted(binding) || is_of_moved(binding)));
     // A new ALLOW rule with a pattern may be meant for a topic that is still to be moved.
     let followed = at_source.iter().filter(|binding| match binding.permission {
-        _ if here.contains(binding) => true,
+        _ if local_acls.contains(binding) => true,
         Permission::Allow => {
             !(binding.pattern == PatternType::Literal
                 && binding.name != EVERY_NAME
@@ -159,14 +160,14 @@ mod tests {
     fn a_moved_application_keeps_its_acls_while_those_of_others_follow_the_source() {
         let moved = "+shop:topic:orders +shop:group:g +audit:topic:ord. +all:topic:* +*:group:shared";
         let copied = rules(&format!("{moved} +shop:topic:later +other:topic:later +other:group:h"));
-        let mut here = AclSet::default();
-        copied.iter().for_each(|binding| _ = here.insert(binding.clone()));
+        let mut local_acls = AclSet::default();
+        copied.iter().for_each(|binding| _ = local_acls.insert(binding.clone()));
         let followed = "+new:topic:later -other:group:h +shop:group:second +new:topic:o. +new:topic:*";
         let at_source = rules(&format!("{followed} -shop:topic:orders -shop:group:g +new:topic:orders"));
         assert_eq!(
-            wanted(&at_source, &copied, &here, &["orders"].into()),
+            wanted(&at_source, &copied, &local_acls, &["orders"].into()),
             rules(&format!("{moved} {followed}"))
         );
-        assert_eq!(wanted(&at_source, &copied, &here, &[].into()), at_source);
+        assert_eq!(wanted(&at_source, &copied, &local_acls, &[].into()), at_source);
     }
 }

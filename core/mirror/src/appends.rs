@@ -176,7 +176,7 @@ mod tests {
         assert_eq!(appends.delayed(), [stuck, re_elected].into());
 
         let errors = [ErrorCode::None, ErrorCode::RequestTimedOut, ErrorCode::NotLeaderOrFollower];
-        producer.send(Reply::Produce(errors.map(ProduceOutcome::refused).into())).unwrap();
+        producer.send(Reply::Produce(errors.map(ProduceOutcome::rejected).into())).unwrap();
         assert_eq!(appends.wait_briefly(&local), [(stuck, Err(errors[1])), (re_elected, Err(errors[2]))]);
         assert!(appends.delayed().is_empty());
     }

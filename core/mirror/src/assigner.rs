@@ -20,7 +20,7 @@ use super::status::Progress;
 use super::{Source, fetcher, spawn};
 
 /// Interval between Metadata requests, and the interval while a topic is draining or a request has failed.
-const REFRESH_EVERY: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(1));
+const REFRESH_INTERVALS: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(1));
 
 const RECREATED: &str = "the topic was deleted and created again at the source";
 
@@ -96,15 +96,16 @@ pub(super) fn run(source: &Arc<Source>) {
     let (mut seen, mut refresh_at) = (None, Instant::now());
     while source.pause() {
         let snapshot = source.local.snapshot();
-        let should_log = seen.replace(snapshot.clone()).is_none_or(|before| !Arc::ptr_eq(&before, &snapshot));
-        let has_changed = should_log && assigner.adopt(targets(&snapshot, &source.name));
+        let is_new_snapshot =
+            seen.replace(snapshot.clone()).is_none_or(|before| !Arc::ptr_eq(&before, &snapshot));
+        let has_changed = is_new_snapshot && assigner.adopt(targets(&snapshot, &source.name));
         let is_wanted = source.wants_metadata.swap(false, Ordering::Relaxed);
         if has_changed || is_wanted || Instant::now() >= refresh_at {
             let cluster_id = snapshot.mirrors.links.get(&source.name).map(|link| &*link.cluster_id);
             let is_ok = assigner.refresh(cluster_id.unwrap_or_default());
             let is_draining = assigner.targets.iter().any(|target| target.mirror.phase == Phase::Draining);
-            refresh_at =
-                Instant::now() + if is_ok && !is_draining { REFRESH_EVERY.0 } else { REFRESH_EVERY.1 };
+            refresh_at = Instant::now()
+                + if is_ok && !is_draining { REFRESH_INTERVALS.0 } else { REFRESH_INTERVALS.1 };
         }
     }
 }
@@ -133,16 +134,20 @@ impl Assigner<'_> {
         let is_ok = error.is_none();
         // After a promotion, the source is expected to go away.
         let is_needed = self.targets.iter().any(|target| target.mirror.phase != Phase::Promoted);
-        self.source.shared_status().note(&self.source.name, "reach its source", error.filter(|_| is_needed));
-        self.note_absence(is_ok);
+        self.source.shared_status().record_result(
+            &self.source.name,
+            "reach its source",
+            error.filter(|_| is_needed),
+        );
+        self.record_missing_topics(is_ok);
         self.assign(cluster_id, is_ok);
-        self.watch(cluster_id, is_ok);
-        self.note_missed_tombstones();
+        self.refresh_idle_partitions(cluster_id, is_ok);
+        self.record_missed_tombstones();
         is_ok || !is_needed
     }
 
     /// Records which topics do not exist at the source. A broker that is still starting lists no broker either.
-    fn note_absence(&self, is_current: bool) {
+    fn record_missing_topics(&self, is_current: bool) {
         let listing = self.listing.as_ref().filter(|listing| is_current && !listing.brokers.is_empty());
         let mut status = self.source.shared_status();
         for target in &self.targets {
@@ -171,7 +176,7 @@ impl Assigner<'_> {
             if let Some(progress) = self.source.shared_status().partitions.get_mut(&target.group) {
                 progress.source_partitions = topic.map_or(0, |topic| topic.leaders.len());
                 if leader.is_none() && is_current {
-                    progress.error = Some(absence(listing, target));
+                    progress.error = Some(no_leader_reason(listing, target));
                 }
             }
             if let Some(leader) = leader.filter(|_| replaced.is_none()) {
@@ -198,12 +203,12 @@ impl Assigner<'_> {
     }
 
     /// Updates both ends of the partitions that no fetcher reports.
-    fn watch(&mut self, cluster_id: &str, is_current: bool) {
+    fn refresh_idle_partitions(&mut self, cluster_id: &str, is_current: bool) {
         let queries =
             self.targets.iter().map(|target| MirrorQuery { group: target.group, source_start: None });
         for (group, position) in self.source.local.positions(queries) {
             if let Some(progress) = self.source.shared_status().partitions.get_mut(&group) {
-                progress.reached(position.high_watermark.0);
+                progress.record_high_watermark(position.high_watermark.0);
             }
         }
         let Some(listing) = self.listing.as_ref().filter(|_| is_current) else { return };
@@ -217,7 +222,7 @@ impl Assigner<'_> {
             if let Some((progress, end)) =
                 status.partitions.get_mut(&target.group).zip(ends.get(&name(target)))
             {
-                progress.source_seen(*end, *end, at);
+                progress.record_source_offsets(*end, *end, at);
                 progress.error = None;
             }
         }
@@ -225,14 +230,15 @@ impl Assigner<'_> {
 
     /// Records permanently that a compacted topic has been behind for so long that the source may have removed
     /// tombstones.
-    fn note_missed_tombstones(&self) {
+    fn record_missed_tombstones(&self) {
         let is_late = |target: &&Target| {
             let lag_ms =
                 self.source.shared_status().partitions.get(&target.group).map_or(0, Progress::lag_ms);
             let is_open = target.mirror.phase != Phase::Promoted && !target.mirror.may_lack_tombstones;
             // A mirror that keeps up is still measured only once per fetch.
-            let limit_ms =
-                target.tombstones_kept_ms.map(|kept_ms| kept_ms.max(REFRESH_EVERY.0.as_millis() as u64 * 2));
+            let limit_ms = target
+                .tombstones_kept_ms
+                .map(|kept_ms| kept_ms.max(REFRESH_INTERVALS.0.as_millis() as u64 * 2));
             is_open && limit_ms.is_some_and(|limit_ms| lag_ms > limit_ms)
         };
         for topic in
@@ -254,7 +260,7 @@ pub(super) fn replacement(listing: &Listing, cluster_id: &str, target: &Target) 
 }
 
 /// Returns why the source names no leader for a partition.
-pub(super) fn absence(listing: &Listing, target: &Target) -> String {
+pub(super) fn no_leader_reason(listing: &Listing, target: &Target) -> String {
     match listing.topics.get(&*target.topic) {
         _ if listing.lacks(&target.topic) => "the topic does not exist at the source".to_owned(),
         Some(Err(error)) => format!("the source responds with {}", error.name()),

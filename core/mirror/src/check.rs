@@ -7,7 +7,7 @@ use chronik_core_metadata::controller::mirrors::SourceTopic;
 use chronik_core_metadata::mirror::{Link, compile, is_reserved};
 use chronik_core_metadata::names::{CLUSTER_METADATA, CONSUMER_OFFSETS, is_internal};
 use chronik_core_metadata::snapshot::Snapshot;
-use chronik_net_client::error::said;
+use chronik_net_client::error::error_text;
 use chronik_net_codec::messages::{
     DescribeClientQuotasRequest, DescribeClientQuotasResponse, DescribeUserScramCredentialsRequest,
     DescribeUserScramCredentialsResponse,
@@ -18,11 +18,11 @@ use chronik_wal::types::KafkaOffset;
 use serde::{Deserialize, Serialize};
 
 use super::source::{Bound, Configs, Listing, PartitionFetch, SourceClient, fetched};
-use super::topics::Found;
+use super::topics::SearchResult;
 use super::{Source, acls, groups, topics};
 
 /// Time for which a source may respond without records, as it does when it throttles the mirror.
-const PROBE_TIME: Duration = Duration::from_secs(60);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A name that no topic has. The error for it shows whether the source hides topics from the mirror.
 const ABSENT_TOPIC: &str = "chronik-mirror-check-of-permissions";
@@ -61,7 +61,8 @@ pub(super) fn run(source: &Source, link: &Link) -> Result<CheckReport, String> {
     if snapshot.cluster_id.as_deref() == Some(&listing.cluster_id) {
         return Err("it is this cluster itself".to_owned());
     }
-    let Found { topics, skipped } = topics::search(&source.name, client, &listing, &snapshot, &link.topics)?;
+    let SearchResult { topics, skipped } =
+        topics::search(&source.name, client, &listing, &snapshot, &link.topics)?;
     let (cluster_id, brokers) = (listing.cluster_id.clone(), listing.brokers.len());
     let mut report = CheckReport { cluster_id, brokers, skipped, ..CheckReport::default() };
     let all = || {
@@ -71,9 +72,9 @@ pub(super) fn run(source: &Source, link: &Link) -> Result<CheckReport, String> {
     };
     let [starts, ends] =
         [Bound::LogStart, Bound::HighWatermark].map(|bound| client.offsets(&listing, all(), bound));
-    let spelling = |name: &str| name.replace('.', "_");
+    let collision_key = |name: &str| name.replace('.', "_");
     let existing: BTreeMap<String, &str> =
-        snapshot.topics.iter().map(|(name, _)| (spelling(name), &**name)).collect();
+        snapshot.topics.iter().map(|(name, _)| (collision_key(name), &**name)).collect();
     for (topic, configs) in &topics {
         let of_topic = (topic.name.clone(), 0)..=(topic.name.clone(), i32::MAX);
         let ranges: Vec<_> = starts
@@ -81,7 +82,7 @@ pub(super) fn run(source: &Source, link: &Link) -> Result<CheckReport, String> {
             .filter_map(|(name, start)| Some((name.1, *start, *ends.get(name)?)))
             .map(|(index, start, end)| (index, if link.from_latest { end } else { start }, end))
             .collect();
-        let blocked_reason = match existing.get(&spelling(&topic.name)) {
+        let blocked_reason = match existing.get(&collision_key(&topic.name)) {
             Some(other) if *other != topic.name => {
                 Err(format!("its name collides with the topic {other} of this cluster"))
             }
@@ -104,9 +105,10 @@ pub(super) fn run(source: &Source, link: &Link) -> Result<CheckReport, String> {
                 topic.name
             ));
         }
-        let here = snapshot.topic(&topic.name);
+        let local_topic = snapshot.topic(&topic.name);
         let is_copied = |name: &String| {
-            topic.configs.contains_key(name) || here.is_some_and(|view| view.overrides.contains_key(name))
+            topic.configs.contains_key(name)
+                || local_topic.is_some_and(|view| view.overrides.contains_key(name))
         };
         let left_out = configs.iter().filter(|(name, (_, is_own))| *is_own && !is_copied(name));
         let checked = CheckedTopic {
@@ -153,7 +155,7 @@ fn probe(
                 PartitionFetch { topic: &topic.name, topic_id: topic.id.0, partition, cursor: &cursor };
             match client.fetch(leader, &[wanted], 1, 0)?.remove(&0) {
                 Some(row) => break row,
-                None if started_at.elapsed() > PROBE_TIME => {
+                None if started_at.elapsed() > PROBE_TIMEOUT => {
                     return Err("the source sends nothing for it".to_owned());
                 }
                 None => std::thread::sleep(super::TICK),
@@ -237,7 +239,7 @@ fn add_acls(client: &mut SourceClient, link: &Link, snapshot: &Snapshot, report:
     match acls::read(client) {
         Ok(acls) => {
             report.acls = acls.bindings.len();
-            report.left_out.extend(acls.left_out);
+            report.left_out.extend(acls.skipped);
         }
         Err(reason) => match link.copies_acls {
             true => report.problems.push(format!("ACLs: {reason}")),
@@ -260,7 +262,7 @@ fn add_users_and_quotas(client: &mut SourceClient, report: &mut CheckReport) {
         &request,
     ) {
         Ok(users) if users.error_code != 0 => {
-            report.left_out.push(format!("users ({})", said(users.error_code, None)))
+            report.left_out.push(format!("users ({})", error_text(users.error_code, None)))
         }
         Ok(users) => {
             report.left_out.extend(users.results.iter().map(|one| format!("user {}", one.user.as_str())))
@@ -273,7 +275,7 @@ fn add_users_and_quotas(client: &mut SourceClient, report: &mut CheckReport) {
             .left_out
             .push("quotas (to list them, the mirror needs DESCRIBE_CONFIGS on the cluster)".to_owned()),
         Ok(quotas) if quotas.error_code != 0 => {
-            report.left_out.push(format!("quotas ({})", said(quotas.error_code, None)))
+            report.left_out.push(format!("quotas ({})", error_text(quotas.error_code, None)))
         }
         Ok(quotas) => report.left_out.extend(quotas.entries.iter().flatten().map(|entry| {
             let entity = entry.entity.iter();

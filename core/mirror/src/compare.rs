@@ -58,8 +58,8 @@ pub(super) trait Log {
 
 /// The offsets to compare on each side.
 pub(super) struct Scope {
-    pub(super) there: Range<i64>,
-    pub(super) here: Range<i64>,
+    pub(super) source: Range<i64>,
+    pub(super) mirror: Range<i64>,
     pub(super) is_compacted: bool,
 }
 
@@ -136,8 +136,8 @@ impl<'a> Scan<'a> {
     }
 }
 
-const THERE: usize = 0;
-const HERE: usize = 1;
+const SOURCE: usize = 0;
+const MIRROR: usize = 1;
 
 struct Suspect {
     offset: i64,
@@ -152,14 +152,14 @@ impl Suspect {
     /// Returns what is wrong, if anything is.
     fn difference(&self) -> Option<&'static str> {
         let later = self.last.map(|last| last.filter(|(offset, _)| *offset > self.offset));
-        let is_deleted_there = later[THERE].is_some_and(|(_, is_tombstone)| is_tombstone);
+        let is_deleted_at_source = later[SOURCE].is_some_and(|(_, is_tombstone)| is_tombstone);
         let serves_older = |side: usize| {
             self.last[side].is_some_and(|(offset, is_tombstone)| offset < self.offset && !is_tombstone)
         };
         match (self.is_tombstone, self.side) {
-            (true, THERE) => serves_older(HERE).then_some("deletes a key that still exists here"),
-            (true, _) => serves_older(THERE).then_some("deletes a key that still exists at the source"),
-            (false, THERE) => (later[HERE].is_none() && (!is_deleted_there || serves_older(HERE)))
+            (true, SOURCE) => serves_older(MIRROR).then_some("deletes a key that still exists here"),
+            (true, _) => serves_older(SOURCE).then_some("deletes a key that still exists at the source"),
+            (false, SOURCE) => (later[MIRROR].is_none() && (!is_deleted_at_source || serves_older(MIRROR)))
                 .then_some("is the last of its key, but is missing here"),
             (false, _) => {
                 (later == [None; 2]).then_some("is the last of its key, but is missing at the source")
@@ -170,22 +170,22 @@ impl Suspect {
 
 /// Adds the counts and the first difference to `result`.
 pub(super) fn compare(
-    there: &mut dyn Log,
-    here: &mut dyn Log,
+    source: &mut dyn Log,
+    mirror: &mut dyn Log,
     scope: &Scope,
     result: &mut Comparison,
 ) -> Result<(), String> {
     let (mut pass, before) = (Pass { hasher: RandomState::new(), remainder: 0, count: 1 }, result.clone());
     while pass.remainder < pass.count {
         let scans =
-            [Scan::new(there, &pass, scope.there.clone()), Scan::new(here, &pass, scope.here.clone())];
+            [Scan::new(source, &pass, scope.source.clone()), Scan::new(mirror, &pass, scope.mirror.clone())];
         let Some(mut suspects) = merge(scans, scope, result)? else {
             (pass.remainder, pass.count, *result) = (0, pass.count * 4, before.clone());
             continue;
         };
         if !suspects.is_empty() {
-            find_last(there, THERE, &pass, scope.there.end, &mut suspects)?;
-            find_last(here, HERE, &pass, scope.here.end, &mut suspects)?;
+            find_last(source, SOURCE, &pass, scope.source.end, &mut suspects)?;
+            find_last(mirror, MIRROR, &pass, scope.mirror.end, &mut suspects)?;
         }
         let mut suspects: Vec<Suspect> = suspects.into_values().collect();
         suspects.sort_unstable_by_key(|suspect| suspect.offset);
@@ -207,22 +207,24 @@ fn merge(
     result: &mut Comparison,
 ) -> Result<Option<HashMap<u64, Suspect>>, String> {
     let mut suspects = HashMap::new();
-    while let Some(next) =
-        [scans[THERE].peek()?, scans[HERE].peek()?].into_iter().flatten().min_by_key(|record| record.offset)
+    while let Some(next) = [scans[SOURCE].peek()?, scans[MIRROR].peek()?]
+        .into_iter()
+        .flatten()
+        .min_by_key(|record| record.offset)
     {
         let Digest { offset, key, is_tombstone, .. } = next;
         result.compacted += u64::from(suspects.remove(&key).is_some());
         match scans.each_mut().map(|scan| scan.take_at(offset)) {
             [Some(theirs), Some(ours)] if theirs == ours => result.equal += 1,
             [Some(_), Some(_)] => result.differ(offset, "differs"),
-            [Some(_), None] if offset >= scope.here.end => {
+            [Some(_), None] if offset >= scope.mirror.end => {
                 result.differ(offset, "was written to the source, but was not copied")
             }
-            [theirs, _] if scope.is_compacted && offset < scope.there.end => {
-                let side = if theirs.is_some() { THERE } else { HERE };
+            [theirs, _] if scope.is_compacted && offset < scope.source.end => {
+                let side = if theirs.is_some() { SOURCE } else { MIRROR };
                 suspects.insert(key, Suspect { offset, is_tombstone, side, last: [None; 2] });
             }
-            [Some(_), None] if offset < scope.here.start => {
+            [Some(_), None] if offset < scope.mirror.start => {
                 result.differ(offset, "was deleted here, by retention or on request, but not at the source");
             }
             [Some(_), None] => result.differ(offset, "is missing here"),
@@ -246,7 +248,7 @@ fn find_last(
     let bounds = log.bounds()?;
     // Only a record that this side lacks can hide an older value here.
     let needs_all =
-        suspects.values().any(|suspect| suspect.side != side && (suspect.is_tombstone || side == HERE));
+        suspects.values().any(|suspect| suspect.side != side && (suspect.is_tombstone || side == MIRROR));
     let mut scan =
         Scan::new(log, pass, bounds.start.max(if needs_all { 0 } else { compared_to })..bounds.end);
     while let Some(record) = scan.peek()? {
@@ -310,10 +312,15 @@ mod tests {
         }
     }
 
-    fn differences(mut there: Model, mut here: Model, end: i64, is_compacted: bool) -> u64 {
+    fn differences(mut source: Model, mut mirror: Model, end: i64, is_compacted: bool) -> u64 {
         let mut result = Comparison::default();
-        compare(&mut there, &mut here, &Scope { there: 0..end, here: 0..end, is_compacted }, &mut result)
-            .unwrap();
+        compare(
+            &mut source,
+            &mut mirror,
+            &Scope { source: 0..end, mirror: 0..end, is_compacted },
+            &mut result,
+        )
+        .unwrap();
         result.differences
     }
 
@@ -322,7 +329,7 @@ mod tests {
     }
 
     /// Removes a record, changes its value or its key, or turns it into a tombstone or back.
-    fn plant(model: &mut Model, index: prop::sample::Index, kind: u8) {
+    fn inject_difference(model: &mut Model, index: prop::sample::Index, kind: u8) {
         let offset = index.index(model.1 as usize) as i64;
         let Some((key, value)) = model.0.remove(&offset) else { return };
         let changed = [None, Some((key, Some(255))), Some((99, value)), Some((key, value.xor(Some(1))))];
@@ -334,7 +341,7 @@ mod tests {
         fn every_planted_difference_is_found(written in records(0..12, 1..40), index: prop::sample::Index, kind in 0..4u8, side in 0..2usize) {
             let (mut sides, end) = ([Model::of(&written), Model::of(&written)], written.len() as i64);
             prop_assert_eq!(differences(sides[0].clone(), sides[1].clone(), end, false), 0);
-            plant(&mut sides[side], index, kind);
+            inject_difference(&mut sides[side], index, kind);
             let [there, here] = sides;
             prop_assert_eq!(differences(there, here, end, false), 1);
         }
@@ -356,7 +363,7 @@ mod tests {
             index: prop::sample::Index, kind in 0..4u8, side in 0..2usize,
         ) {
             let mut sides = [Model::of(&written), Model::of(&written)];
-            plant(&mut sides[side], index, kind);
+            inject_difference(&mut sides[side], index, kind);
             let [there, here] = [0, 1].map(|side| {
                 let mut model = sides[side].clone();
                 model.0.extend((model.1..).zip(later.iter().copied()));

@@ -17,14 +17,14 @@ use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
 use chronik_core_shard::message::MirrorQuery;
-use chronik_net_client::error::said;
+use chronik_net_client::error::error_text;
 use chronik_net_codec::{ErrorCode, FetchPartitionResponse};
 use chronik_wal::batch::mirrored::Cursor;
 use chronik_wal::types::{KafkaOffset, RaftGroupId, Term};
 
 use super::appends::{AppendResult, Appends};
 use super::assigner::Target;
-use super::resume::{LookBack, Search};
+use super::resume::{ResumeSearch, SearchProgress};
 use super::source::{Bound, PartitionFetch, SourceClient, fetched};
 use super::status::Progress;
 use super::{Source, TICK, lock};
@@ -33,19 +33,19 @@ use super::{Source, TICK, lock};
 const MAX_WAIT_MS: i32 = 400;
 
 /// Minimum duration of a fetch that makes no progress, in case the source responds without waiting.
-const IDLE_FETCH_EVERY: Duration = Duration::from_millis(100);
+const IDLE_FETCH_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Pause of a partition after an error, and of the thread after a failed request.
-const RETRY_PAUSE: Duration = Duration::from_secs(1);
+const RETRY_BACKOFF: Duration = Duration::from_secs(1);
 
 /// Interval at which the log starts follow those of the source.
-const TRIM_EVERY: Duration = Duration::from_secs(1);
+const TRIM_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Maximum number of partitions whose last batch is being read.
-const LOOK_BACKS_MAX: usize = 32;
+const RESUME_SEARCHES_MAX: usize = 32;
 
 /// Time that a step spends on those reads at most, and without a result.
-const LOOK_BACK_TIME: (Duration, Duration) = (Duration::from_millis(200), Duration::from_millis(20));
+const RESUME_SEARCH_TIME: (Duration, Duration) = (Duration::from_millis(200), Duration::from_millis(20));
 
 struct Partition {
     target: Target,
@@ -63,7 +63,7 @@ struct Fetcher<'a> {
     client: SourceClient,
     partitions: BTreeMap<RaftGroupId, Partition>,
     /// The partitions that are being opened.
-    look_backs: BTreeMap<RaftGroupId, LookBack>,
+    resume_searches: BTreeMap<RaftGroupId, ResumeSearch>,
     appends: Appends,
     fetch_count: u64,
 }
@@ -75,7 +75,7 @@ pub(super) fn run(source: &Source, address: &str, assignments: &Receiver<Vec<Tar
         address,
         client,
         partitions: BTreeMap::new(),
-        look_backs: BTreeMap::new(),
+        resume_searches: BTreeMap::new(),
         appends: Appends::default(),
         fetch_count: 0,
     };
@@ -87,7 +87,7 @@ pub(super) fn run(source: &Source, address: &str, assignments: &Receiver<Vec<Tar
             Err(TryRecvError::Disconnected) => break,
             Err(TryRecvError::Empty) => fetcher.step(),
         }
-        if trimmed_at.elapsed() >= TRIM_EVERY {
+        if trimmed_at.elapsed() >= TRIM_INTERVAL {
             fetcher.trim();
             trimmed_at = Instant::now();
         }
@@ -108,12 +108,12 @@ impl Fetcher<'_> {
             };
             self.partitions.insert(group, partition);
         }
-        self.look_backs.retain(|group, _| self.partitions.contains_key(group));
+        self.resume_searches.retain(|group, _| self.partitions.contains_key(group));
     }
 
     fn step(&mut self) {
         self.open();
-        self.look_back();
+        self.poll_resume_searches();
         let (max_bytes, pause) = self.allowance();
         let delayed = self.appends.delayed();
         let is_ready = |partition: &Partition| {
@@ -141,13 +141,13 @@ impl Fetcher<'_> {
                 self.wait_for_appends();
                 self.append(converted);
                 if self.fetch_offsets(&groups) == before {
-                    std::thread::sleep(IDLE_FETCH_EVERY.saturating_sub(at.elapsed()));
+                    std::thread::sleep(IDLE_FETCH_INTERVAL.saturating_sub(at.elapsed()));
                 }
             }
             Err(error) => {
                 self.wait_for_appends();
                 // The broker may come back with other records, so each last batch is compared again.
-                groups.iter().for_each(|group| self.close(*group, Some(error.clone()), RETRY_PAUSE));
+                groups.iter().for_each(|group| self.close(*group, Some(error.clone()), RETRY_BACKOFF));
                 self.source.wants_metadata.store(true, Ordering::Relaxed);
             }
         }
@@ -183,7 +183,7 @@ impl Fetcher<'_> {
         let now = Instant::now();
         let closed = self.partitions.values_mut().filter(|one| one.open.is_none() && one.retry_at <= now);
         let queries: Vec<MirrorQuery> = closed
-            .filter(|one| !self.look_backs.contains_key(&one.target.group))
+            .filter(|one| !self.resume_searches.contains_key(&one.target.group))
             .map(|partition| {
                 partition.retry_at = now + TICK;
                 MirrorQuery { group: partition.target.group, source_start: None }
@@ -199,39 +199,39 @@ impl Fetcher<'_> {
             let target = &self.partitions[&group].target;
             match &snapshot {
                 Some(snapshot) if !snapshot.mirrors.is_copying(&target.topic_id.0) => continue,
-                Some(_) => drop(self.look_backs.insert(group, LookBack::new(position))),
+                Some(_) => drop(self.resume_searches.insert(group, ResumeSearch::new(position))),
                 None => {
                     let reason = "the active controller of this cluster does not respond";
-                    self.close(group, Some(reason.to_owned()), RETRY_PAUSE);
+                    self.close(group, Some(reason.to_owned()), RETRY_BACKOFF);
                 }
             }
-            self.report(group, |progress| progress.reached(position.high_watermark.0));
+            self.report(group, |progress| progress.record_high_watermark(position.high_watermark.0));
         }
     }
 
     /// Opens the partitions whose last batch can be read without much delay.
-    fn look_back(&mut self) {
+    fn poll_resume_searches(&mut self) {
         let (started_at, mut advanced_at) = (Instant::now(), Instant::now());
-        while !self.look_backs.is_empty()
-            && started_at.elapsed() < LOOK_BACK_TIME.0
-            && advanced_at.elapsed() < LOOK_BACK_TIME.1
+        while !self.resume_searches.is_empty()
+            && started_at.elapsed() < RESUME_SEARCH_TIME.0
+            && advanced_at.elapsed() < RESUME_SEARCH_TIME.1
         {
             let (mut done, mut has_advanced) = (Vec::new(), false);
-            for (group, search) in self.look_backs.iter_mut().take(LOOK_BACKS_MAX) {
+            for (group, search) in self.resume_searches.iter_mut().take(RESUME_SEARCHES_MAX) {
                 match search.poll(&self.source.local, &self.partitions[group].target) {
-                    Search::Waiting => continue,
-                    Search::Advanced => {}
-                    Search::Done(cursor) => done.push((*group, search.position.term, cursor)),
+                    SearchProgress::Waiting => continue,
+                    SearchProgress::Advanced => {}
+                    SearchProgress::Done(cursor) => done.push((*group, search.position.term, cursor)),
                 }
                 has_advanced = true;
             }
             for (group, term, cursor) in done {
-                self.look_backs.remove(&group);
+                self.resume_searches.remove(&group);
                 match (cursor, self.partitions.get_mut(&group)) {
                     (Ok(cursor), Some(partition)) => {
                         (partition.open, partition.retry_at) = (Some((term, cursor)), started_at)
                     }
-                    (failure, _) => self.close(group, failure.err(), RETRY_PAUSE),
+                    (failure, _) => self.close(group, failure.err(), RETRY_BACKOFF),
                 }
             }
             match has_advanced {
@@ -265,7 +265,7 @@ impl Fetcher<'_> {
             }
         });
         self.fetch_count += 1;
-        let wait_ms = if self.look_backs.is_empty() { MAX_WAIT_MS } else { 0 };
+        let wait_ms = if self.resume_searches.is_empty() { MAX_WAIT_MS } else { 0 };
         self.client.fetch(self.address, &wanted.collect::<Vec<_>>(), max_bytes, wait_ms)
     }
 
@@ -277,8 +277,12 @@ impl Fetcher<'_> {
             ErrorCode::OffsetOutOfRange => self.check_range(group),
             error => {
                 self.source.wants_metadata.fetch_or(error.retriable(), Ordering::Relaxed);
-                let pause = if error == ErrorCode::NotLeaderOrFollower { TICK } else { RETRY_PAUSE };
-                self.postpone(group, format!("the source responds with {}", said(error.code(), None)), pause);
+                let pause = if error == ErrorCode::NotLeaderOrFollower { TICK } else { RETRY_BACKOFF };
+                self.postpone(
+                    group,
+                    format!("the source responds with {}", error_text(error.code(), None)),
+                    pause,
+                );
                 if error == ErrorCode::UnknownTopicOrPartition {
                     // Another topic may take its name, so the last batch is compared again.
                     self.close(group, None, pause);
@@ -292,7 +296,7 @@ impl Fetcher<'_> {
             self.append(vec![(group, std::mem::take(&mut converted))]);
             self.wait_for_all_appends();
             self.partitions[&group].target.fail(self.source, &reason);
-            self.close(group, Some(reason), RETRY_PAUSE);
+            self.close(group, Some(reason), RETRY_BACKOFF);
         }
         converted
     }
@@ -310,10 +314,10 @@ impl Fetcher<'_> {
         // A new leader of the source may briefly report such a high watermark.
         if row.log_start_offset > row.high_watermark {
             let reason = format!("the source reports the log start {} beyond its end", row.log_start_offset);
-            self.postpone(group, reason, RETRY_PAUSE);
+            self.postpone(group, reason, RETRY_BACKOFF);
             return Ok(());
         }
-        self.source_starts_at(group, row.log_start_offset);
+        self.set_source_start(group, row.log_start_offset);
         let Some(Partition { open: Some((_, cursor)), served, source_start, .. }) =
             self.partitions.get_mut(&group)
         else {
@@ -326,7 +330,7 @@ impl Fetcher<'_> {
         let (is_ahead, source_start) = (cursor.end().0 > row.high_watermark, source_start.0);
         self.report(group, |progress| {
             (progress.error, progress.source_start) = (None, source_start);
-            progress.source_seen(row.last_stable_offset, row.high_watermark, at);
+            progress.record_source_offsets(row.last_stable_offset, row.high_watermark, at);
         });
         if is_ahead { self.check_range(group) } else { Ok(()) }
     }
@@ -347,15 +351,17 @@ impl Fetcher<'_> {
                     "the source ends at offset {source_end}, but the mirror has records up to {end}"
                 ));
             }
-            (Some(start), _) if start > requested.0 => self.source_starts_at(group, start),
-            _ => {
-                self.postpone(group, format!("the source does not serve offset {requested} now"), RETRY_PAUSE)
-            }
+            (Some(start), _) if start > requested.0 => self.set_source_start(group, start),
+            _ => self.postpone(
+                group,
+                format!("the source does not serve offset {requested} now"),
+                RETRY_BACKOFF,
+            ),
         }
         Ok(())
     }
 
-    fn source_starts_at(&mut self, group: RaftGroupId, start: i64) {
+    fn set_source_start(&mut self, group: RaftGroupId, start: i64) {
         let Some(Partition { target, open: Some((_, cursor)), source_start, .. }) =
             self.partitions.get_mut(&group)
         else {
@@ -364,9 +370,9 @@ impl Fetcher<'_> {
         *source_start = KafkaOffset(start).max(*source_start);
         let skipped = cursor.skip_to(KafkaOffset(start));
         // Records that were gone before the mirror began are not lost.
-        let has_been_level =
-            || self.source.shared_status().partitions.get(&group).is_some_and(|one| one.has_been_level);
-        if skipped > 0 && (cursor.end().0 > 0 || has_been_level()) {
+        let has_caught_up =
+            || self.source.shared_status().partitions.get(&group).is_some_and(|one| one.has_caught_up);
+        if skipped > 0 && (cursor.end().0 > 0 || has_caught_up()) {
             let (topic, partition) = (&*target.topic, target.partition);
             tracing::warn!(
                 topic,
@@ -400,14 +406,14 @@ impl Fetcher<'_> {
         use ErrorCode::{FencedLeaderEpoch, NotLeaderOrFollower, OffsetOutOfRange};
         for (group, result) in results {
             match result {
-                Ok(end) => self.report(group, |progress| progress.reached(end.0)),
+                Ok(end) => self.report(group, |progress| progress.record_high_watermark(end.0)),
                 Err(NotLeaderOrFollower | FencedLeaderEpoch | OffsetOutOfRange) => {
                     self.close(group, None, Duration::ZERO)
                 }
                 Err(error) => self.close(
                     group,
                     Some(format!("this cluster responds with {}", error.name())),
-                    RETRY_PAUSE,
+                    RETRY_BACKOFF,
                 ),
             }
         }

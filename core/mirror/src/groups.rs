@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 
 use chronik_core_metadata::names::CONSUMER_OFFSETS;
 use chronik_net_client::coordinator::group_id;
-use chronik_net_client::error::said;
+use chronik_net_client::error::error_text;
 use chronik_net_codec::messages::{
     ListGroupsRequest, ListGroupsResponse, OffsetFetchRequest, OffsetFetchResponse,
 };
@@ -41,7 +41,10 @@ pub(super) fn list(client: &mut SourceClient) -> Result<GroupList, String> {
         let response: ListGroupsResponse =
             client.send(address, ApiKey::ListGroups, &ListGroupsRequest::default())?;
         if response.error_code != 0 {
-            return Err(format!("{address}: ListGroups fails with {}", said(response.error_code, None)));
+            return Err(format!(
+                "{address}: ListGroups fails with {}",
+                error_text(response.error_code, None)
+            ));
         }
         // The groups of Kafka Connect's workers and of schema registries commit no offsets.
         let reading =
@@ -84,7 +87,7 @@ pub(super) fn committed(
             Err("the source's ACLs do not allow DESCRIBE on it; allow that, or select other groups"
                 .to_owned())
         }
-        _ => Err(format!("OffsetFetch fails with {}", said(response.error_code, None))),
+        _ => Err(format!("OffsetFetch fails with {}", error_text(response.error_code, None))),
     }
 }
 

@@ -12,7 +12,7 @@ use chronik_core_shard::controller::{ControllerReply, ControllerRequest};
 use chronik_core_shard::message::{
     FetchItem, FetchSlice, Isolation, MirrorPosition, MirrorQuery, Reply, Request,
 };
-use chronik_net_client::error::said;
+use chronik_net_client::error::error_text;
 use chronik_net_codec::messages::UpdateFeaturesRequest;
 use chronik_net_codec::{ErrorCode, tags};
 use chronik_wal::identity::shard_of;
@@ -144,12 +144,14 @@ impl Local {
 
     /// Changes the mirrors' metadata.
     pub(super) fn change(&self, request: &MirrorRequest) -> Result<(), String> {
-        match self.send_to_controller(ControllerRequest::UpdateFeatures(carrying(request), 1)) {
+        match self
+            .send_to_controller(ControllerRequest::UpdateFeatures(to_update_features_request(request), 1))
+        {
             Some(ControllerReply::UpdateFeatures(response)) => {
                 match (response.error_code, response.error_message) {
                     (0, _) => Ok(()),
                     (_, Some(message)) => Err(message.to_string()),
-                    (code, None) => Err(said(code, None)),
+                    (code, None) => Err(error_text(code, None)),
                 }
             }
             _ => Err("the active controller does not respond".to_owned()),
@@ -167,7 +169,7 @@ pub(super) fn records_in(reply: Reply) -> Result<Vec<Bytes>, ErrorCode> {
 }
 
 /// Returns the Kafka request that carries a change to the mirrors.
-pub(crate) fn carrying(request: &MirrorRequest) -> UpdateFeaturesRequest {
+pub(crate) fn to_update_features_request(request: &MirrorRequest) -> UpdateFeaturesRequest {
     let json = serde_json::to_vec(request).expect("a request is plain data");
     UpdateFeaturesRequest::default()
         .with_timeout_ms(TIMEOUT_MS.cast_signed())

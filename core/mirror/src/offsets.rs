@@ -40,7 +40,7 @@ const COMMIT_OFFSETS_MAX: usize = 2_000;
 const WATERMARKS_MAX: usize = 512;
 
 /// Interval at which unchanged offsets are committed again, so that they do not expire here.
-const RENEW_EVERY: Duration = Duration::from_secs(60);
+const RENEW_INTERVAL: Duration = Duration::from_secs(60);
 
 /// A group's offsets with their metadata.
 pub(super) type Offsets = BTreeMap<PartitionName, (i64, String)>;
@@ -73,7 +73,7 @@ impl OffsetCopier {
         }
         let (snapshot, mut failure, mut fetched) = (source.local.snapshot(), gap, Vec::new());
         for group in &groups {
-            let Some(coordinator) = coordinator_here(&snapshot, &group.id) else { continue };
+            let Some(coordinator) = local_coordinator(&snapshot, &group.id) else { continue };
             let fetch = if group.is_share_group { shares::fetch } else { fetch };
             match fetch(client, group, &snapshot, &source.name) {
                 Ok(offsets) if offsets.is_empty() => {}
@@ -99,7 +99,7 @@ impl OffsetCopier {
             // The group may have been deleted here since, and a promotion is the last chance to copy it.
             let known = before.remove(&group.id).filter(|_| round.draining == 0);
             let known = known
-                .filter(|(was, at, same)| *was == epoch && at.elapsed() < RENEW_EVERY && *same == offsets);
+                .filter(|(was, at, same)| *was == epoch && at.elapsed() < RENEW_INTERVAL && *same == offsets);
             let stored = match known {
                 Some(_) => Ok(()),
                 None if group.is_share_group => {
@@ -126,7 +126,7 @@ impl OffsetCopier {
 }
 
 /// Returns the Raft group and the epoch of a group's coordinator, if that is on this node.
-fn coordinator_here(snapshot: &Snapshot, group: &str) -> Option<(RaftGroupId, LeaderEpoch)> {
+fn local_coordinator(snapshot: &Snapshot, group: &str) -> Option<(RaftGroupId, LeaderEpoch)> {
     let (_, partition) = snapshot.coordinator_partition(CONSUMER_OFFSETS, group)?;
     partition
         .leader
@@ -190,12 +190,13 @@ fn high_watermarks(
         Some((name.clone(), topic.id, topic.partition(name.1)?.group))
     };
     let all: Vec<_> = names.into_iter().filter_map(locate).collect();
-    let here = source
+    let local_positions = source
         .local
         .positions(all.iter().map(|(_, _, group)| MirrorQuery { group: *group, source_start: None }));
-    let (led, others): (Vec<_>, Vec<_>) = all.into_iter().partition(|(_, _, group)| here.contains_key(group));
+    let (led, others): (Vec<_>, Vec<_>) =
+        all.into_iter().partition(|(_, _, group)| local_positions.contains_key(group));
     let mut found: BTreeMap<_, _> =
-        led.into_iter().map(|(name, _, group)| (name, here[&group].high_watermark.0)).collect();
+        led.into_iter().map(|(name, _, group)| (name, local_positions[&group].high_watermark.0)).collect();
     for some in others.chunks(WATERMARKS_MAX) {
         let request = Request::Watermarks(some.iter().map(|(name, id, _)| (*id, name.1)).collect());
         if let Reply::Watermarks(ends) = source.local.send(ShardId(0), request).wait() {

@@ -14,32 +14,32 @@ use super::local::{Local, Pending, records_in};
 const STEPS_MAX: u32 = 20;
 
 /// The search in one partition.
-pub(super) struct LookBack {
+pub(super) struct ResumeSearch {
     pub(super) position: MirrorPosition,
     step: u32,
     read: Option<Pending>,
 }
 
-/// The result of [`LookBack::poll`].
-pub(super) enum Search {
+/// The result of [`ResumeSearch::poll`].
+pub(super) enum SearchProgress {
     Waiting,
     Advanced,
     /// The cursor at the end of the partition's log.
     Done(Result<Cursor, String>),
 }
 
-impl LookBack {
+impl ResumeSearch {
     pub(super) fn new(position: MirrorPosition) -> Self {
         Self { position, step: 0, read: None }
     }
 
     /// Starts the next read, or handles its result.
-    pub(super) fn poll(&mut self, local: &Local, target: &Target) -> Search {
+    pub(super) fn poll(&mut self, local: &Local, target: &Target) -> SearchProgress {
         let MirrorPosition { log_start, log_end, .. } = self.position;
         let done = |last| {
             let mut cursor = Cursor::new(log_end, last);
             cursor.skip_to(KafkaOffset(target.start()));
-            Search::Done(Ok(cursor))
+            SearchProgress::Done(Ok(cursor))
         };
         if log_start >= log_end {
             return done(None);
@@ -47,13 +47,13 @@ impl LookBack {
         let offset = log_end.plus(-(1 << self.step)).max(log_start);
         let Some(read) = &self.read else {
             self.read = Some(local.read(target.group, offset, 1));
-            return Search::Advanced;
+            return SearchProgress::Advanced;
         };
         let read = match read.poll().map(records_in) {
-            None => return Search::Waiting,
+            None => return SearchProgress::Waiting,
             Some(Ok(read)) => read,
             Some(Err(error)) => {
-                return Search::Done(Err(format!(
+                return SearchProgress::Done(Err(format!(
                     "the mirror's last batch cannot be read: {}",
                     error.name()
                 )));
@@ -68,7 +68,7 @@ impl LookBack {
             None if offset == log_start || self.step == STEPS_MAX => done(None),
             None => {
                 (self.step, self.read) = (self.step + 1, None);
-                Search::Advanced
+                SearchProgress::Advanced
             }
         }
     }

@@ -15,7 +15,7 @@ use chronik_core_metadata::names::SHARE_STATE;
 use chronik_core_metadata::snapshot::Snapshot;
 use chronik_core_shard::controller::ControllerRequest;
 use chronik_core_shard::message::{Reply, Request};
-use chronik_net_client::error::said;
+use chronik_net_client::error::error_text;
 use chronik_net_client::modern_group::Versioned;
 use chronik_net_codec::modern::{
     AlterShareOffsets, DescribeShareOffsets, DescribeShareOffsetsGroup, Described, GroupStarts,
@@ -82,7 +82,7 @@ pub(super) fn fetch(
         mirror.is_some_and(|mirror| mirror.source == source && mirror.phase == Phase::Draining)
     };
     starts_in(&response.0, is_draining)
-        .map_err(|error| format!("DescribeShareGroupOffsets fails with {}", said(error.code(), None)))
+        .map_err(|error| format!("DescribeShareGroupOffsets fails with {}", error_text(error.code(), None)))
 }
 
 /// Sets start offsets. Fails with UNKNOWN_MEMBER_ID if the group has run here.
@@ -103,19 +103,20 @@ pub(super) fn store(
             _ => None,
         }
     };
-    let Some(GroupResponse::Modern(ModernResponse::DescribeShareGroupOffsets(here))) =
+    let Some(GroupResponse::Modern(ModernResponse::DescribeShareGroupOffsets(local_starts))) =
         send(ModernRequest::DescribeShareGroupOffsets(describe(group)))
     else {
         return Err(ErrorCode::NotCoordinator);
     };
-    let (here, key) = (
-        starts_in(&here, |topic, index| starts.contains_key(&(topic.to_owned(), index)))?,
+    let (local_starts, key) = (
+        starts_in(&local_starts, |topic, index| starts.contains_key(&(topic.to_owned(), index)))?,
         |name: &PartitionName| (group.to_owned(), name.clone()),
     );
-    let changed: Vec<_> = starts.iter().filter(|(name, start)| here.get(name) != Some(start)).collect();
+    let changed: Vec<_> =
+        starts.iter().filter(|(name, start)| local_starts.get(name) != Some(start)).collect();
     if changed
         .iter()
-        .any(|(name, _)| here.get(name).is_some_and(|(own, _)| copied.get(&key(name)) != Some(own)))
+        .any(|(name, _)| local_starts.get(name).is_some_and(|(own, _)| copied.get(&key(name)) != Some(own)))
     {
         return Err(ErrorCode::UnknownMemberId);
     }

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use chronik_core_metadata::controller::configs::RESOURCE_TOPIC;
 use chronik_net_client::access::Access;
 use chronik_net_client::connection::Connection;
-use chronik_net_client::error::said;
+use chronik_net_client::error::error_text;
 use chronik_net_client::requests::topic_name;
 use chronik_net_codec::messages::describe_configs_request::DescribeConfigsResource;
 use chronik_net_codec::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
@@ -37,7 +37,7 @@ const DYNAMIC_TOPIC_CONFIG: i8 = 1;
 const FETCH_VERSIONS: (i16, i16) = (12, 13);
 
 /// The oldest Fetch version with `read_committed`.
-const READ_COMMITTED_FROM: i16 = 4;
+const FIRST_VERSION_WITH_READ_COMMITTED: i16 = 4;
 
 /// A topic's name and a partition index.
 pub(super) type PartitionName = (String, i32);
@@ -101,14 +101,19 @@ pub(super) struct SourceClient {
     access: Access,
     connections: BTreeMap<String, Connection>,
     /// The brokers of the last Metadata response, which are tried after the bootstrap addresses.
-    known: Vec<String>,
+    known_addresses: Vec<String>,
     /// The broker that last responded to a request that any broker can serve.
     preferred: Option<String>,
 }
 
 impl SourceClient {
     pub(super) fn new(access: &Access) -> Self {
-        Self { access: access.clone(), connections: BTreeMap::new(), known: Vec::new(), preferred: None }
+        Self {
+            access: access.clone(),
+            connections: BTreeMap::new(),
+            known_addresses: Vec::new(),
+            preferred: None,
+        }
     }
 
     pub(super) fn is_connected(&self, address: &str) -> bool {
@@ -145,7 +150,7 @@ impl SourceClient {
         api: ApiKey,
         request: &A,
     ) -> Result<B, String> {
-        let response = self.with(address, |connection| connection.ask(api, request))?;
+        let response = self.with(address, |connection| connection.send(api, request))?;
         response.ok_or_else(|| format!("{address} does not support {}", api.name()))
     }
 
@@ -157,7 +162,7 @@ impl SourceClient {
     ) -> Result<B, String> {
         let bootstrap = self.access.bootstrap.split(',').map(|address| address.trim().to_owned());
         let addresses: Vec<String> =
-            self.preferred.take().into_iter().chain(bootstrap).chain(self.known.clone()).collect();
+            self.preferred.take().into_iter().chain(bootstrap).chain(self.known_addresses.clone()).collect();
         let (mut tried, mut first_error) = (BTreeSet::new(), None);
         for address in addresses.into_iter().filter(|address| tried.insert(address.clone())) {
             match self.send(&address, api, request) {
@@ -174,9 +179,10 @@ impl SourceClient {
     /// Returns the metadata of these topics, or of all.
     pub(super) fn list(&mut self, topics: Option<&BTreeSet<&str>>) -> Result<Listing, String> {
         let listing = listing_of(self.send_to_any(ApiKey::Metadata, &metadata_request(topics))?)?;
-        self.known = listing.brokers.values().cloned().collect();
-        let is_used =
-            |address: &String| self.known.contains(address) || self.preferred.as_ref() == Some(address);
+        self.known_addresses = listing.brokers.values().cloned().collect();
+        let is_used = |address: &String| {
+            self.known_addresses.contains(address) || self.preferred.as_ref() == Some(address)
+        };
         self.connections.retain(|address, _| is_used(address));
         Ok(listing)
     }
@@ -258,7 +264,7 @@ impl SourceClient {
                 });
                 let configs = match result.error_code {
                     0 => Ok(rows.collect()),
-                    code => Err(format!("DescribeConfigs fails with {}", said(code, None))),
+                    code => Err(format!("DescribeConfigs fails with {}", error_text(code, None))),
                 };
                 found.insert(result.resource_name.to_string(), configs);
             }
@@ -277,8 +283,9 @@ impl SourceClient {
         self.with(address, |connection| {
             let has_ids = wanted.iter().all(|one| !one.topic_id.is_nil());
             let newest = if has_ids { FETCH_VERSIONS.1 } else { FETCH_VERSIONS.0 };
-            let version =
-                connection.version(ApiKey::Fetch, newest).filter(|version| *version >= READ_COMMITTED_FROM);
+            let version = connection
+                .version(ApiKey::Fetch, newest)
+                .filter(|version| *version >= FIRST_VERSION_WITH_READ_COMMITTED);
             let version =
                 version.ok_or_else(|| std::io::Error::other("the broker is older than Kafka 0.11"))?;
             let by_id = version == FETCH_VERSIONS.1;
@@ -298,9 +305,9 @@ impl SourceClient {
                     TopicRef::Id(id) => (*id, ""),
                     TopicRef::Name(name) => (Uuid::nil(), name.as_str()),
                 };
-                let placed =
+                let partition_offset =
                     |row: FetchPartitionResponse| Some((*indexes.get(&(id, name, row.partition))?, row));
-                found.extend(topic.partitions.into_iter().filter_map(placed));
+                found.extend(topic.partitions.into_iter().filter_map(partition_offset));
             }
             Ok(found)
         })

@@ -42,8 +42,8 @@ pub(super) struct Progress {
     /// An end of the source that the mirror has not reached yet, and the time at which the source had it.
     goal: Option<(i64, Instant)>,
     /// The latest time whose records the mirror has completely.
-    level_at: Instant,
-    pub(super) has_been_level: bool,
+    caught_up_at: Instant,
+    pub(super) has_caught_up: bool,
 }
 
 impl Progress {
@@ -59,13 +59,13 @@ impl Progress {
             source: None,
             grown_at: now,
             goal: None,
-            level_at: now,
-            has_been_level: false,
+            caught_up_at: now,
+            has_caught_up: false,
         }
     }
 
     /// Records the source's offsets, as of `at`.
-    pub(super) fn source_seen(&mut self, last_stable: i64, high_watermark: i64, at: Instant) {
+    pub(super) fn record_source_offsets(&mut self, last_stable: i64, high_watermark: i64, at: Instant) {
         if self.source.is_none_or(|(_, before, _)| before != high_watermark) {
             self.grown_at = at;
         }
@@ -75,7 +75,7 @@ impl Progress {
     }
 
     /// Records the high watermark here.
-    pub(super) fn reached(&mut self, end: i64) {
+    pub(super) fn record_high_watermark(&mut self, end: i64) {
         self.end = self.end.max(Some(end));
         self.update();
     }
@@ -83,9 +83,9 @@ impl Progress {
     fn update(&mut self) {
         let newest = self.source.map(|(_, high_watermark, at)| (high_watermark, at));
         if let Some((_, at)) = self.goal.take_if(|(goal, _)| Some(*goal) <= self.end) {
-            (self.level_at, self.has_been_level) = (at, true);
+            (self.caught_up_at, self.has_caught_up) = (at, true);
             match newest {
-                Some((goal, at)) if Some(goal) <= self.end => self.level_at = at,
+                Some((goal, at)) if Some(goal) <= self.end => self.caught_up_at = at,
                 newest => self.goal = newest,
             }
         }
@@ -93,7 +93,7 @@ impl Progress {
 
     /// Returns for how long the mirror may have lacked records of the source.
     pub(super) fn lag_ms(&self) -> u64 {
-        age_ms(self.level_at)
+        age_ms(self.caught_up_at)
     }
 
     fn status(&self, partition: i32) -> PartitionStatus {
@@ -109,7 +109,7 @@ impl Progress {
                 unchanged_ms: at.saturating_duration_since(self.grown_at).as_millis() as u64,
             }),
             lag_ms: self.lag_ms(),
-            has_been_level: self.has_been_level,
+            has_been_level: self.has_caught_up,
             error: self.error.clone(),
             absent_ms: self.absent_since.map(age_ms),
         }
@@ -240,7 +240,7 @@ pub(crate) const COPY_ACLS: &str = "copy ACLs";
 
 impl SharedStatus {
     /// Records the result of an activity, and logs an error that is new.
-    pub(super) fn note(&mut self, source: &str, activity: &str, error: Option<String>) {
+    pub(super) fn record_result(&mut self, source: &str, activity: &str, error: Option<String>) {
         let Some(error) = error else { return drop(self.report.errors.remove(activity)) };
         if self.report.errors.insert(activity.to_owned(), error.clone()).as_ref() != Some(&error) {
             tracing::warn!(source, error, "a mirror cannot {activity}, and will try again");

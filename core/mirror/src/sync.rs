@@ -12,11 +12,11 @@ use super::status::COPY_ACLS;
 use super::{Source, acls, topics};
 
 /// Intervals between two searches for topics, and between two rounds of offsets.
-const TOPICS_EVERY: Duration = Duration::from_secs(30);
-const OFFSETS_EVERY: Duration = Duration::from_secs(5);
+const TOPIC_SYNC_INTERVAL: Duration = Duration::from_secs(30);
+const OFFSET_SYNC_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Interval of both while a user waits for a promotion, and of a search that has failed.
-const URGENT_EVERY: Duration = Duration::from_secs(1);
+const DRAINING_SYNC_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) fn run(source: &Arc<Source>) {
     let (mut client, mut copier) = (SourceClient::new(&source.access), OffsetCopier::default());
@@ -28,22 +28,25 @@ pub(super) fn run(source: &Arc<Source>) {
         let phases = || snapshot.mirrors.topics_of(&source.name).map(|(_, topic)| topic.phase);
         let link = snapshot.mirrors.links.get(&source.name);
         let link = link.filter(|link| !link.topics.is_empty() || phases().any(Phase::is_copying));
-        let is_hurried = phases().any(|phase| phase == Phase::Draining);
-        let is_due = |at: Instant, every| at.elapsed() >= if is_hurried { URGENT_EVERY } else { every };
+        let is_draining = phases().any(|phase| phase == Phase::Draining);
+        let is_due = |at: Instant, interval| {
+            at.elapsed() >= if is_draining { DRAINING_SYNC_INTERVAL } else { interval }
+        };
         match link.filter(|_| snapshot.controller == Some(snapshot.node)) {
             Some(link) => {
                 let is_current = |(at, revision, is_ok): (Instant, u64, bool)| {
-                    revision == link.revision && !is_due(at, if is_ok { TOPICS_EVERY } else { URGENT_EVERY })
+                    revision == link.revision
+                        && !is_due(at, if is_ok { TOPIC_SYNC_INTERVAL } else { DRAINING_SYNC_INTERVAL })
                 };
                 if !searched.is_some_and(is_current) {
                     let started_at = Instant::now();
-                    let error = topics::follow(source, &mut client, &snapshot, link).err();
+                    let error = topics::sync_topics(source, &mut client, &snapshot, link).err();
                     source.shared_status().searched_at = error.is_none().then_some(started_at);
                     searched = Some((Instant::now(), link.revision, error.is_none()));
-                    source.shared_status().note(&source.name, "search for topics", error);
+                    source.shared_status().record_result(&source.name, "search for topics", error);
                     let error =
                         link.copies_acls.then(|| acls::copy(source, &mut client, link).err()).flatten();
-                    source.shared_status().note(&source.name, COPY_ACLS, error);
+                    source.shared_status().record_result(&source.name, COPY_ACLS, error);
                 }
             }
             None if searched.take().is_some() => {
@@ -52,18 +55,18 @@ pub(super) fn run(source: &Arc<Source>) {
                 status.searched_at = None;
                 ["search for topics", COPY_ACLS]
                     .iter()
-                    .for_each(|what| status.note(&source.name, what, None));
+                    .for_each(|what| status.record_result(&source.name, what, None));
             }
             None => {}
         }
         match link.filter(|link| !link.groups.is_empty()) {
-            Some(link) if copied_at.is_none_or(|at| is_due(at, OFFSETS_EVERY)) => {
+            Some(link) if copied_at.is_none_or(|at| is_due(at, OFFSET_SYNC_INTERVAL)) => {
                 let error = copier.round(source, &mut client, link).err();
                 copied_at = Some(Instant::now());
-                source.shared_status().note(&source.name, "copy group offsets", error);
+                source.shared_status().record_result(&source.name, "copy group offsets", error);
             }
             Some(_) => {}
-            None => source.shared_status().note(&source.name, "copy group offsets", None),
+            None => source.shared_status().record_result(&source.name, "copy group offsets", None),
         }
         if link.is_none() {
             client.disconnect();

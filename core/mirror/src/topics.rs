@@ -23,7 +23,7 @@ const TOPICS_PER_CHANGE: usize = 100;
 
 /// The result of a search.
 #[derive(Default)]
-pub(super) struct Found {
+pub(super) struct SearchResult {
     /// The topics to mirror, each with all its configs at the source.
     pub(super) topics: Vec<(SourceTopic, Configs)>,
     /// The matching topics that cannot be mirrored, each with the reason.
@@ -54,11 +54,11 @@ pub(super) fn search(
     listing: &Listing,
     snapshot: &Snapshot,
     patterns: &BTreeSet<String>,
-) -> Result<Found, String> {
-    let (patterns, mut found, mut names) = (compile(patterns)?, Found::default(), Vec::new());
+) -> Result<SearchResult, String> {
+    let (patterns, mut found, mut names) = (compile(patterns)?, SearchResult::default(), Vec::new());
     for (name, listed) in listing.topics.iter().filter(|(name, _)| !is_reserved(name)) {
-        let here = snapshot.topic(name).map(|view| snapshot.mirrors.topics.get(&view.id));
-        let blocked_reason = match (here, listed) {
+        let local_topic = snapshot.topic(name).map(|view| snapshot.mirrors.topics.get(&view.id));
+        let blocked_reason = match (local_topic, listed) {
             (Some(Some(mirror)), _) if mirror.source == source && !mirror.phase.is_copying() => continue,
             (Some(Some(mirror)), Ok(_)) if mirror.source == source => None,
             _ if !patterns.is_match(name) => continue,
@@ -77,7 +77,7 @@ pub(super) fn search(
     for (name, listed) in names.into_iter().filter_map(|name| Some((name, listing.topic(name)?))) {
         let configs =
             all_configs.remove(name).unwrap_or_else(|| Err("the source sends no configs".to_owned()));
-        match configs.and_then(|configs| Ok((copied(&configs)?, configs))) {
+        match configs.and_then(|configs| Ok((mirror_configs(&configs)?, configs))) {
             Ok((mut copied, configs)) => {
                 let initial = INITIAL_CONFIGS.into_iter().filter_map(|config| {
                     let (value, _) = configs.get(config).filter(|(_, is_own)| *is_own)?;
@@ -97,7 +97,7 @@ pub(super) fn search(
 }
 
 /// Returns the configs that the mirror gets, in this cluster's spelling.
-fn copied(configs: &Configs) -> Result<BTreeMap<String, String>, String> {
+fn mirror_configs(configs: &Configs) -> Result<BTreeMap<String, String>, String> {
     let mut copied = BTreeMap::new();
     for (name, (value, _)) in configs.iter().filter(|(name, _)| FOLLOWED_CONFIGS.contains(&name.as_str())) {
         let value = match (name.as_str(), value.parse::<i64>()) {
@@ -110,14 +110,15 @@ fn copied(configs: &Configs) -> Result<BTreeMap<String, String>, String> {
 }
 
 /// Creates the missing mirrors, and updates the configs and partition counts of the others.
-pub(super) fn follow(
+pub(super) fn sync_topics(
     source: &Source,
     client: &mut SourceClient,
     snapshot: &Snapshot,
     link: &Link,
 ) -> Result<(), String> {
     let listing = list(client, link, None)?;
-    let Found { topics, mut skipped } = search(&source.name, client, &listing, snapshot, &link.topics)?;
+    let SearchResult { topics, mut skipped } =
+        search(&source.name, client, &listing, snapshot, &link.topics)?;
     let differs = |topic: &SourceTopic| {
         snapshot.topic(&topic.name).is_none_or(|view| {
             view.partitions.len() < topic.partitions

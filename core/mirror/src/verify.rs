@@ -14,7 +14,7 @@ use chronik_wal::batch::batches;
 use chronik_wal::batch::mirrored::Cursor;
 use chronik_wal::types::KafkaOffset;
 
-use super::assigner::{Target, absence, replacement, targets};
+use super::assigner::{Target, no_leader_reason, replacement, targets};
 use super::compare::{Comparison, Log, Scope, compare};
 use super::jobs::Job;
 use super::local::records_in;
@@ -46,7 +46,8 @@ pub(super) fn run(source: &Source, names: &BTreeSet<String>, job: &Job) -> Resul
         .positions(targets.iter().map(|one| MirrorQuery { group: one.group, source_start: None }));
     let name = |target: &Target| (target.topic.to_string(), target.partition);
     let ends = client.offsets(&listing, targets.iter().map(name), Bound::LastStable);
-    let start = |target: &Target| positions.get(&target.group).map_or(0, |here| here.log_start.0);
+    let start =
+        |target: &Target| positions.get(&target.group).map_or(0, |local_position| local_position.log_start.0);
     let span = |target: &Target| {
         ends.get(&name(target)).map_or(0, |end| end.saturating_sub(start(target)).max(0).unsigned_abs())
     };
@@ -64,16 +65,17 @@ pub(super) fn run(source: &Source, names: &BTreeSet<String>, job: &Job) -> Resul
         let partition_count = snapshot.topic(&target.topic).map_or(0, |view| view.partitions.len());
         let outcome = (|| {
             replacement(&listing, &link.cluster_id, target).map_or(Ok(()), Err)?;
-            let leader =
-                listing.leader(&target.topic, target.partition).ok_or_else(|| absence(&listing, target))?;
-            let end_here = positions.get(&target.group).ok_or(LEADER_CHANGED)?.high_watermark.0;
-            let end_there = *ends.get(&name(target)).ok_or(NO_OFFSETS)?;
+            let leader = listing
+                .leader(&target.topic, target.partition)
+                .ok_or_else(|| no_leader_reason(&listing, target))?;
+            let mirror_end = positions.get(&target.group).ok_or(LEADER_CHANGED)?.high_watermark.0;
+            let source_end = *ends.get(&name(target)).ok_or(NO_OFFSETS)?;
             let cursor = Cursor::new(KafkaOffset(0), None);
-            let there = &mut SourceLog { client, leader, target, cursor, advance: &advance };
+            let source_log = &mut SourceLog { client, leader, target, cursor, advance: &advance };
             verify(
-                there,
+                source_log,
                 &mut MirrorLog { source, target, advance: &advance },
-                (end_there, end_here),
+                (source_end, mirror_end),
                 deadline,
                 &mut result,
             )?;
@@ -95,30 +97,30 @@ const NO_OFFSETS: &str = "the source does not report its offsets";
 
 /// Compares one partition, given both ends at the start of the job.
 fn verify(
-    there: &mut SourceLog<'_>,
-    here: &mut MirrorLog<'_>,
-    (end_there, end_here): (i64, i64),
+    source_log: &mut SourceLog<'_>,
+    mirror_log: &mut MirrorLog<'_>,
+    (source_end, mirror_end): (i64, i64),
     deadline: Instant,
     result: &mut Comparison,
 ) -> Result<(), String> {
-    let (target, mut bounds) = (here.target, here.bounds()?);
-    while target.mirror.phase.is_copying() && bounds.end < end_there && Instant::now() < deadline {
+    let (target, mut bounds) = (mirror_log.target, mirror_log.bounds()?);
+    while target.mirror.phase.is_copying() && bounds.end < source_end && Instant::now() < deadline {
         std::thread::sleep(TICK);
-        bounds = here.bounds()?;
+        bounds = mirror_log.bounds()?;
     }
     // ORDER: the source's log start is taken last, because the mirror's follows it.
-    let from = there.bounds()?.start;
+    let from = source_log.bounds()?.start;
     let is_promoted = target.mirror.phase == Phase::Promoted;
     let promoted_at = target.mirror.ends.get(target.partition as usize).copied().filter(|end| *end >= 0);
-    let copied = promoted_at.unwrap_or(bounds.end.min(end_there).max(end_here)).max(from);
+    let copied = promoted_at.unwrap_or(bounds.end.min(source_end).max(mirror_end)).max(from);
     // The rest of a promoted topic's source is read, because it may hold only transaction markers.
-    let compared = if is_promoted { end_there } else { end_there.min(copied) };
-    (result.offsets, result.not_copied) = (from..copied, (end_there - copied).max(0));
+    let compared = if is_promoted { source_end } else { source_end.min(copied) };
+    (result.offsets, result.not_copied) = (from..copied, (source_end - copied).max(0));
     let is_compacted = target.tombstones_kept_ms.is_some();
     compare(
-        there,
-        here,
-        &Scope { there: from..compared, here: from.max(bounds.start)..copied, is_compacted },
+        source_log,
+        mirror_log,
+        &Scope { source: from..compared, mirror: from.max(bounds.start)..copied, is_compacted },
         result,
     )?;
     match result.not_copied {

@@ -25,8 +25,8 @@ pub struct Access {
 #[derive(Debug)]
 struct Permissions {
     authorizer: Arc<Authorizer>,
-    who: Principal,
-    from: IpAddr,
+    principal: Principal,
+    client_address: IpAddr,
     /// API name of the request, for the audit log.
     api: &'static str,
     /// Whether unauthorized operations are denied, rather than only logged.
@@ -41,30 +41,30 @@ impl Access {
         security: &NodeSecurity,
         state: &SecurityState,
         identity: &Identity,
-        from: IpAddr,
+        client_address: IpAddr,
         api: &'static str,
     ) -> Self {
-        Self::at(clock::boottime_ms, security, state, identity, from, api)
+        Self::with_clock(clock::boottime_ms, security, state, identity, client_address, api)
     }
 
     /// Like [`Self::new`], with the given clock.
     #[must_use]
-    pub fn at(
+    pub fn with_clock(
         now_ms: impl FnOnce() -> u64,
         security: &NodeSecurity,
         state: &SecurityState,
         identity: &Identity,
-        from: IpAddr,
+        client_address: IpAddr,
         api: &'static str,
     ) -> Self {
         let permissions = security.authorization.as_ref().map(|config| {
             Arc::new(Permissions {
-                authorizer: match security.recency.holds(now_ms()) {
+                authorizer: match security.recency.is_fresh(now_ms()) {
                     true => security.authorizer(state, config),
-                    false => Arc::new(Authorizer::without_lists(&config.rules)),
+                    false => Arc::new(Authorizer::without_acls(&config.rules)),
                 },
-                who: identity.principal.clone(),
-                from,
+                principal: identity.principal.clone(),
+                client_address,
                 api,
                 enforce: config.enforce,
                 audit: security.audit.clone(),
@@ -83,8 +83,13 @@ impl Access {
     #[must_use]
     pub fn may(&self, operation: Operation, resource: ResourceType, name: &str) -> bool {
         let Some(permissions) = &self.permissions else { return true };
-        permissions.authorizer.allows(&permissions.who, permissions.from, operation, resource, name)
-            || permissions.deny(operation, resource, name)
+        permissions.authorizer.allows(
+            &permissions.principal,
+            permissions.client_address,
+            operation,
+            resource,
+            name,
+        ) || permissions.deny(operation, resource, name)
     }
 
     /// As [`Self::may`], for the cluster.
@@ -95,7 +100,12 @@ impl Access {
 
     /// Like [`Self::may`], but the same permission on the cluster is also sufficient.
     #[must_use]
-    pub fn may_here_or_everywhere(&self, operation: Operation, resource: ResourceType, name: &str) -> bool {
+    pub fn may_on_resource_or_cluster(
+        &self,
+        operation: Operation,
+        resource: ResourceType,
+        name: &str,
+    ) -> bool {
         self.has_on_cluster(operation) || self.may(operation, resource, name)
     }
 
@@ -105,7 +115,13 @@ impl Access {
     #[must_use]
     pub fn has(&self, operation: Operation, resource: ResourceType, name: &str) -> bool {
         let Some(permissions) = &self.permissions else { return true };
-        permissions.authorizer.allows(&permissions.who, permissions.from, operation, resource, name)
+        permissions.authorizer.allows(
+            &permissions.principal,
+            permissions.client_address,
+            operation,
+            resource,
+            name,
+        )
     }
 
     /// As [`Self::has`], for the cluster.
@@ -126,17 +142,24 @@ impl Access {
     #[must_use]
     pub fn may_any(&self, operation: Operation, resource: ResourceType) -> bool {
         let Some(permissions) = &self.permissions else { return true };
-        permissions.authorizer.allows_any(&permissions.who, permissions.from, operation, resource)
-            || permissions.deny(operation, resource, EVERY_NAME)
+        permissions.authorizer.allows_any(
+            &permissions.principal,
+            permissions.client_address,
+            operation,
+            resource,
+        ) || permissions.deny(operation, resource, EVERY_NAME)
     }
 
     /// Returns the `authorized_operations` bit field for a resource.
     #[must_use]
     pub fn operations(&self, resource: ResourceType, name: &str) -> i32 {
         match &self.permissions {
-            Some(permissions) if permissions.enforce => {
-                permissions.authorizer.operations(&permissions.who, permissions.from, resource, name)
-            }
+            Some(permissions) if permissions.enforce => permissions.authorizer.operations(
+                &permissions.principal,
+                permissions.client_address,
+                resource,
+                name,
+            ),
             _ => resource.operations().iter().fold(0, |bits, operation| bits | operation.bit()),
         }
     }
@@ -145,11 +168,11 @@ impl Access {
 impl Permissions {
     /// Logs a denial. Returns whether the operation may proceed anyway, because ACLs are not enforced.
     fn deny(&self, operation: Operation, resource: ResourceType, name: &str) -> bool {
-        let Self { authorizer, who, from, api, enforce, audit } = self;
+        let Self { authorizer, principal: who, client_address, api, enforce, audit } = self;
         if *enforce { &audit.counts.refused } else { &audit.counts.let_through }.add(1);
         if audit.may_log(who) {
-            let reason = authorizer.decide(who, *from, operation, resource, name).by;
-            audit.refused(who, *from, api, (operation, resource, name), &reason, *enforce);
+            let reason = authorizer.decide(who, *client_address, operation, resource, name).by;
+            audit.log_denied(who, *client_address, api, (operation, resource, name), &reason, *enforce);
         }
         !enforce
     }
@@ -170,7 +193,7 @@ mod tests {
 
     /// Returns the permissions of `User:alice`, who may read topics with the prefix "a" from any address
     /// except 10.0.0.1.
-    fn access(enforce: bool, from: &str) -> Access {
+    fn access(enforce: bool, client_address: &str) -> Access {
         let binding = |permission, host: &str| Binding {
             resource: ResourceType::Topic,
             pattern: PatternType::Prefixed,
@@ -185,7 +208,7 @@ mod tests {
         let authorization = AuthorizationConfig { rules: AuthorizerRules::default(), enforce };
         let security = NodeSecurity::new([].into(), Some(authorization), None);
         let alice = Identity::of_certificate(Principal::user("alice"), None);
-        Access::new(&security, &state, &alice, from.parse().unwrap(), "Fetch")
+        Access::new(&security, &state, &alice, client_address.parse().unwrap(), "Fetch")
     }
 
     #[test]

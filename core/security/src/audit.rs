@@ -41,11 +41,11 @@ impl Audit {
         let (since_ms, count) = rejections.entry(who.clone()).or_insert((now_ms, 0));
         if now_ms >= *since_ms + WINDOW_MS {
             if *count > LINES_MAX {
-                let left_out = *count - LINES_MAX;
+                let suppressed_count = *count - LINES_MAX;
                 tracing::info!(
                     target: "audit",
                     principal = %escaped(who),
-                    left_out,
+                    suppressed_count,
                     "some denials were not logged because of the audit log rate limit"
                 );
             }
@@ -57,10 +57,10 @@ impl Audit {
     }
 
     /// Logs a denied operation.
-    pub fn refused(
+    pub fn log_denied(
         &self,
         who: &Principal,
-        from: IpAddr,
+        client_address: IpAddr,
         api: &str,
         (operation, resource, name): (Operation, ResourceType, &str),
         reason: &Reason,
@@ -70,7 +70,7 @@ impl Audit {
         tracing::info!(
             target: "audit",
             principal = %escaped(who),
-            host = %from.to_canonical(),
+            host = %client_address.to_canonical(),
             api,
             operation = operation.name(),
             resource = resource.name(),
@@ -81,16 +81,16 @@ impl Audit {
     }
 
     /// Logs a client that was rejected because this node's ACLs may be stale.
-    pub fn turned_away(&self, who: &Principal, from: IpAddr) {
+    pub fn log_rejected_client(&self, who: &Principal, client_address: IpAddr) {
         self.counts.refused.add(1);
         if self.may_log(who) {
-            let (from, reason) = (from.to_canonical(), Reason::Outdated);
-            tracing::info!(target: "audit", principal = %escaped(who), host = %from, %reason, "refused");
+            let (client_address, reason) = (client_address.to_canonical(), Reason::Outdated);
+            tracing::info!(target: "audit", principal = %escaped(who), host = %client_address, %reason, "refused");
         }
     }
 
     /// Logs a failed authentication.
-    pub fn failed_login(&self, peer: IpAddr, listener: &str, reason: &dyn std::fmt::Display) {
+    pub fn log_failed_authentication(&self, peer: IpAddr, listener: &str, reason: &dyn std::fmt::Display) {
         // All unauthenticated clients share one rate limit.
         if self.may_log(&Principal::anonymous()) {
             tracing::info!(
@@ -104,11 +104,11 @@ impl Audit {
     }
 
     /// Logs a change. Changes are not rate-limited.
-    pub fn changed(&self, who: &Principal, from: IpAddr, what: &dyn std::fmt::Display) {
+    pub fn changed(&self, who: &Principal, client_address: IpAddr, what: &dyn std::fmt::Display) {
         tracing::info!(
             target: "audit",
             principal = %escaped(who),
-            host = %from.to_canonical(),
+            host = %client_address.to_canonical(),
             "{}",
             escaped(what)
         );

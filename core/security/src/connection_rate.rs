@@ -16,7 +16,7 @@ use chronik_security::quota::{QuotaKey, Rate};
 use super::NodeSecurity;
 
 /// The measured connection rates of a node.
-pub struct ArrivalRates {
+pub struct ConnectionRates {
     snapshot: Arc<ArcSwap<Snapshot>>,
     security: Arc<NodeSecurity>,
     /// The rate across all listeners.
@@ -25,7 +25,7 @@ pub struct ArrivalRates {
     listeners: BTreeMap<String, (Rate, f64)>,
 }
 
-impl ArrivalRates {
+impl ConnectionRates {
     /// Creates the rates with no connections recorded.
     #[must_use]
     pub fn new(snapshot: Arc<ArcSwap<Snapshot>>, security: Arc<NodeSecurity>) -> Self {
@@ -44,7 +44,7 @@ fn limit(snapshot: &Snapshot) -> Option<f64> {
     (limit != i32::MAX).then(|| f64::from(limit.max(1)))
 }
 
-impl ConnectionRateLimiter for ArrivalRates {
+impl ConnectionRateLimiter for ConnectionRates {
     fn rest_ms(&mut self, listener: &str, now_ms: u64) -> u64 {
         let own_ms = self.listeners.get(listener).map_or(0, |(rate, limit)| rate.throttle_ms(*limit, now_ms));
         limit(&self.snapshot.load()).map_or(0, |limit| self.all.throttle_ms(limit, now_ms)).max(own_ms)
@@ -64,14 +64,14 @@ impl ConnectionRateLimiter for ArrivalRates {
         }
     }
 
-    fn hold_ms(&mut self, listener: &str, from: IpAddr, now_ms: u64) -> u64 {
+    fn hold_ms(&mut self, listener: &str, client_address: IpAddr, now_ms: u64) -> u64 {
         let snapshot = self.snapshot.load();
-        if let Some((address, limit)) = snapshot.security.quotas.connection_rate(from) {
+        if let Some((address, limit)) = snapshot.security.quotas.connection_rate(client_address) {
             let rate = self.security.rate(QuotaKey::ConnectionCreationRate, address, now_ms);
             rate.record(1, now_ms);
             let hold_ms = rate.throttle_ms(limit, now_ms);
             if hold_ms > 0 {
-                rate.take_back(1);
+                rate.unrecord(1);
                 return hold_ms;
             }
         }
@@ -86,6 +86,9 @@ impl ConnectionRateLimiter for ArrivalRates {
     }
 }
 
+#[doc(hidden)]
+pub use crate::former::connection_rate::*;
+
 #[cfg(test)]
 mod tests {
     use chronik_security::quota::{Entity, QuotaSet};
@@ -96,7 +99,7 @@ mod tests {
     use chronik_core_metadata::security::SecurityState;
     use chronik_core_metadata::snapshot::SnapshotBuilder;
 
-    fn rates(limit: &str, quotas: &[(Option<&str>, f64)]) -> ArrivalRates {
+    fn rates(limit: &str, quotas: &[(Option<&str>, f64)]) -> ConnectionRates {
         let configs = ConfigMap::from([("max.connection.creation.rate".to_owned(), limit.to_owned())]);
         let mut snapshot = SnapshotBuilder::new(NodeId(1), 1, configs).current().clone();
         let mut set = QuotaSet::default();
@@ -105,29 +108,33 @@ mod tests {
             set.alter(&entity, &[("connection_creation_rate".to_owned(), Some(*rate))]);
         }
         snapshot.security = Arc::new(SecurityState { quotas: set, ..SecurityState::default() });
-        ArrivalRates::new(Arc::new(ArcSwap::from_pointee(snapshot)), Arc::default())
+        ConnectionRates::new(Arc::new(ArcSwap::from_pointee(snapshot)), Arc::default())
     }
 
     /// Attempts one connection per millisecond for ten seconds, and returns how many are accepted.
-    fn let_in(rates: &mut ArrivalRates, from: &str) -> usize {
-        let from = from.parse().unwrap();
-        let comes = |now_ms: &u64| rates.rest_ms("A", *now_ms) == 0 && rates.hold_ms("A", from, *now_ms) == 0;
-        (1_000..11_000).filter(comes).count()
+    fn accepted_count(rates: &mut ConnectionRates, client_address: &str) -> usize {
+        let client_address = client_address.parse().unwrap();
+        let is_accepted = |now_ms: &u64| {
+            rates.rest_ms("A", *now_ms) == 0 && rates.hold_ms("A", client_address, *now_ms) == 0
+        };
+        (1_000..11_000).filter(is_accepted).count()
     }
 
     #[test]
     fn limits_node_rate_and_per_address_rates() {
         let none = i32::MAX.to_string();
-        assert_eq!(let_in(&mut rates(&none, &[]), "10.0.0.1"), 10_000);
-        assert!((45..=60).contains(&let_in(&mut rates("5", &[]), "10.0.0.1")));
+        assert_eq!(accepted_count(&mut rates(&none, &[]), "10.0.0.1"), 10_000);
+        assert!((45..=60).contains(&accepted_count(&mut rates("5", &[]), "10.0.0.1")));
         assert!(
-            (9..=13).contains(&let_in(&mut rates("0", &[]), "10.0.0.1")),
+            (9..=13).contains(&accepted_count(&mut rates("0", &[]), "10.0.0.1")),
             "an administrator can still connect to raise the limit"
         );
         let mut of_addresses = rates(&none, &[(None, 5.0), (Some("10.0.0.2"), 20.0)]);
-        for (from, expected) in [("10.0.0.1", 45..=60), ("10.0.0.3", 45..=60), ("10.0.0.2", 180..=230)] {
-            let count = let_in(&mut of_addresses, from);
-            assert!(expected.contains(&count), "{count} connections from {from} were accepted");
+        for (client_address, expected) in
+            [("10.0.0.1", 45..=60), ("10.0.0.3", 45..=60), ("10.0.0.2", 180..=230)]
+        {
+            let count = accepted_count(&mut of_addresses, client_address);
+            assert!(expected.contains(&count), "{count} connections from {client_address} were accepted");
         }
     }
 
@@ -136,8 +143,8 @@ mod tests {
         let limits =
             chronik_core_config::server::security::ListenerLimits { rate: Some(5), connections: None };
         let security = NodeSecurity { limits: [("A".to_owned(), limits)].into(), ..NodeSecurity::default() };
-        let mut rates = ArrivalRates::new(rates("100", &[]).snapshot, Arc::new(security));
-        assert!((45..=60).contains(&let_in(&mut rates, "10.0.0.1")));
+        let mut rates = ConnectionRates::new(rates("100", &[]).snapshot, Arc::new(security));
+        assert!((45..=60).contains(&accepted_count(&mut rates, "10.0.0.1")));
         assert_eq!(rates.rest_ms("B", 11_000), 0);
     }
 
@@ -145,8 +152,8 @@ mod tests {
     fn rejected_connections_do_not_count_against_the_node_rate() {
         let mut rates = rates("20", &[(Some("10.0.0.1"), 1.0)]);
         let (greedy, other) = ("10.0.0.1".parse().unwrap(), "10.0.0.2".parse().unwrap());
-        let sent_away = (0..1_000).filter(|_| rates.hold_ms("A", greedy, 1_000) > 0).count();
-        assert!(sent_away >= 998, "{sent_away}");
+        let rejected_count = (0..1_000).filter(|_| rates.hold_ms("A", greedy, 1_000) > 0).count();
+        assert!(rejected_count >= 998, "{rejected_count}");
         assert_eq!((rates.rest_ms("A", 1_000), rates.hold_ms("A", other, 1_000)), (0, 0));
     }
 }

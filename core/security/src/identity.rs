@@ -18,7 +18,7 @@ pub struct Identity {
     /// Id of the delegation token that the client authenticated with.
     pub token: Option<String>,
     /// The stored credential of the password that the client authenticated with.
-    shown: Option<Credential>,
+    credential: Option<Credential>,
 }
 
 impl Identity {
@@ -31,19 +31,19 @@ impl Identity {
     /// Returns the identity for a certificate that is valid until `ends_at_ms`.
     #[must_use]
     pub fn of_certificate(principal: Principal, ends_at_ms: Option<u64>) -> Arc<Self> {
-        Arc::new(Self { principal, mechanism: None, ends_at_ms, token: None, shown: None })
+        Arc::new(Self { principal, mechanism: None, ends_at_ms, token: None, credential: None })
     }
 
     /// Returns the identity of a user that has authenticated with SASL.
     #[must_use]
     pub fn of_login(login: &Login, mechanism: Mechanism, ends_at_ms: Option<u64>) -> Arc<Self> {
-        let (principal, shown) = (Principal::user(&login.user), login.shown.clone());
+        let (principal, credential) = (Principal::user(&login.user), login.shown.clone());
         Arc::new(Self {
             principal,
             mechanism: Some(mechanism),
             ends_at_ms,
             token: login.token.clone(),
-            shown,
+            credential,
         })
     }
 
@@ -57,8 +57,8 @@ impl Identity {
                 .get(id)
                 .is_some_and(|token| Some(token.grant.expires_at_ms) >= self.ends_at_ms);
         }
-        let (Some(shown), Some(mechanism)) = (&self.shown, self.mechanism) else { return true };
-        password(state, self.principal.name(), mechanism) == Some(shown)
+        let (Some(credential), Some(mechanism)) = (&self.credential, self.mechanism) else { return true };
+        password(state, self.principal.name(), mechanism) == Some(credential)
     }
 }
 

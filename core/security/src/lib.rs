@@ -44,7 +44,7 @@ pub mod verifiers;
 
 /// The security settings of a Kafka listener.
 #[derive(Debug)]
-pub struct Gate {
+pub struct ListenerSecurityContext {
     /// The security protocol.
     pub protocol: Protocol,
     /// The enabled SASL mechanisms.
@@ -57,7 +57,7 @@ pub struct Gate {
     pub reauthenticate_ms: u64,
 }
 
-impl Default for Gate {
+impl Default for ListenerSecurityContext {
     /// Plaintext without authentication.
     fn default() -> Self {
         Self {
@@ -74,7 +74,7 @@ impl Default for Gate {
 #[derive(Default)]
 pub struct NodeSecurity {
     /// The listeners that have security settings, by name.
-    pub gates: BTreeMap<String, Arc<Gate>>,
+    pub gates: BTreeMap<String, Arc<ListenerSecurityContext>>,
     /// ACL settings; `None` if every client may do everything.
     pub authorization: Option<AuthorizationConfig>,
     /// Keys for validating OAuth bearer tokens.
@@ -115,7 +115,7 @@ impl NodeSecurity {
     /// Creates the state that the shards share.
     #[must_use]
     pub fn new(
-        gates: BTreeMap<String, Arc<Gate>>,
+        gates: BTreeMap<String, Arc<ListenerSecurityContext>>,
         authorization: Option<AuthorizationConfig>,
         bearer: Option<bearer::Keys>,
     ) -> Self {
@@ -124,14 +124,14 @@ impl NodeSecurity {
 
     /// Returns a listener's security settings, or `None` for plaintext without authentication.
     #[must_use]
-    pub fn gate(&self, listener: &str) -> Option<&Arc<Gate>> {
+    pub fn listener_security(&self, listener: &str) -> Option<&Arc<ListenerSecurityContext>> {
         self.gates.get(listener)
     }
 
     /// Returns whether ACLs are enforced and this node may have missed changes to them.
     #[must_use]
-    pub fn is_behind(&self, now_ms: impl FnOnce() -> u64) -> bool {
-        self.authorization.as_ref().is_some_and(|config| config.enforce) && !self.recency.holds(now_ms())
+    pub fn has_stale_acls(&self, now_ms: impl FnOnce() -> u64) -> bool {
+        self.authorization.as_ref().is_some_and(|config| config.enforce) && !self.recency.is_fresh(now_ms())
     }
 
     /// Returns whether a client must be rejected regardless of its permissions, and logs the rejection. A
@@ -141,14 +141,14 @@ impl NodeSecurity {
     /// The caller must close the connection without a response, so that the client retries with other nodes.
     /// A client that received an authorization error would not retry.
     #[must_use]
-    pub fn rejects(&self, identity: &Identity, from: IpAddr, now_ms: impl FnOnce() -> u64) -> bool {
-        let Some(config) = self.authorization.as_ref().filter(|_| self.is_behind(now_ms)) else {
+    pub fn rejects(&self, identity: &Identity, client_address: IpAddr, now_ms: impl FnOnce() -> u64) -> bool {
+        let Some(config) = self.authorization.as_ref().filter(|_| self.has_stale_acls(now_ms)) else {
             return false;
         };
-        let who = &identity.principal;
-        let is_super_user = Authorizer::without_lists(&config.rules).is_super_user(who);
+        let principal = &identity.principal;
+        let is_super_user = Authorizer::without_acls(&config.rules).is_super_user(principal);
         if !is_super_user {
-            self.audit.turned_away(who, from);
+            self.audit.log_rejected_client(principal, client_address);
         }
         !is_super_user
     }
@@ -194,18 +194,19 @@ mod tests {
             let state = SecurityState { acls: AclSet::default(), ..SecurityState::default() };
             let may = |user: &str, now_ms: u64| {
                 let identity = Identity::of_certificate(Principal::user(user), None);
-                let from = IpAddr::V4(Ipv4Addr::LOCALHOST);
-                let access = Access::at(|| now_ms, &security, &state, &identity, from, "Fetch");
+                let client_address = IpAddr::V4(Ipv4Addr::LOCALHOST);
+                let access =
+                    Access::with_clock(|| now_ms, &security, &state, &identity, client_address, "Fetch");
                 access.may(Operation::Read, ResourceType::Topic, "t")
             };
-            let is_turned_away = |user: &str, now_ms: u64| {
+            let is_rejected = |user: &str, now_ms: u64| {
                 let identity = Identity::of_certificate(Principal::user(user), None);
                 security.rejects(&identity, IpAddr::V4(Ipv4Addr::LOCALHOST), || now_ms)
             };
             let late_ms = 1_000 + STALENESS_MAX_MS;
             assert!(may("alice", late_ms - 1) && may("root", late_ms));
-            assert!(!is_turned_away("alice", late_ms - 1) && !is_turned_away("root", late_ms));
-            assert_eq!((may("alice", late_ms), is_turned_away("alice", late_ms)), (!enforce, enforce));
+            assert!(!is_rejected("alice", late_ms - 1) && !is_rejected("root", late_ms));
+            assert_eq!((may("alice", late_ms), is_rejected("alice", late_ms)), (!enforce, enforce));
         }
     }
 }

@@ -22,7 +22,7 @@ const FETCH_SECONDS_MAX: f64 = 11.0;
 #[derive(Debug, Default)]
 pub struct ClientQuotas {
     /// [`SecurityState::changes`] at the time of the lookup.
-    found_in: Option<u64>,
+    security_version: Option<u64>,
     /// The client id at the time of the lookup; `None` if the cluster has no quotas.
     client_id: Option<Box<str>>,
     limits: Option<Arc<Limits>>,
@@ -39,8 +39,8 @@ impl ClientQuotas {
         now_ms: impl FnOnce() -> u64,
     ) -> Option<&Arc<Limits>> {
         let is_same_client = self.client_id.as_deref().is_none_or(|known| known == client_id);
-        if self.found_in != Some(state.changes) || !is_same_client {
-            self.found_in = Some(state.changes);
+        if self.security_version != Some(state.changes) || !is_same_client {
+            self.security_version = Some(state.changes);
             let has_any = !state.quotas.is_empty();
             self.client_id = has_any.then(|| client_id.into());
             let find = || Limits::find(security, state, identity.principal.name(), client_id, now_ms());
@@ -146,13 +146,13 @@ impl Limits {
 
     /// Charges the time that the shard has spent on a request. Returns the throttle time in milliseconds.
     #[must_use]
-    pub fn worked(&self, nanoseconds: u64, now_ms: u64) -> u64 {
+    pub fn record_request_time(&self, nanoseconds: u64, now_ms: u64) -> u64 {
         self.requests.as_ref().map_or(0, |limit| limit.record(nanoseconds, now_ms))
     }
 
     /// Returns whether this client has a request time quota.
     #[must_use]
-    pub fn counts_work(&self) -> bool {
+    pub fn has_request_time_quota(&self) -> bool {
         self.requests.is_some()
     }
 

@@ -10,9 +10,9 @@ use chronik_core_config::server::security::{LinksMode, SecurityConfig};
 use chronik_net::peer::security::LinkTls;
 use chronik_security::sasl::bearer;
 use chronik_security::sasl::delegation::Secret;
-use chronik_security::tls::{Keeper, LinkIdentity, MappingRules, Reloaded, ServerIdentity, TlsError};
+use chronik_security::tls::{MappingRules, PeerIdentity, Reloaded, Reloader, ServerIdentity, TlsError};
 
-use super::{Gate, NodeSecurity};
+use super::{ListenerSecurityContext, NodeSecurity};
 
 /// A security configuration error that prevents startup. Each message is one line.
 #[derive(Debug, thiserror::Error)]
@@ -38,10 +38,10 @@ pub enum SecurityError {
 
 /// The reloaders for a node's certificate files.
 pub struct CertificateReloaders {
-    listeners: Vec<(String, Keeper<ServerIdentity>)>,
-    admin: Option<Keeper<ServerIdentity>>,
-    console: Option<Keeper<ServerIdentity>>,
-    links: Option<Keeper<LinkIdentity>>,
+    listeners: Vec<(String, Reloader<ServerIdentity>)>,
+    admin: Option<Reloader<ServerIdentity>>,
+    console: Option<Reloader<ServerIdentity>>,
+    links: Option<Reloader<PeerIdentity>>,
 }
 
 impl CertificateReloaders {
@@ -50,21 +50,21 @@ impl CertificateReloaders {
     /// # Errors
     /// The first item that cannot be used.
     pub fn open(config: &SecurityConfig) -> Result<(Self, NodeSecurity), SecurityError> {
-        let (mut listeners, mut gates) = (Vec::new(), BTreeMap::new());
-        let open = |settings| Keeper::with_passwords(settings, &config.passwords);
+        let (mut listeners, mut security_by_listener) = (Vec::new(), BTreeMap::new());
+        let open = |settings| Reloader::with_passwords(settings, &config.passwords);
         for (name, listener) in &config.listeners {
             let location = || format!("listener {name}");
             let reloader = listener.tls.clone().map(open).transpose();
             let reloader =
                 reloader.map_err(|source| SecurityError::Certificate { place: location(), source })?;
-            let gate = Gate {
+            let listener_security = ListenerSecurityContext {
                 protocol: listener.protocol,
                 mechanisms: listener.mechanisms.clone(),
-                identity: reloader.as_ref().map(Keeper::current),
+                identity: reloader.as_ref().map(Reloader::current),
                 mapping: MappingRules::parse(&listener.mapping).map_err(SecurityError::Mapping)?,
                 reauthenticate_ms: listener.reauthenticate_ms,
             };
-            gates.insert(name.clone(), Arc::new(gate));
+            security_by_listener.insert(name.clone(), Arc::new(listener_security));
             listeners.extend(reloader.map(|reloader| (location(), reloader)));
         }
         let admin = config.admin.clone().map(open).transpose();
@@ -74,14 +74,15 @@ impl CertificateReloaders {
         let console =
             console.map_err(|source| SecurityError::Certificate { place: "console".into(), source })?;
         let files = config.links.files.clone().filter(|_| config.links.mode != LinksMode::Plain);
-        let links = files.map(|files| Keeper::for_links_with_passwords(files, &config.passwords)).transpose();
+        let links =
+            files.map(|files| Reloader::for_peers_with_passwords(files, &config.passwords)).transpose();
         let links =
             links.map_err(|source| SecurityError::Certificate { place: "[tls] links".into(), source })?;
         // When fetching the OAuth signing keys, trust the node's configured CAs in addition to the system's.
         let trusted = config.trusted.clone();
         let start = |settings| bearer::Keys::start_with_passwords(settings, trusted, &config.passwords);
         let bearer = config.bearer.clone().map(start).transpose()?;
-        let mut security = NodeSecurity::new(gates, config.authorization.clone(), bearer);
+        let mut security = NodeSecurity::new(security_by_listener, config.authorization.clone(), bearer);
         let secret = config.token_secret.as_deref().map(Secret::read);
         security.token_secret = secret.transpose().map_err(SecurityError::TokenSecret)?;
         security.sets_users_without_tls = config.sets_users_without_tls;
@@ -92,19 +93,19 @@ impl CertificateReloaders {
     /// Returns the TLS identity of the admin endpoint.
     #[must_use]
     pub fn admin(&self) -> Option<Arc<arc_swap::ArcSwap<ServerIdentity>>> {
-        self.admin.as_ref().map(Keeper::current)
+        self.admin.as_ref().map(Reloader::current)
     }
 
     /// Returns the TLS identity of the web console.
     #[must_use]
     pub fn console(&self) -> Option<Arc<arc_swap::ArcSwap<ServerIdentity>>> {
-        self.console.as_ref().map(Keeper::current)
+        self.console.as_ref().map(Reloader::current)
     }
 
     /// Returns the TLS identity that this node presents to peers.
     #[must_use]
-    pub fn links_identity(&self) -> Option<Arc<arc_swap::ArcSwap<LinkIdentity>>> {
-        self.links.as_ref().map(Keeper::current)
+    pub fn links_identity(&self) -> Option<Arc<arc_swap::ArcSwap<PeerIdentity>>> {
+        self.links.as_ref().map(Reloader::current)
     }
 
     /// Returns the TLS server and client configurations for peer connections.
@@ -115,24 +116,24 @@ impl CertificateReloaders {
     }
 
     /// Reloads the certificates whose files have changed, or all of them if `is_forced` is set.
-    pub fn look(&mut self, is_forced: bool) {
+    pub fn reload_if_changed(&mut self, is_forced: bool) {
         for (location, reloader) in &mut self.listeners {
-            take_in(location, reloader, is_forced);
+            reload_and_log(location, reloader, is_forced);
         }
         if let Some(reloader) = &mut self.admin {
-            take_in("admin endpoint", reloader, is_forced);
+            reload_and_log("admin endpoint", reloader, is_forced);
         }
         if let Some(reloader) = &mut self.console {
-            take_in("console", reloader, is_forced);
+            reload_and_log("console", reloader, is_forced);
         }
         if let Some(reloader) = &mut self.links {
-            take_in("links", reloader, is_forced);
+            reload_and_log("links", reloader, is_forced);
         }
     }
 }
 
-fn take_in<T>(location: &str, reloader: &mut Keeper<T>, is_forced: bool) {
-    match if is_forced { Some(reloader.reload()) } else { reloader.look() } {
+fn reload_and_log<T>(location: &str, reloader: &mut Reloader<T>, is_forced: bool) {
+    match if is_forced { Some(reloader.reload()) } else { reloader.reload_if_changed() } {
         None => {}
         Some(Ok(Reloaded { expires_at_s, warnings })) => {
             tracing::info!(place = location, expires_at_s, "certificate reloaded: new connections use it");

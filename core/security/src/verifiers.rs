@@ -6,14 +6,14 @@ use chronik_security::sasl::{Credential, Decoy, Mechanism, TokenCredential, Veri
 use super::NodeSecurity;
 
 /// This node's settings and the users of the cluster.
-pub struct Known<'a> {
+pub struct CredentialSource<'a> {
     /// The settings.
     pub security: &'a NodeSecurity,
     /// The users, from the latest known security state.
     pub state: &'a SecurityState,
 }
 
-impl Verifiers for Known<'_> {
+impl Verifiers for CredentialSource<'_> {
     fn credential(&self, mechanism: Mechanism, user: &str) -> Option<Credential> {
         self.state.credential(user, mechanism).cloned()
     }
@@ -30,3 +30,6 @@ impl Verifiers for Known<'_> {
         self.state.decoy()
     }
 }
+
+#[doc(hidden)]
+pub use crate::former::verifiers::*;

@@ -18,13 +18,13 @@ use super::{Job, JobOwner, Shard};
 const RETRY_MS: u64 = 10_000;
 
 /// Maximum number of partitions per shard that are listed in the warnings after a power failure.
-const NAMED_MAX: usize = 100;
+const LOGGED_PARTITIONS_MAX: usize = 100;
 
 /// The shard's write caching state.
 #[derive(Debug, Default)]
 pub(super) struct Caching {
     /// The cache file is not created before this time (monotonic ms).
-    create_from_ms: u64,
+    create_after_ms: u64,
     /// Raft groups for which this or another node has cached more entries in this step.
     advanced: Vec<RaftGroupId>,
 }
@@ -40,7 +40,7 @@ impl Shard {
         advanced.dedup();
         let mut reports: BTreeMap<NodeId, Vec<CacheReport>> = BTreeMap::new();
         for group in advanced.drain(..) {
-            match self.report_of(group) {
+            match self.cache_report(group) {
                 Some((node, report)) => reports.entry(node).or_default().push(report),
                 None => self.clients.acknowledge_early(&mut self.context, group),
             }
@@ -52,21 +52,21 @@ impl Shard {
     }
 
     /// Returns the leader's node and this follower's cache report for a Raft group.
-    fn report_of(&self, group: RaftGroupId) -> Option<(NodeId, CacheReport)> {
+    fn cache_report(&self, group: RaftGroupId) -> Option<(NodeId, CacheReport)> {
         let context = &self.context;
         let Leadership::Follower { leader, term } = context.driver.leadership(group)? else { return None };
         let node = context
-            .reachable(group, leader)
+            .reachable_node(group, leader)
             .filter(|node| !context.is_older_than(*node, WRITE_CACHING_FROM))?;
         let (peer, index) = (context.driver.state(group)?.peer, context.wal.cached_to(group, term)?);
         Some((node, CacheReport { group, peer, index, term }))
     }
 
     /// Handles cache reports from followers on another node.
-    pub(super) fn cache_reported(&mut self, from: NodeId, reports: &[CacheReport]) {
+    pub(super) fn on_cache_reports(&mut self, from: NodeId, reports: &[CacheReport]) {
         for &CacheReport { group, peer, index, term } in reports {
             if matches!(self.context.driver.leadership(group), Some(Leadership::Leader { .. }))
-                && self.context.reachable(group, peer) == Some(from)
+                && self.context.reachable_node(group, peer) == Some(from)
             {
                 self.context.driver.note_cached(peer, group, index, term);
                 self.caching.advanced.push(group);
@@ -76,11 +76,11 @@ impl Shard {
 
     fn create_cache_file(&mut self) {
         let context = &mut self.context;
-        if context.now.mono_ms < self.caching.create_from_ms || context.space.is_low() || !context.serves() {
+        if context.now.mono_ms < self.caching.create_after_ms || context.space.is_low() || !context.serves() {
             return;
         }
         if let Some(job) = context.wal.cache_job((self.start_seed >> 32) as u32) {
-            self.caching.create_from_ms = u64::MAX;
+            self.caching.create_after_ms = u64::MAX;
             context.start_job(JobOwner::Wal, Job::Cache(job));
         }
     }
@@ -95,7 +95,7 @@ impl Shard {
                     "cannot create the write cache; until a retry succeeds, records of topics with \
                      write.caching=true are acknowledged only after they are synced to disk"
                 );
-                self.caching.create_from_ms = self.context.now.mono_ms + RETRY_MS;
+                self.caching.create_after_ms = self.context.now.mono_ms + RETRY_MS;
             }
         }
     }
@@ -106,7 +106,7 @@ impl Shard {
         let cached =
             self.context.partitions.values().filter(|partition| partition.write_caching_ms().is_some());
         self.context.metrics.cache_losses.add(cached.clone().count() as u64);
-        for partition in cached.take(NAMED_MAX) {
+        for partition in cached.take(LOGGED_PARTITIONS_MAX) {
             tracing::warn!(
                 topic = &*partition.name.topic,
                 partition = partition.name.index,

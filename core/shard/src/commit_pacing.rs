@@ -22,11 +22,11 @@ const STALL_MS: u64 = 5;
 const REPEATED_WITHIN_MS: u64 = 500;
 
 /// The interval is this fraction of the stalls that it is meant to prevent, within these bounds.
-const STALL_PART: u64 = 8;
+const STALL_DIVISOR: u64 = 8;
 const INTERVAL_MS: RangeInclusive<u64> = 2..=16;
 
 /// Time after which an interval is dropped, to see whether it is still needed.
-const KEPT_MS: u64 = 15_000;
+const INTERVAL_TTL_MS: u64 = 15_000;
 
 /// Number of intervals after which a steep fall of the rate ends them, without waiting for a whole sample.
 const EARLY_CHECK_INTERVALS: u64 = 10;
@@ -35,7 +35,7 @@ const EARLY_CHECK_INTERVALS: u64 = 10;
 const BACKOFF_MS_MAX: u64 = 6_400;
 
 /// After this many WAL writes without a stall, the load for which the attempts failed is over.
-const FORGIVEN_AFTER_WRITES: u64 = 1_000;
+const BACKOFF_RESET_WRITES: u64 = 1_000;
 
 #[derive(Clone, Copy, Debug, Default)]
 struct Sample {
@@ -115,8 +115,8 @@ impl CommitPacing {
                 self.stalls = [self.stalls[1], (now_ms, sample.longest_ms)];
             }
             match self.spacing.take() {
-                Some(spacing) => self.review(spacing, sample, now_ms),
-                None => self.consider(sample, now_ms),
+                Some(spacing) => self.reevaluate_spacing(spacing, sample, now_ms),
+                None => self.maybe_start_spacing(sample, now_ms),
             }
         }
     }
@@ -129,15 +129,15 @@ impl CommitPacing {
         })
     }
 
-    fn consider(&mut self, sample: Sample, now_ms: u64) {
+    fn maybe_start_spacing(&mut self, sample: Sample, now_ms: u64) {
         let previous = std::mem::replace(&mut self.previous, sample);
         let [(older_at_ms, older_ms), (_, newer_ms)] = self.stalls;
         let (before, stall_ms) = (previous.plus(sample), older_ms.min(newer_ms));
         let is_throttled = stall_ms >= STALL_MS && now_ms - older_at_ms <= REPEATED_WITHIN_MS;
-        if self.writes_since_stall >= FORGIVEN_AFTER_WRITES {
+        if self.writes_since_stall >= BACKOFF_RESET_WRITES {
             (self.backoff_ms, self.retry_at_ms) = (0, 0);
         }
-        let interval_ms = (stall_ms / STALL_PART).clamp(*INTERVAL_MS.start(), *INTERVAL_MS.end());
+        let interval_ms = (stall_ms / STALL_DIVISOR).clamp(*INTERVAL_MS.start(), *INTERVAL_MS.end());
         let saves_writes = before.writes * interval_ms > before.elapsed_ms;
         let is_steady = (85..=115).contains(&sample.percent_of(previous));
         if is_throttled && saves_writes && is_steady && now_ms >= self.retry_at_ms {
@@ -146,12 +146,14 @@ impl CommitPacing {
         }
     }
 
-    fn review(&mut self, spacing: Spacing, sample: Sample, now_ms: u64) {
+    fn reevaluate_spacing(&mut self, spacing: Spacing, sample: Sample, now_ms: u64) {
         let since = spacing.since.plus(sample);
         if since.percent_of(spacing.before) < 95 {
             self.backoff_ms = (self.backoff_ms * 2).clamp(SAMPLE_MS, BACKOFF_MS_MAX);
             self.retry_at_ms = now_ms + self.backoff_ms;
-        } else if since.elapsed_ms < KEPT_MS && (75..=125).contains(&sample.percent_of(spacing.before)) {
+        } else if since.elapsed_ms < INTERVAL_TTL_MS
+            && (75..=125).contains(&sample.percent_of(spacing.before))
+        {
             self.spacing = Some(Spacing { since, ..spacing });
         }
     }

@@ -43,7 +43,7 @@ use crate::metrics::limits::Limit;
 const ORPHANED_AFTER_MS: u64 = 1_500;
 
 /// Time within which a node finds out that it is cut off from other nodes (`fitness/`).
-const ISOLATION_KNOWN_MS: u64 = 10_000;
+const ISOLATION_DETECTION_MS: u64 = 10_000;
 
 /// Changes that components record for each other during a shard step.
 #[derive(Debug, Default)]
@@ -112,12 +112,12 @@ impl ShardContext {
     }
 
     /// Returns whether the shard was at its producer limit at the last count, which is at most a second old.
-    pub(super) fn has_all_producers(&self) -> bool {
+    pub(super) fn is_at_producer_limit(&self) -> bool {
         self.metrics.producers.get() >= self.limits.producers_max
     }
 
     /// Counts and logs that a limit has rejected `count` requests or evicted `count` entries.
-    pub(super) fn limit_hit(&self, limit: Limit, count: usize) {
+    pub(super) fn record_limit_hit(&self, limit: Limit, count: usize) {
         self.metrics.limits.hit(limit, count, self.now.mono_ms);
     }
 
@@ -143,13 +143,13 @@ impl ShardContext {
 
     /// Runs a job on a helper thread. The result comes back as an event.
     pub(super) fn start_job(&mut self, owner: JobOwner, job: Job) {
-        let id = JobId(self.number());
+        let id = JobId(self.allocate_number());
         self.jobs.insert(id, owner);
         self.out.jobs.push((id, job));
     }
 
     /// Returns a number that this shard has not used before.
-    pub(super) fn number(&mut self) -> u64 {
+    pub(super) fn allocate_number(&mut self) -> u64 {
         self.next_number += 1;
         self.next_number
     }
@@ -179,17 +179,17 @@ impl ShardContext {
     }
 
     /// Returns the current term if this replica leads the Raft group and may serve requests.
-    pub(super) fn leading(&self, group: RaftGroupId) -> Result<Term, ProduceOutcome> {
+    pub(super) fn leader_term(&self, group: RaftGroupId) -> Result<Term, ProduceOutcome> {
         match self.driver.leadership(group) {
             Some(Leadership::Leader { term }) => Ok(term),
             Some(_) => Err(self.not_leader(group)),
-            None => Err(ProduceOutcome::refused(self.absence(group))),
+            None => Err(ProduceOutcome::rejected(self.missing_partition_error(group))),
         }
     }
 
     /// Returns the partition and the current term if this replica is the leader and may serve requests.
     pub(super) fn leader_partition(&self, group: RaftGroupId) -> Result<(&Partition, Term), ErrorCode> {
-        let partition = self.partitions.get(&group).ok_or_else(|| self.absence(group))?;
+        let partition = self.partitions.get(&group).ok_or_else(|| self.missing_partition_error(group))?;
         match self.driver.leadership(group) {
             Some(Leadership::Leader { .. }) if partition.is_being_restored() => {
                 Err(ErrorCode::KafkaStorageError)
@@ -208,14 +208,14 @@ impl ShardContext {
 
     /// Returns the NOT_LEADER_OR_FOLLOWER outcome for a producer.
     pub(super) fn not_leader(&self, group: RaftGroupId) -> ProduceOutcome {
-        let mut outcome = ProduceOutcome::refused(ErrorCode::NotLeaderOrFollower);
-        (outcome.leader, outcome.is_orphaned) = self.leader_elsewhere(group);
+        let mut outcome = ProduceOutcome::rejected(ErrorCode::NotLeaderOrFollower);
+        (outcome.leader, outcome.is_orphaned) = self.leader_hint_and_orphaned(group);
         outcome
     }
 
     /// Returns the leader as in [`Self::leader_hint`], and whether no leader has been known for longer than
     /// an election takes. In that case this replica may be isolated, and other nodes have better information.
-    pub(super) fn leader_elsewhere(&self, group: RaftGroupId) -> (Option<LeaderHint>, bool) {
+    pub(super) fn leader_hint_and_orphaned(&self, group: RaftGroupId) -> (Option<LeaderHint>, bool) {
         let hint = self.leader_hint(group);
         // Of two replicas, the other cannot have a quorum without this one.
         let partition = self.partitions.get(&group).filter(|partition| partition.members.len() > 2);
@@ -223,7 +223,7 @@ impl ShardContext {
         let has_lasted = |ms| {
             since_ms.is_some_and(|since_ms| since_ms + self.limits.timing.scaled(ms) <= self.now.mono_ms)
         };
-        let is_offline_for_all = has_lasted(ISOLATION_KNOWN_MS) && self.is_well_connected();
+        let is_offline_for_all = has_lasted(ISOLATION_DETECTION_MS) && self.is_well_connected();
         (hint, hint.is_none() && has_lasted(ORPHANED_AFTER_MS) && !is_offline_for_all)
     }
 
@@ -246,7 +246,7 @@ impl ShardContext {
     }
 
     /// Returns the error code for a partition that this shard does not have.
-    pub(super) fn absence(&self, group: RaftGroupId) -> ErrorCode {
+    pub(super) fn missing_partition_error(&self, group: RaftGroupId) -> ErrorCode {
         match self.corrupt.contains_key(&group) {
             true => ErrorCode::KafkaStorageError,
             false => ErrorCode::UnknownTopicOrPartition,
@@ -255,7 +255,7 @@ impl ShardContext {
 
     /// Returns whether the Raft group temporarily cannot accept a proposal of `bytes` bytes: a leadership
     /// transfer is in progress, the new leader is not known yet, or too much of the log is uncommitted.
-    pub(super) fn takes_no_proposals(&self, group: RaftGroupId, bytes: usize) -> bool {
+    pub(super) fn is_proposal_blocked(&self, group: RaftGroupId, bytes: usize) -> bool {
         match self.driver.may_propose(group, bytes) {
             Err(ProposeError::Transferring | ProposeError::Full) => true,
             Err(ProposeError::NotLeader) => {
@@ -307,7 +307,7 @@ impl ShardContext {
 
     /// Returns the node of a replica, provided that the peer connection to that node is up and the replica
     /// has not been replaced.
-    pub(super) fn reachable(&self, group: RaftGroupId, peer: PeerId) -> Option<NodeId> {
+    pub(super) fn reachable_node(&self, group: RaftGroupId, peer: PeerId) -> Option<NodeId> {
         let node = self.node_of(group, peer).filter(|node| self.nodes_up.contains(node))?;
         (!self.partitions.get(&group)?.gone.contains(&peer)).then_some(node)
     }
@@ -317,8 +317,8 @@ impl ShardContext {
     pub(super) fn replicas_on(&self, node: NodeId) -> Vec<(RaftGroupId, PeerId)> {
         let on_node = |(group, partition): (&RaftGroupId, &Partition)| {
             let group = *group;
-            let here = partition.members.iter().filter(move |member| member.node == node);
-            here.map(move |member| (group, member.peer)).collect::<Vec<_>>()
+            let node_members = partition.members.iter().filter(move |member| member.node == node);
+            node_members.map(move |member| (group, member.peer)).collect::<Vec<_>>()
         };
         self.partitions.iter().flat_map(on_node).collect()
     }
@@ -359,11 +359,11 @@ impl ShardContext {
     /// the leader would wait for them, and keep the Raft group active while their replacements catch up.
     pub(super) fn report_unreachable(&mut self, group: RaftGroupId, known: &[Replica]) {
         let Some(partition) = self.partitions.get_mut(&group) else { return };
-        let gone = replaced_replicas(&partition.members);
-        let before = std::mem::replace(&mut partition.gone, gone);
+        let replaced = replaced_replicas(&partition.members);
+        let before = std::mem::replace(&mut partition.gone, replaced);
         let is_lost = |member: &&Replica| {
-            let is_away = !self.nodes_up.contains(&member.node) && !known.contains(member);
-            is_away || partition.gone.contains(&member.peer) && !before.contains(&member.peer)
+            let is_unreachable = !self.nodes_up.contains(&member.node) && !known.contains(member);
+            is_unreachable || partition.gone.contains(&member.peer) && !before.contains(&member.peer)
         };
         for member in partition.members.iter().filter(|member| member.node != self.node).filter(is_lost) {
             self.driver.peer_lost(group, member.peer, 0, false);
@@ -372,7 +372,7 @@ impl ShardContext {
 
     /// Tells Raft that a message could not be sent. Raft then waits for the follower to respond before it
     /// resends the message, because an immediate retry would fail too.
-    pub(super) fn not_sent(&mut self, group: RaftGroupId, to: PeerId, kind: MessageType) {
+    pub(super) fn on_send_failed(&mut self, group: RaftGroupId, to: PeerId, kind: MessageType) {
         match kind {
             MessageType::MsgSnapshot => self.driver.report_snapshot(group, to, false),
             MessageType::MsgAppend => self.driver.report_unreachable(group, to),
@@ -385,7 +385,7 @@ impl ShardContext {
         &mut self,
         group: RaftGroupId,
         before: KafkaOffset,
-        who: Waiting,
+        waiting_request: Waiting,
     ) -> Option<Result<KafkaOffset, ErrorCode>> {
         let partition = match self.leader_partition(group) {
             Ok((partition, _)) => partition,
@@ -401,7 +401,7 @@ impl ShardContext {
         let data = offset_payload(target);
         match self.driver.propose(group, Proposal { kind: EntryKind::LogStart, data }) {
             Ok((index, term)) => {
-                self.wait_for(group, Waiter { index, term, who });
+                self.wait_for(group, Waiter { index, term, who: waiting_request });
                 None
             }
             Err(_) => Some(Err(ErrorCode::NotLeaderOrFollower)),
@@ -412,7 +412,7 @@ impl ShardContext {
     /// [`crate::partition::Partition::trimming`].
     pub(super) fn propose_trim(&mut self, group: RaftGroupId, start: KafkaOffset) {
         if is_planted(Bug::TrimmedAlone) && group != RaftGroupId::METADATA {
-            return self.trim_alone(group, start);
+            return self.trim_locally(group, start);
         }
         let data = offset_payload(start);
         if self.driver.propose(group, Proposal { kind: EntryKind::LogStart, data }).is_err()
@@ -423,7 +423,7 @@ impl ShardContext {
     }
 
     /// Implements the planted bug [`Bug::TrimmedAlone`].
-    fn trim_alone(&mut self, group: RaftGroupId, start: KafkaOffset) {
+    fn trim_locally(&mut self, group: RaftGroupId, start: KafkaOffset) {
         if let Some(partition) = self.partitions.get_mut(&group) {
             partition.trimming = false;
             partition.log_start = start;
@@ -441,7 +441,7 @@ impl ShardContext {
     /// segment to be released. The exception is needed because another shard of this node may still be
     /// completing its requests. Meanwhile other nodes may send entries to this shard, and those entries must
     /// become durable.
-    pub(super) fn works_on_files(&self) -> bool {
+    pub(super) fn is_file_work_enabled(&self) -> bool {
         self.serves() || self.stopping == Stopping::Draining || self.wal.waits_for_release()
     }
 }

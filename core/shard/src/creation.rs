@@ -27,7 +27,7 @@ pub(super) const CREATED_PER_STEP_MAX: usize = 64;
 const STARTING_MAX: usize = 256;
 /// While a shard has fewer young Raft groups than this, it creates replicas without waiting for a message
 /// from the first candidate.
-const STARTING_FEW: usize = 64;
+const EAGER_START_THRESHOLD: usize = 64;
 /// Time after which a Raft group stops counting as young. The limit is needed because a group that receives
 /// writes may never become quiescent.
 const STARTING_MS: u64 = 1_000;
@@ -54,7 +54,7 @@ pub struct PartitionCreation {
     /// are skipped.
     candidates: VecDeque<RaftGroupId>,
     /// The other queued replicas, also in arrival order.
-    following: VecDeque<RaftGroupId>,
+    followers: VecDeque<RaftGroupId>,
     /// Recently created Raft groups, with their creation times.
     starting: VecDeque<(RaftGroupId, u64)>,
 }
@@ -73,7 +73,7 @@ impl PartitionCreation {
         if self.waiting.insert(group, waiting).is_none() {
             match campaigns_first {
                 true => self.candidates.push_back(group),
-                false => self.following.push_back(group),
+                false => self.followers.push_back(group),
             }
         }
     }
@@ -91,7 +91,7 @@ impl PartitionCreation {
         }
         let (driver, now_ms) = (&context.driver, context.now.mono_ms);
         let is_young = |group: RaftGroupId, created_ms: u64| {
-            created_ms + STARTING_MS > now_ms && driver.contains(group) && !driver.is_resting(group)
+            created_ms + STARTING_MS > now_ms && driver.contains(group) && !driver.is_quiescent(group)
         };
         self.starting.retain(|(group, created_ms)| is_young(*group, *created_ms));
         true
@@ -102,7 +102,7 @@ impl PartitionCreation {
         if self.starting.len() >= STARTING_MAX {
             return None;
         }
-        for queue in [&mut self.candidates, &mut self.following] {
+        for queue in [&mut self.candidates, &mut self.followers] {
             while queue.front().is_some_and(|group| !self.waiting.contains_key(group)) {
                 queue.pop_front();
             }
@@ -110,9 +110,10 @@ impl PartitionCreation {
         if let Some(group) = self.candidates.pop_front() {
             return Some(group);
         }
-        let first = self.waiting.get(self.following.front()?)?;
-        let is_due = first.queued_at_ms + CANDIDATE_WAIT_MS <= now_ms || self.starting.len() < STARTING_FEW;
-        if is_due { self.following.pop_front() } else { None }
+        let first = self.waiting.get(self.followers.front()?)?;
+        let is_due =
+            first.queued_at_ms + CANDIDATE_WAIT_MS <= now_ms || self.starting.len() < EAGER_START_THRESHOLD;
+        if is_due { self.followers.pop_front() } else { None }
     }
 
     /// Removes a partition from the queue, so that the caller can create it now.

@@ -33,7 +33,7 @@ const MEASURE_EVERY_MS: u64 = 1_000;
 const MEASURE_SOON_MS: u64 = 20;
 
 /// A node counts as low on space for this long after its last report.
-const REPORT_HOLDS_MS: u64 = 2_500;
+const REPORT_TTL_MS: u64 = 2_500;
 
 /// Measurements of this node's disk, and the reports of other nodes.
 #[derive(Debug, Default)]
@@ -43,7 +43,7 @@ pub(super) struct DiskSpace {
     /// Bytes that this shard had yet to write to partition files when that measurement began.
     unwritten_bytes: u64,
     /// Bytes of entries accepted since then.
-    taken_bytes: u64,
+    accepted_bytes: u64,
     /// The unwritten and the accepted bytes at the start of the running measurement.
     measuring: Option<(u64, u64)>,
     measured_at_ms: Option<u64>,
@@ -54,8 +54,8 @@ pub(super) struct DiskSpace {
 
 impl DiskSpace {
     /// Counts entries that will be written to partition files.
-    pub(super) fn take(&mut self, bytes: u64) {
-        self.taken_bytes += bytes;
+    pub(super) fn record_accepted(&mut self, bytes: u64) {
+        self.accepted_bytes += bytes;
     }
 
     /// Whether another node has reported that it is low on space.
@@ -85,7 +85,7 @@ impl ShardContext {
     fn space_above(&self, floor_bytes: u64) -> u64 {
         let Some(free_bytes) = self.space.free_bytes else { return u64::MAX };
         let share = free_bytes.saturating_sub(floor_bytes) / u64::from(self.shard_count);
-        share.saturating_sub(self.space.unwritten_bytes + self.space.taken_bytes)
+        share.saturating_sub(self.space.unwritten_bytes + self.space.accepted_bytes)
     }
 
     /// Bytes of disk space that this shard may use for new records and preallocation.
@@ -94,7 +94,7 @@ impl ShardContext {
     }
 
     /// Bytes of batches that this shard may accept from leaders.
-    pub(super) fn space_to_follow(&self) -> u64 {
+    pub(super) fn follower_space_bytes(&self) -> u64 {
         self.space_above(self.limits.disk_reserve_bytes / 4)
     }
 
@@ -116,12 +116,12 @@ impl ShardContext {
         let Some(partition) = self.partitions.get(&group) else { return false };
         let is_low =
             |node: &NodeId| self.space.low_nodes.contains_key(node) && !is_planted(Bug::DiskLowIgnored);
-        let takes_more =
+        let can_accept =
             |node: &&NodeId| **node == self.node || (self.nodes_up.contains(node) && !is_low(node));
         let needed = (self.voter_count(group) / 2 + 1).max(self.required_in_sync(group));
         self.space.is_low
             || partition.members.iter().any(|member| is_low(&member.node))
-                && partition.in_sync.nodes().iter().filter(takes_more).count() < needed
+                && partition.in_sync.nodes().iter().filter(can_accept).count() < needed
     }
 
     /// When free space is to be measured next, in monotonic ms.
@@ -131,22 +131,22 @@ impl ShardContext {
             return None;
         }
         // The other shards write to the same disk, so a measurement soon becomes outdated under load.
-        let Some(at_ms) = space.measured_at_ms.filter(|_| space.taken_bytes <= self.reserve_share() / 8)
+        let Some(at_ms) = space.measured_at_ms.filter(|_| space.accepted_bytes <= self.reserve_share() / 8)
         else {
             return Some(0);
         };
         if !space.is_low && self.spare_space() == 0 {
             return Some(at_ms + MEASURE_SOON_MS);
         }
-        (space.is_low || space.taken_bytes > 0).then_some(at_ms + MEASURE_EVERY_MS)
+        (space.is_low || space.accepted_bytes > 0).then_some(at_ms + MEASURE_EVERY_MS)
     }
 
     /// Starts a measurement if one is due, and forgets reports that have expired.
     pub(super) fn watch_space(&mut self) {
         let now_ms = self.now.mono_ms;
-        self.space.low_nodes.retain(|_, at_ms| *at_ms + REPORT_HOLDS_MS > now_ms);
+        self.space.low_nodes.retain(|_, at_ms| *at_ms + REPORT_TTL_MS > now_ms);
         if self.measurement_due_ms().is_some_and(|due_ms| due_ms <= now_ms) {
-            self.space.measuring = Some((self.unwritten_bytes(), self.space.taken_bytes));
+            self.space.measuring = Some((self.unwritten_bytes(), self.space.accepted_bytes));
             let directory = self.store.data_dir.parent().unwrap_or(&self.store.data_dir).to_owned();
             self.start_job(JobOwner::Space, Job::FreeSpace(directory));
         }
@@ -155,11 +155,11 @@ impl ShardContext {
     /// Returns the bytes of entries not yet written to partition files, or an upper bound if there is plenty
     /// of space.
     fn unwritten_bytes(&self) -> u64 {
-        let most = self.limits.tail_bytes_max;
-        if self.space.free_bytes.is_some() && self.spare_space() > 4 * most {
-            return most;
+        let max_bytes = self.limits.tail_bytes_max;
+        if self.space.free_bytes.is_some() && self.spare_space() > 4 * max_bytes {
+            return max_bytes;
         }
-        let of_partition = |(group, partition): (&RaftGroupId, &super::Partition)| {
+        let partition_bytes = |(group, partition): (&RaftGroupId, &super::Partition)| {
             let unapplied = self.driver.tail(*group).into_iter().flat_map(|tail| {
                 tail.entries(
                     partition.applied.next().max(tail.first_index()),
@@ -169,19 +169,19 @@ impl ShardContext {
             });
             partition.unwritten_bytes + unapplied.map(|entry| entry.data.len() as u64).sum::<u64>()
         };
-        self.partitions.iter().map(of_partition).sum()
+        self.partitions.iter().map(partition_bytes).sum()
     }
 
     /// Applies a finished measurement. The reserve does not apply if the file system does not report its free
     /// space.
     pub(super) fn space_measured(&mut self, free_bytes: Option<u64>) {
-        let Some((unwritten_bytes, taken_before)) = self.space.measuring.take() else { return };
+        let Some((unwritten_bytes, accepted_before)) = self.space.measuring.take() else { return };
         let reserve_bytes = self.limits.disk_reserve_bytes;
         // The margin of 1/16 is needed because each shard's part of the remaining space only approaches zero.
         // Without it, batches could wait indefinitely instead of being rejected.
         let is_low = free_bytes.is_some_and(|free_bytes| free_bytes <= reserve_bytes + reserve_bytes / 16);
         let has_changed = std::mem::replace(&mut self.space.is_low, is_low) != is_low;
-        self.space.taken_bytes -= taken_before;
+        self.space.accepted_bytes -= accepted_before;
         (self.space.free_bytes, self.space.unwritten_bytes) = (free_bytes, unwritten_bytes);
         self.space.measured_at_ms = Some(self.now.mono_ms);
         self.wal.set_disk_low(is_low);

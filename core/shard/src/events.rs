@@ -7,18 +7,18 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use chronik_core_config::timing::RaftTiming;
-use chronik_core_coordinator::share::dead_letters::{LetterJob, Letters};
+use chronik_core_coordinator::share::dead_letters::{DeadLetterBatch, DeadLetterJob};
 use chronik_core_metadata::snapshot::Snapshot;
 use chronik_core_metadata::state::Change;
 use chronik_raft::eraftpb::MessageType;
 use chronik_wal::disk::Disk;
 use chronik_wal::partition::{FileDone, FileJob, FilesError, JobClass, PoolLimits};
-use chronik_wal::shard_wal::{TurnWrite, WalJob};
+use chronik_wal::shard_wal::{WalJob, WalWrite};
 use chronik_wal::tiered::{StoreError, StoreRequest, StoreResponse};
 use chronik_wal::types::{KafkaOffset, NodeId, PeerId, RaftGroupId, RaftIndex, ShardId, WalWriteNumber};
 use chronik_wal::write_cache::{CacheFile, CacheJob};
 
-use super::clients::{Opened, ValidateJob};
+use super::clients::{ValidateJob, ValidatedBatch};
 use super::coordinators::MetadataWait;
 use super::message::{Call, LeaderEvent, PeerMessage, PeerOut, Reply, Request};
 use super::remote::TieringLimits;
@@ -136,7 +136,7 @@ pub enum Job {
     /// Reads a block for an upload to the object store.
     Block(BlockJob),
     /// Builds a batch for a dead-letter topic.
-    Letters(LetterJob),
+    Letters(DeadLetterJob),
     /// Works for a repair or for the scrubber.
     Integrity(IntegrityJob),
 }
@@ -181,13 +181,13 @@ pub enum JobDone {
     /// The new write cache.
     Cache(std::io::Result<CacheFile>),
     /// The batches with their validation results.
-    Opened(Vec<Opened>),
+    Opened(Vec<ValidatedBatch>),
     /// Free bytes, if the file system reports them.
     FreeSpace(Option<u64>),
     /// The block for an upload.
     Block(Result<ReadBlock, FilesError>),
     /// The batch for a dead-letter topic.
-    Letters(Letters),
+    Letters(DeadLetterBatch),
     /// The result of work for a repair or for the scrubber.
     Integrity(IntegrityDone),
 }
@@ -215,7 +215,7 @@ pub struct Outputs {
     /// Messages to other nodes, in order.
     pub peer: Vec<PeerOut>,
     /// The next WAL write. At most one is in flight.
-    pub turn: Option<TurnWrite>,
+    pub turn: Option<WalWrite>,
     /// Jobs for the helper threads.
     pub jobs: Vec<(JobId, Job)>,
     /// Requests to the object store. They must not run on the helper threads, or a slow store would delay
@@ -337,7 +337,7 @@ pub(crate) enum JobOwner {
     /// A measurement of free disk space.
     Space,
     /// Decompression and validation of batches before they are proposed.
-    Opening,
+    Validation,
     /// A read-ahead for a consumer's next fetch, identified by its number.
     ReadAhead(u64),
     /// A read of the next block of the object that is being built.

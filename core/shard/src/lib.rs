@@ -90,7 +90,7 @@ pub use self::partition::request::Now;
 use self::remote::StoreOwner;
 pub use self::remote::{StoreCounters, TieringLimits};
 use self::tiering::Tiering;
-pub use self::tiering::{PartitionObjects, TieringFigures};
+pub use self::tiering::{PartitionObjects, TieringStats};
 use chronik_core_coordinator::GroupRequest;
 use chronik_core_coordinator::modern::Renewal;
 use chronik_core_coordinator::share::{Operation, ShareMessage};
@@ -120,7 +120,7 @@ pub struct Shard {
     /// Seed for member ids. Different at each startup.
     start_seed: u64,
     /// Number of closing marks (WAL frames that record a clean shutdown) written during this shutdown.
-    closings: u32,
+    closing_mark_count: u32,
 }
 
 impl Shard {
@@ -134,7 +134,7 @@ impl Shard {
         match event {
             Event::Request { call, request } => self.request(call, request),
             Event::TurnDurable(write_number) => {
-                self.context.wal.turn_done(write_number);
+                self.context.wal.on_write_done(write_number);
                 self.fitness.disk.write_done(now.mono_ms - self.pacing.written_at_ms);
                 self.pacing.write_done(now.mono_ms);
                 self.context.metrics.wal_writes_spaced.add(u64::from(self.pacing.interval_ms() > 0));
@@ -144,32 +144,32 @@ impl Shard {
             }
             Event::TurnRefused => {
                 self.fitness.disk.is_write_rejected = true;
-                self.context.wal.turn_refused();
+                self.context.wal.on_write_rejected();
             }
             Event::JobDone(id, done) => self.job_done(id, done),
             Event::StoreDone(id, result) => match self.context.remote.finish(id, &result) {
-                Some(StoreOwner::Load(load)) => self.context.loaded(load, result),
+                Some(StoreOwner::Load(load)) => self.context.on_load_done(load, result),
                 Some(StoreOwner::Task(group, task)) => {
                     self.tiering.task_done(&mut self.context, group, task, result)
                 }
                 None => {}
             },
-            Event::Metadata(snapshot, changes) => self.adopt(snapshot, &changes),
+            Event::Metadata(snapshot, changes) => self.apply_metadata(snapshot, &changes),
             Event::AskMetadata(wait) => {
-                self.on_controller(|controller, context| controller.request_metadata(context, wait))
+                self.with_controller(|controller, context| controller.request_metadata(context, wait))
             }
             Event::MetadataKnown(wait, is_known) => {
-                self.coordinators.metadata_known(&mut self.context, wait, is_known);
+                self.coordinators.on_metadata_available(&mut self.context, wait, is_known);
             }
             Event::Leaders(events) => {
-                self.on_controller(|controller, context| controller.leaders_reported(context, events))
+                self.with_controller(|controller, context| controller.leaders_reported(context, events))
             }
             Event::Peer { from, message } => self.peer_message(from, message),
             Event::OlderNode(node, version) => {
                 self.context.older_nodes.insert(node, version);
             }
             Event::NodeShards(node, count) => {
-                self.on_controller(|controller, _| controller.shard_count_known(node, count));
+                self.with_controller(|controller, _| controller.on_shard_count(node, count));
             }
             Event::NodeUp(node) => self.node_up(node),
             Event::NodeDown { node, refused: rejected } => self.node_down(node, rejected),
@@ -178,9 +178,9 @@ impl Shard {
             }
             Event::Fitness(update) => self.fitness.updated(&mut self.context, update),
             Event::Expelled { by } => {
-                self.on_controller(|controller, context| controller.expelled(context, by))
+                self.with_controller(|controller, context| controller.on_removal_reported(context, by))
             }
-            Event::Unsent { group, to, kind } => self.context.not_sent(group, to, kind),
+            Event::Unsent { group, to, kind } => self.context.on_send_failed(group, to, kind),
             Event::Stop => self.stop(),
         }
     }
@@ -195,8 +195,8 @@ impl Shard {
     ) -> Option<ModernResponse> {
         // This path skips the tick that makes a suspended leader step down. That is safe, because a leader
         // that was suspended has no recent quorum contact (core/docs/safety.md, rule 22).
-        let is_sure = self.context.driver.has_quorum_contact(partition, now_ms);
-        if !self.context.serves() || !is_sure {
+        let has_quorum_contact = self.context.driver.has_quorum_contact(partition, now_ms);
+        if !self.context.serves() || !has_quorum_contact {
             return None;
         }
         let response = self.coordinators.groups.renew(partition, renewal, now_ms)?;
@@ -205,13 +205,13 @@ impl Shard {
     }
 
     fn request(&mut self, call: Call, request: Request) {
-        if let Some(request) = self.clients.until_committed(&mut self.context, call, request) {
+        if let Some(request) = self.clients.delay_until_committed(&mut self.context, call, request) {
             self.serve_with_contact(call, request);
         }
     }
 
     fn serve_with_contact(&mut self, call: Call, request: Request) {
-        if let Some(request) = self.clients.until_contact(&mut self.context, call, request) {
+        if let Some(request) = self.clients.delay_until_contact(&mut self.context, call, request) {
             self.serve(call, request);
         }
     }
@@ -226,7 +226,7 @@ impl Shard {
             Request::FetchFrom { slice, rack } => {
                 self.clients.fetch(&mut self.context, call, slice, Some(rack))
             }
-            Request::FetchNow { fetch } => self.clients.fetch_now(&mut self.context, fetch),
+            Request::FetchNow { fetch } => self.clients.expedite_fetch(&mut self.context, fetch),
             Request::ListOffsets(queries) => self.clients.list_offsets(&mut self.context, call, &queries),
             Request::EpochEnd(queries) => self.clients.epoch_ends(&mut self.context, call, &queries),
             Request::Producers(groups) => self.clients.describe_producers(&mut self.context, call, &groups),
@@ -237,8 +237,8 @@ impl Shard {
                 let elect = |controller: &mut ControllerHost, context: &mut _| {
                     controller.elect(context, call, elections, timeout_ms)
                 };
-                let transfers = self.on_controller(elect);
-                self.hand_over(&transfers);
+                let transfers = self.with_controller(elect);
+                self.forward_leader_transfers(&transfers);
             }
             Request::TransferLeader { group, to } => {
                 let is_full = self.clients.is_full(&self.context);
@@ -263,7 +263,7 @@ impl Shard {
                 self.group_request(call, partition, request);
             }
             Request::GroupAll(request) => {
-                self.coordinators.groups.request_to_all(&mut self.context, call, &request)
+                self.coordinators.groups.broadcast(&mut self.context, call, &request)
             }
             Request::Transaction { partition, request } => {
                 let transactions = &mut self.coordinators.transactions;
@@ -271,15 +271,15 @@ impl Shard {
                 self.request_metadata_for(wait);
             }
             Request::TransactionAll(request) => {
-                self.coordinators.transactions.request_to_all(&mut self.context, call, &request);
+                self.coordinators.transactions.broadcast(&mut self.context, call, &request);
             }
             Request::Share(request) => self.shares.request(&mut self.context, call, *request),
             Request::Markers(items) => self.clients.write_markers(&mut self.context, call, &items),
-            Request::Controller { request, timeout_ms } => self.on_controller(|controller, context| {
+            Request::Controller { request, timeout_ms } => self.with_controller(|controller, context| {
                 controller.admin_request(context, call, *request, timeout_ms);
             }),
             Request::ProducerId => {
-                self.on_controller(|controller, context| controller.producer_id(context, call))
+                self.with_controller(|controller, context| controller.producer_id(context, call))
             }
             Request::Watermarks(partitions) => self.watermarks.request(&mut self.context, call, &partitions),
         }
@@ -288,8 +288,8 @@ impl Shard {
     /// Passes a request to its group coordinator. If the request is part of a transaction, the transaction is
     /// verified first.
     fn group_request(&mut self, call: Call, partition: RaftGroupId, request: Box<GroupRequest>) {
-        let admitted = self.clients.admit_offsets(&mut self.context, call, partition, request);
-        if let Some(request) = admitted {
+        let verified = self.clients.verify_offset_commit(&mut self.context, call, partition, request);
+        if let Some(request) = verified {
             self.serve_group(call, partition, *request);
         }
     }
@@ -312,14 +312,14 @@ impl Shard {
         match message {
             TransactionMessage::MayBegin(candidate) => {
                 let transactions = &mut self.coordinators.transactions;
-                let wait = transactions.may_begin(&mut self.context, from, group, candidate);
+                let wait = transactions.verify_transaction(&mut self.context, from, group, candidate);
                 self.request_metadata_for(wait);
             }
             TransactionMessage::Begin { producer_id, number, error } => {
                 let context = &mut self.context;
-                let admitted =
+                let verified =
                     self.clients.on_verification_response(context, group, producer_id, number, error);
-                for (call, partition, request) in admitted {
+                for (call, partition, request) in verified {
                     self.serve_group(call, partition, *request);
                 }
             }
@@ -345,7 +345,9 @@ impl Shard {
                 self.watermarks.on_response(context, from, &message)
             }
             (true, _) => self.coordinators.groups.on_share_response(context, group, &message),
-            (false, Operation::DeadLetters) => self.clients.produce_letters(context, from, group, message),
+            (false, Operation::DeadLetters) => {
+                self.clients.produce_dead_letters(context, from, group, message)
+            }
             (false, Operation::End) => ShareLeaders::report_high_watermark(context, from, group, &message),
             (false, _) => {
                 let wait = self.coordinators.shares.request(context, Requester::Node(from), group, message);
@@ -369,14 +371,14 @@ impl Shard {
                 }
             }
             PeerMessage::Leaders(events) => {
-                self.on_controller(|controller, context| {
+                self.with_controller(|controller, context| {
                     controller.on_leaders_announced(context, from, events)
                 });
             }
             PeerMessage::Compacted { group, peer, up_to } => {
-                self.storage.compacted_elsewhere(&mut self.context, from, group, peer, up_to);
+                self.storage.on_follower_compacted(&mut self.context, from, group, peer, up_to);
             }
-            PeerMessage::Cached(reports) => self.cache_reported(from, &reports),
+            PeerMessage::Cached(reports) => self.on_cache_reports(from, &reports),
             PeerMessage::DiskLow => self.context.disk_low_reported(from),
             PeerMessage::LogStart { group, offset } => {
                 if let Some(offset) = self.context.log_start_reported(from, group, offset) {
@@ -387,13 +389,13 @@ impl Shard {
             PeerMessage::Transaction { group, message } => self.transaction_message(from, group, message),
             PeerMessage::Share { group, message } => self.share_message(from, group, message),
             PeerMessage::Ask { id, body } => {
-                let transfers = self.on_controller(|controller, context| {
+                let transfers = self.with_controller(|controller, context| {
                     controller.on_peer_request(context, from, id, &body)
                 });
-                self.hand_over(&transfers);
+                self.forward_leader_transfers(&transfers);
             }
             PeerMessage::Answer { id, body } => {
-                self.on_controller(|controller, context| controller.on_response(context, from, id, &body));
+                self.with_controller(|controller, context| controller.on_response(context, from, id, &body));
             }
         }
     }
@@ -403,7 +405,7 @@ impl Shard {
             return;
         }
         if self.replication.is_not_known_yet(&self.context, group) {
-            return self.replication.keep_early(&mut self.context, from, group, message);
+            return self.replication.buffer_early_message(&mut self.context, from, group, message);
         }
         if self.creation.is_waiting(group) {
             self.create_partition(group);
@@ -414,7 +416,7 @@ impl Shard {
     /// Called when the metadata contains all Raft groups up to `newest`. Delivers the messages that arrived
     /// before those Raft groups were known.
     pub fn groups_known(&mut self, newest: RaftGroupId) {
-        for (from, group, message) in self.replication.take_early(&mut self.context, newest) {
+        for (from, group, message) in self.replication.take_early_messages(&mut self.context, newest) {
             self.raft_message(from, group, message);
         }
     }
@@ -424,14 +426,14 @@ impl Shard {
         self.replication.node_up(&mut self.context, node);
         self.fitness.connection_changed(&mut self.context, node);
         self.storage.report_compacted_again();
-        self.on_controller(|controller, context| controller.reachable_changed(context, node, true, false));
+        self.with_controller(|controller, context| controller.reachable_changed(context, node, true, false));
     }
 
     /// Handles a node becoming unreachable. `rejected` means that its process is known to be down.
     fn node_down(&mut self, node: NodeId, rejected: bool) {
         self.replication.node_down(&mut self.context, node, rejected);
         self.fitness.connection_changed(&mut self.context, node);
-        self.on_controller(|controller, context| {
+        self.with_controller(|controller, context| {
             controller.reachable_changed(context, node, false, rejected)
         });
     }
@@ -443,7 +445,7 @@ impl Shard {
         if let Some(group) =
             corrupt.filter(|_| !matches!(owner, JobOwner::Verify(_) | JobOwner::RepairSource { .. }))
         {
-            self.replication.leave_corrupt(&mut self.context, group, |node| {
+            self.replication.transfer_from_corrupt(&mut self.context, group, |node| {
                 self.storage.repairs.may_be_intact(group, node)
             });
         }
@@ -460,12 +462,14 @@ impl Shard {
             (JobOwner::Wal, JobDone::Wal(done)) => self.wal_job_done(done),
             (JobOwner::Wal, JobDone::Cache(file)) => self.cache_file_created(file),
             (JobOwner::Space, JobDone::FreeSpace(free_bytes)) => self.context.space_measured(free_bytes),
-            (JobOwner::Opening, JobDone::Opened(batches)) => self.clients.opened(&mut self.context, batches),
+            (JobOwner::Validation, JobDone::Opened(batches)) => {
+                self.clients.on_validated(&mut self.context, batches)
+            }
             (JobOwner::Files(group), JobDone::File(done)) => {
                 self.storage.files_done(&mut self.context, group, done)
             }
             (JobOwner::Fetch { fetch, item }, JobDone::File(done)) => {
-                self.clients.fetch_read(&mut self.context, fetch, item, done)
+                self.clients.on_fetch_read(&mut self.context, fetch, item, done)
             }
             (JobOwner::ReadAhead(number), JobDone::File(done)) => self.clients.read_ahead_done(number, done),
             (JobOwner::Offsets { request, item }, JobDone::File(done)) => {
@@ -480,11 +484,11 @@ impl Shard {
             (JobOwner::Share(number), JobDone::File(done)) => {
                 self.shares.job_done(&mut self.context, number, done)
             }
-            (JobOwner::Share(number), JobDone::Letters(letters)) => {
-                self.shares.letters_built(&mut self.context, number, letters)
+            (JobOwner::Share(number), JobDone::Letters(dead_letters)) => {
+                self.shares.on_dead_letters_built(&mut self.context, number, dead_letters)
             }
             (JobOwner::Upload, JobDone::Block(read)) => {
-                if let Some(group) = self.tiering.block_read(&mut self.context, read) {
+                if let Some(group) = self.tiering.on_block_read(&mut self.context, read) {
                     // Id 0 means that no caller waits for the reply.
                     self.serve(
                         Call { origin: self.context.id, id: 0 },
@@ -493,14 +497,14 @@ impl Shard {
                 }
             }
             (JobOwner::UploadLag(group), JobDone::Block(read)) => {
-                self.tiering.inherited_batch_read(group, read)
+                self.tiering.on_inherited_batch_read(group, read)
             }
             (JobOwner::Scrub, JobDone::Block(read)) => self.tiering.scrub_block_read(&mut self.context, read),
             (JobOwner::Deleted | JobOwner::SetAside, JobDone::File(done)) => {
                 files_deleted(&mut self.context, done)
             }
             (JobOwner::Compaction(group), JobDone::File(done)) => {
-                self.storage.compaction_stepped(&mut self.context, group, done);
+                self.storage.on_compaction_step(&mut self.context, group, done);
             }
             (JobOwner::RemovedFiles(group), JobDone::File(done)) => self.removed_files_done(group, done),
             (owner, done) => unreachable!("a job of {owner:?} returned the mismatched result {done:?}"),
@@ -579,3 +583,6 @@ impl Shard {
 
 #[cfg(test)]
 mod tests;
+
+#[doc(hidden)]
+pub use crate::former::names::root::*;

@@ -19,7 +19,7 @@
 //! the other nodes are full too. In that case one entry of any Raft group is accepted beyond the budget. The
 //! next one is accepted only after that entry is on disk.
 
-use chronik_raft::driver::Room;
+use chronik_raft::driver::MemoryCapacity;
 
 use super::Shard;
 use super::context::ShardContext;
@@ -38,7 +38,7 @@ pub(super) struct MemoryUse {
     pub(super) held_bytes: u64,
     /// Bytes of produced batches that a helper thread is validating, and of the batches queued behind them
     /// (`clients/validation.rs`).
-    pub(super) opening_bytes: u64,
+    pub(super) validating_bytes: u64,
     /// Bytes of entries received for Raft groups that have not been created yet (`replication/messages.rs`).
     pub(super) early_bytes: u64,
     /// Whether writes to partition files are in progress or due (`storage/write_behind.rs`).
@@ -71,7 +71,7 @@ impl ShardContext {
         let fits = in_memory + bytes <= budget && led + bytes <= share(budget);
         let has_wal_space = self.has_wal_space(bytes);
         if !has_wal_space {
-            self.wal.hurry();
+            self.wal.mark_urgent();
         }
         (fits || self.may_exceed_budget(bytes, in_memory)) && has_wal_space
     }
@@ -87,11 +87,11 @@ impl ShardContext {
     }
 
     /// Returns how much of `wanted` bytes this shard can accept from leaders on other nodes.
-    pub(super) fn follower_capacity(&self, wanted: u64) -> Room {
+    pub(super) fn follower_capacity(&self, wanted: u64) -> MemoryCapacity {
         let (in_memory, budget) = (self.memory_bytes(), self.limits.tail_bytes_max);
         let followed = in_memory - self.driver.led_bytes() as u64 - self.pending_produce_bytes();
         let free_bytes = budget.saturating_sub(in_memory).min(share(budget).saturating_sub(followed));
-        let space = self.space_to_follow();
+        let space = self.follower_space_bytes();
         let allowed = free_bytes.min(space).min(wanted);
         let mut bytes = allowed;
         while bytes > 0 && !self.has_wal_space(bytes) {
@@ -100,14 +100,14 @@ impl ShardContext {
         // A WAL in low-traffic mode has little space and grows only under load. Make it grow now, because
         // otherwise every append would be cut to fit, and the WAL would never see that load.
         if (bytes == 0 && wanted > 0 && space > 0) || (bytes < allowed && self.wal.is_quiet()) {
-            self.wal.hurry();
+            self.wal.mark_urgent();
         }
         // Whenever a batch larger than the budget would be accepted from a client, one entry of any size is
         // accepted from a leader.
         let may_exceed_budget =
             !self.disk_is_full() && self.may_exceed_budget(budget, in_memory) && self.has_wal_space(1);
-        let takes_one = may_exceed_budget || !(self.waits_for_disk() || self.wal.is_overdrawn());
-        Room { bytes, takes_one: takes_one && space > 0 }
+        let takes_one = may_exceed_budget || !(self.waits_for_disk() || self.wal.exceeds_size_limit());
+        MemoryCapacity { bytes, takes_one: takes_one && space > 0 }
     }
 
     /// Returns whether a batch of `bytes` bytes may exceed the budget. A batch larger than half the budget
@@ -119,12 +119,12 @@ impl ShardContext {
     }
 
     /// Tells paused leaders to resume sending once enough of the budget is free.
-    pub(super) fn let_leaders_send(&mut self) {
-        if self.driver.is_short() {
+    pub(super) fn resume_leaders(&mut self) {
+        if self.driver.has_backpressure() {
             let wanted = self.limits.tail_bytes_max / RESUME_FRACTION;
             let free_bytes = self.follower_capacity(wanted);
             if free_bytes.takes_one || free_bytes.bytes >= wanted {
-                self.driver.room_again();
+                self.driver.clear_backpressure();
             }
         }
     }
@@ -141,18 +141,18 @@ impl ShardContext {
     /// Returns the bytes in memory that clients have sent and that no tail counts yet.
     fn pending_produce_bytes(&self) -> u64 {
         let memory = &self.memory;
-        memory.proposed_bytes + memory.held_bytes + memory.opening_bytes
+        memory.proposed_bytes + memory.held_bytes + memory.validating_bytes
     }
 
     fn has_wal_space(&self, bytes: u64) -> bool {
-        let unseen =
-            self.memory.proposed_bytes + self.driver.taken_bytes() as u64 + self.memory.opening_bytes;
-        self.wal.has_room(usize::try_from(unseen + bytes).unwrap_or(usize::MAX))
+        let in_flight_bytes =
+            self.memory.proposed_bytes + self.driver.taken_bytes() as u64 + self.memory.validating_bytes;
+        self.wal.has_capacity(usize::try_from(in_flight_bytes + bytes).unwrap_or(usize::MAX))
     }
 
     /// Returns whether any data in memory is waiting only for this node's disk.
     fn waits_for_disk(&self) -> bool {
-        self.driver.awaits_turn()
+        self.driver.awaits_wal_write()
             || self.memory.proposed_bytes > 0
             || self.memory.files_are_busy
             || self.disk_is_full()

@@ -338,9 +338,9 @@ pub enum Reply {
     /// One outcome for each item of the slice, in the slice's order.
     Fetch(Vec<FetchOutcome>),
     /// One offset for each query, in request order.
-    Offsets(Vec<OffsetAnswer>),
+    Offsets(Vec<OffsetOutcome>),
     /// One epoch end offset for each query, in request order.
-    EpochEnds(Vec<EpochAnswer>),
+    EpochEnds(Vec<EpochOutcome>),
     /// The producers of each partition, in request order.
     Producers(Vec<Result<Vec<ProducerView>, ErrorCode>>),
     /// The low watermark or an error for each item, in request order.
@@ -355,7 +355,7 @@ pub enum Reply {
     /// The size of every partition of the shard.
     Sizes(Vec<PartitionSize>),
     /// The reply to [`Request::Objects`], with the shard's figures.
-    Objects(Vec<crate::PartitionObjects>, Option<Box<crate::TieringFigures>>),
+    Objects(Vec<crate::PartitionObjects>, Option<Box<crate::TieringStats>>),
     /// The reply to [`Request::Activity`]. Each partition has its bytes per second in and out.
     Activity(Box<crate::report::Totals>, Vec<(crate::partition::PartitionName, [u64; 2])>),
     /// A group coordinator's response.
@@ -503,7 +503,7 @@ pub struct OffsetQuery {
 
 /// The result of an [`OffsetQuery`]; offset and timestamp are −1 when nothing matches.
 #[derive(Clone, Copy, Debug)]
-pub struct OffsetAnswer {
+pub struct OffsetOutcome {
     /// NONE, or the reason that the lookup failed.
     pub error: ErrorCode,
     /// The offset found.
@@ -527,7 +527,7 @@ pub struct EpochQuery {
 
 /// The result of an [`EpochQuery`].
 #[derive(Clone, Copy, Debug)]
-pub struct EpochAnswer {
+pub struct EpochOutcome {
     /// NONE, or the reason that the lookup failed.
     pub error: ErrorCode,
     /// The largest epoch at or below the requested one; −1 for none.

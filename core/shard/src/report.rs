@@ -15,7 +15,7 @@ use chronik_raft::leadership::Leadership;
 use chronik_wal::types::{KafkaOffset, NodeId, PeerId, RaftGroupId, RaftIndex, ShardId, Term};
 
 use super::Shard;
-use super::shares::ShareFigures;
+use super::shares::ShareStats;
 use crate::partition::{Partition, PartitionName};
 
 /// Number of partitions in a list of the busiest ones.
@@ -23,7 +23,7 @@ pub const BUSIEST_MAX: usize = 10;
 
 /// The admin endpoint's request for a shard report.
 #[derive(Debug)]
-pub struct Inquiry {
+pub struct ReportRequest {
     /// The details requested in addition to the totals.
     pub scope: ReportScope,
     /// The channel for the report. Sending never blocks.
@@ -70,7 +70,7 @@ pub struct GroupPage {
     pub offsets_max: usize,
 }
 
-/// The reply to an [`Inquiry`].
+/// The reply to an [`ReportRequest`].
 #[derive(Clone, Debug)]
 pub struct ShardReport {
     /// The shard.
@@ -217,13 +217,13 @@ pub struct Totals {
     /// Coordinators that are still reading their partition.
     pub coordinators_loading: usize,
     /// Share group statistics for the partitions that this shard leads.
-    pub shares: ShareFigures,
+    pub shares: ShareStats,
     /// Statistics of the transactions that this shard coordinates.
     pub transactions: TransactionStats,
     /// Open transactions in the partitions that this shard leads, counted once per partition.
     pub open_in_partitions: usize,
     /// The state of tiered storage; `None` without an object store.
-    pub tiering: Option<crate::TieringFigures>,
+    pub tiering: Option<crate::TieringStats>,
     /// The shard's health conditions.
     pub conditions: chronik_core_health::Conditions,
 }
@@ -343,13 +343,13 @@ impl Shard {
             }
             totals.partitions += 1;
             totals.log_bytes += partition.files.bytes() + partition.unwritten_bytes;
-            totals.resting += usize::from(self.context.driver.is_resting(*group));
+            totals.resting += usize::from(self.context.driver.is_quiescent(*group));
             match self.context.driver.leadership(*group) {
                 Some(Leadership::Leader { .. }) => {
                     totals.leaders += 1;
                     totals.open_in_partitions += partition.producers.open_count();
-                    totals.moving += usize::from(self.is_moving(partition));
-                    let in_sync = self.in_sync_of(partition);
+                    totals.moving += usize::from(self.is_reassigning(partition));
+                    let in_sync = self.isr_of(partition);
                     let count = in_sync.nodes.len();
                     totals.under_replicated += usize::from(count < in_sync.replica_count);
                     let wanted = self.context.required_in_sync(*group);
@@ -365,7 +365,7 @@ impl Shard {
 
     fn partition_report(&self, group: RaftGroupId, partition: &Partition) -> PartitionReport {
         let raft = self.raft_report(group);
-        let mut in_sync = self.in_sync_of(partition);
+        let mut in_sync = self.isr_of(partition);
         if raft.role != "leader" {
             in_sync.nodes.clear();
         }
@@ -407,18 +407,18 @@ impl Shard {
             commit: self.context.driver.commit(group).unwrap_or_default(),
             applied: self.context.driver.applied(group).unwrap_or_default(),
             last,
-            is_resting: self.context.driver.is_resting(group),
+            is_resting: self.context.driver.is_quiescent(group),
             members: self.context.driver.progress(group).into_iter().map(member).collect(),
         }
     }
 
-    fn is_moving(&self, partition: &Partition) -> bool {
+    fn is_reassigning(&self, partition: &Partition) -> bool {
         let view = self.context.snapshot.partition(&partition.name.topic_id, partition.name.index);
         view.is_some_and(chronik_core_metadata::snapshot::PartitionView::is_reassigning)
     }
 
     /// Returns the ISR of a partition that this shard leads.
-    fn in_sync_of(&self, partition: &Partition) -> InSync {
+    fn isr_of(&self, partition: &Partition) -> InSync {
         let Some(view) = self.context.snapshot.partition(&partition.name.topic_id, partition.name.index)
         else {
             // For the metadata Raft group or a topic that is being deleted, this is the only known replica.
@@ -430,3 +430,6 @@ impl Shard {
         InSync { replica_count: view.replicas.len(), nodes: partition.in_sync.nodes().to_vec() }
     }
 }
+
+#[doc(hidden)]
+pub use crate::former::names::report::*;

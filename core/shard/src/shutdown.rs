@@ -5,7 +5,7 @@ use super::Shard;
 use super::events::JobOwner;
 
 /// Maximum number of closing marks written during a shutdown if other nodes keep sending entries.
-const CLOSINGS_MAX: u32 = 50;
+const CLOSING_MARKS_MAX: u32 = 50;
 
 /// The phase of a clean shutdown.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -27,7 +27,7 @@ impl Shard {
     /// Begins a clean shutdown.
     pub(crate) fn stop(&mut self) {
         if self.context.stopping == Stopping::No {
-            match self.replication.begin_stop(&mut self.context) {
+            match self.replication.begin_shutdown(&mut self.context) {
                 true => self.context.stopping = Stopping::HandingOver,
                 false => self.drain(),
             }
@@ -44,23 +44,24 @@ impl Shard {
     /// Advances a clean shutdown to its next phase once the current one is complete. The closing mark is
     /// written last. Partition files are not flushed, because the WAL has all the data and thousands of
     /// fsyncs would delay the shutdown.
-    pub(crate) fn proceed_stop(&mut self) {
-        if self.context.stopping == Stopping::HandingOver && self.replication.proceed_stop(&mut self.context)
+    pub(crate) fn advance_shutdown(&mut self) {
+        if self.context.stopping == Stopping::HandingOver
+            && self.replication.advance_shutdown(&mut self.context)
         {
             self.drain();
         }
         if !self.context.serves() {
             self.clients.reject_unverified(&mut self.context);
         }
-        let quiet = self.clients.counts().produces == 0;
+        let has_no_produces = self.clients.counts().produces == 0;
         if !self.context.serves() && self.coordinators.deactivate_drained(&mut self.context) {
             self.run_coordinators();
         }
-        if self.context.stopping == Stopping::Draining && quiet {
-            self.storage.cut_stale_bytes(&mut self.context);
+        if self.context.stopping == Stopping::Draining && has_no_produces {
+            self.storage.truncate_stale_bytes(&mut self.context);
         }
         match self.context.stopping {
-            Stopping::Draining if quiet && self.jobs_are_done() => {
+            Stopping::Draining if has_no_produces && self.jobs_are_done() => {
                 self.storage.checkpoint(&mut self.context);
                 self.context.stopping = Stopping::Closing;
             }
@@ -77,7 +78,7 @@ impl Shard {
     /// nodes may still send entries, and this shard acknowledges them, so another mark must follow those
     /// entries. Otherwise corruption in them would be mistaken for a torn tail (core/docs/safety.md, rule 3).
     fn close_wal(&mut self) {
-        let is_done = self.context.wal.is_closed() || self.closings >= CLOSINGS_MAX;
+        let is_done = self.context.wal.is_closed() || self.closing_mark_count >= CLOSING_MARKS_MAX;
         if is_done {
             if !self.context.wal.is_closed() {
                 tracing::warn!(
@@ -87,7 +88,7 @@ impl Shard {
             }
             self.context.stopping = Stopping::Stopped;
         } else {
-            self.closings += 1;
+            self.closing_mark_count += 1;
             self.context.wal.close();
             self.context.stopping = Stopping::Closing;
         }
@@ -138,6 +139,6 @@ impl Shard {
 
     /// Returns whether clients or leaders on other nodes are waiting for memory.
     pub(super) fn waits_for_capacity(&self) -> bool {
-        self.clients.waits_for_capacity() || self.context.driver.is_short()
+        self.clients.waits_for_capacity() || self.context.driver.has_backpressure()
     }
 }

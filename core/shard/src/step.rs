@@ -47,12 +47,12 @@ impl Shard {
         self.context.driver.tick(now.mono_ms);
         self.clients.acknowledge_local(&mut self.context);
         self.fire_timers();
-        self.context.let_leaders_send();
+        self.context.resume_leaders();
         self.clients.retry_held(&mut self.context);
         self.clients.retry_stalled(&mut self.context);
         self.coordinators.retry_appends();
         let waits_for_commits = self.clients.waits_for_capacity() && !self.context.has_space_to_produce();
-        let makes_more = self.create_partitions();
+        let has_more_to_create = self.create_partitions();
         let mut more = true;
         let visits_before = self.context.driver.counters().visits;
         for _ in 0..PASSES_MAX {
@@ -65,7 +65,7 @@ impl Shard {
                 self.report_leaders();
             }
             let is_image_in_progress = self.storage.is_being_reset(RaftGroupId::METADATA);
-            self.on_controller(|controller, context| controller.run(context, is_image_in_progress));
+            self.with_controller(|controller, context| controller.run(context, is_image_in_progress));
             // New proposals from coordinators and the controller must be handled in this step, because
             // nothing else would wake the shard for them.
             more |= self.context.driver.has_work() || self.coordinators.has_work();
@@ -82,37 +82,37 @@ impl Shard {
         self.fill_cache();
         self.wake_touched();
         more |= self.run_tiering();
-        if self.context.works_on_files() {
+        if self.context.is_file_work_enabled() {
             // Run compaction before write-behind. Otherwise compaction would have to wait for the append that
             // write-behind starts on the same partition.
-            self.storage.proceed_compaction(&mut self.context);
-            self.storage.proceed_repairs(&mut self.context);
+            self.storage.advance_compaction(&mut self.context);
+            self.storage.advance_repairs(&mut self.context);
             if self.writes_files() {
-                let is_short = self.waits_for_capacity();
-                self.storage.write_files(&mut self.context, is_short);
+                let is_low_on_capacity = self.waits_for_capacity();
+                self.storage.write_files(&mut self.context, is_low_on_capacity);
             }
             self.storage.recycle(&mut self.context);
             self.storage.bound_recovery_time(&mut self.context);
         }
-        self.proceed_stop();
+        self.advance_shutdown();
         self.report_leaders();
-        self.on_controller(|controller, context| controller.announce_changes(context));
+        self.with_controller(|controller, context| controller.announce_changes(context));
         self.context.watch_space();
         self.context.wal.idle_tick(now.mono_ms);
         while let Some(job) = self.context.wal.next_job(now.mono_ms) {
             self.context.start_job(JobOwner::Wal, Job::Wal(job));
         }
         if self.write_delayed_until_ms().is_none()
-            && let Some(wal_write) = self.context.wal.start_turn()
+            && let Some(wal_write) = self.context.wal.start_write()
         {
             self.pacing.written_at_ms = now.mono_ms;
             self.fitness.disk.write_started(wal_write.written_len());
             self.context.metrics.wal_bytes.add(wal_write.padded_len as u64);
-            self.context.metrics.file_bytes.add(wal_write.placed_len() as u64);
-            self.storage.count_direct_bytes(wal_write.placed_len());
+            self.context.metrics.file_bytes.add(wal_write.direct_len() as u64);
+            self.storage.count_direct_bytes(wal_write.direct_len());
             self.context.out.turn = Some(wal_write);
         }
-        more |= makes_more || self.clients.has_read_ahead_due();
+        more |= has_more_to_create || self.clients.has_read_ahead_due();
         more || (waits_for_commits && self.context.has_space_to_produce())
     }
 
@@ -175,19 +175,21 @@ impl Shard {
                 Timer::Commit(call) => self.clients.commit_timed_out(&mut self.context, call),
                 Timer::Delete(request) => self.clients.finish_delete(&mut self.context, request, true),
                 Timer::Plan(plan) => {
-                    self.on_controller(|controller, context| controller.plan_timed_out(context, plan))
+                    self.with_controller(|controller, context| controller.plan_timed_out(context, plan))
                 }
                 Timer::Election(number) => {
                     let transfers = self
-                        .on_controller(|controller, context| controller.proceed_election(context, number));
-                    self.hand_over(&transfers);
+                        .with_controller(|controller, context| controller.advance_election(context, number));
+                    self.forward_leader_transfers(&transfers);
                 }
                 Timer::Forward(sequence) => {
-                    self.on_controller(|controller, context| controller.forward_timed_out(context, sequence));
+                    self.with_controller(|controller, context| {
+                        controller.forward_timed_out(context, sequence)
+                    });
                 }
                 Timer::Controller => {
                     let is_image_in_progress = self.storage.is_being_reset(RaftGroupId::METADATA);
-                    self.on_controller(|controller, context| {
+                    self.with_controller(|controller, context| {
                         controller.run_periodic_tasks(context, is_image_in_progress);
                     });
                 }
@@ -201,13 +203,13 @@ impl Shard {
                 Timer::Membership => {
                     let mut round = self.replication.begin_round(&self.context);
                     while let Some((request, ms)) =
-                        self.replication.proceed_round(&mut self.context, &mut round)
+                        self.replication.advance_round(&mut self.context, &mut round)
                     {
                         self.send_to_controller(request, ms);
                     }
                 }
                 Timer::CatchUp => self.replication.catch_up_due(&mut self.context),
-                Timer::InSync => self.replication.in_sync_due(&mut self.context),
+                Timer::InSync => self.replication.run_isr_checks(&mut self.context),
                 Timer::Throttle => self.replication.throttle_due(&mut self.context),
                 Timer::StoreRate => self.context.remote.cache.wake_starved(),
                 Timer::Scrub => self.storage.scrub_due(&mut self.context),
@@ -235,7 +237,7 @@ impl Shard {
         self.clients.acknowledge_local(&mut self.context);
         let mut messages = output.messages;
         for Outgoing { to, group, message } in messages.iter_mut().filter(|out| out.message.has_snapshot()) {
-            if let Some(node) = self.context.reachable(*group, *to) {
+            if let Some(node) = self.context.reachable_node(*group, *to) {
                 complete_snapshot(&self.context, *group, node, message);
             }
         }
@@ -267,12 +269,12 @@ impl Shard {
         }
         self.clients.end_waits_for_hung_followers(&mut self.context);
         self.fitness.check(&mut self.context);
-        self.proceed_lost_files();
+        self.advance_lost_files();
         self.storage.announce_corruption(&mut self.context);
-        let asks = self.replication.renew_corrupt(&self.context);
-        asks.into_iter().for_each(|(request, ms)| self.send_to_controller(request, ms));
+        let requests = self.replication.request_new_peer_ids(&self.context);
+        requests.into_iter().for_each(|(request, ms)| self.send_to_controller(request, ms));
         self.coordinators.retry_loading();
-        let waits = self.coordinators.wait_again(&mut self.context);
+        let waits = self.coordinators.restart_metadata_waits(&mut self.context);
         waits.into_iter().for_each(|wait| self.request_metadata(wait));
         self.storage.check_retention(&mut self.context);
         self.storage.scrub_due(&mut self.context);
@@ -297,14 +299,14 @@ impl Shard {
             return false;
         }
         if let Some(controller) = &self.controller {
-            self.context.note_recorded_generation(controller.store_generation());
+            self.context.publish_recorded_generation(controller.store_generation());
         }
         for group in self.tiering.run(&mut self.context) {
             self.storage.delete_closed_segments(&mut self.context, group);
         }
         self.clients.finish_deletes(&mut self.context);
         if let Some((is_identified, changes)) = self.tiering.take_progress(&self.context) {
-            self.on_controller(|controller, context| {
+            self.with_controller(|controller, context| {
                 controller.store_progressed(context, is_identified, changes)
             });
         }
@@ -314,7 +316,7 @@ impl Shard {
     /// Handles a Raft snapshot that replaced a replica's entire log.
     fn snapshot_installed(&mut self, installed: &Installed) {
         let Installed { group, log_start, data, .. } = installed;
-        let mut decided = Vec::new();
+        let mut completed = Vec::new();
         let limits = producer_limits(&self.context.config);
         let wall_ms = self.context.now.wall_ms;
         let Some(partition) = self.context.partitions.get_mut(group) else { return };
@@ -323,17 +325,17 @@ impl Shard {
             start = log_start.offset.0,
             "installed a Raft snapshot, which replaces this replica's log"
         );
-        partition.fail_waiters(&mut decided);
+        partition.fail_waiters(&mut completed);
         partition.install(*log_start, data, limits, wall_ms);
         partition.logged_start = (log_start.offset, installed.turn);
         if *group == RaftGroupId::METADATA {
-            self.on_controller(|controller, context| {
+            self.with_controller(|controller, context| {
                 controller.metadata_installed(context, log_start.index, data);
             });
         }
         self.storage.snapshot_installed(installed);
         self.context.changed.touched.insert(*group);
-        self.decide(*group, decided);
+        self.complete_waiters(*group, completed);
     }
 
     /// Moves the start of the metadata log to `offset`. A metadata image replaces everything before the entry
@@ -344,16 +346,16 @@ impl Shard {
             // that state would not match this entry.
             return;
         }
-        let image = self.on_controller(|controller, _| controller.metadata_image());
+        let image = self.with_controller(|controller, _| controller.metadata_image());
         self.storage.on_metadata_image(&mut self.context, image, offset, at);
     }
 
     fn apply(&mut self, group: RaftGroupId, entries: &[LogEntry]) {
-        let mut decided = Vec::new();
+        let mut completed = Vec::new();
         for entry in entries {
             let Some(partition) = self.context.partitions.get_mut(&group) else { return };
             let applied = partition.apply(entry, self.context.now.mono_ms, self.context.now.wall_ms);
-            partition.take_waiters(entry.index, entry.term, &mut decided);
+            partition.take_waiters(entry.index, entry.term, &mut completed);
             if let Applied::Batch(info) = &applied {
                 // A batch of a mirror topic may skip a vast number of offsets.
                 self.pacing.committed(
@@ -362,7 +364,7 @@ impl Shard {
             }
             if let Applied::Marker { producer_id, commits } = applied {
                 // ORDER: a coordinator must see appends and markers in log order.
-                self.decide(group, std::mem::take(&mut decided));
+                self.complete_waiters(group, std::mem::take(&mut completed));
                 self.coordinators.groups.marker_applied(group, producer_id, commits);
             }
             if let Applied::LogStart(offset) = applied {
@@ -372,24 +374,24 @@ impl Shard {
                 }
             }
             if group == RaftGroupId::METADATA {
-                self.on_controller(|controller, context| controller.apply_metadata(context, entry));
+                self.with_controller(|controller, context| controller.apply_metadata(context, entry));
             }
         }
         if group == RaftGroupId::METADATA {
-            self.on_controller(|controller, context| controller.keep_metadata_commit(context, entries));
+            self.with_controller(|controller, context| controller.persist_metadata_commit(context, entries));
         }
         let is_change =
             |entry: &LogEntry| matches!(entry.kind, EntryKind::ConfChange | EntryKind::ConfChangeV2);
         match entries.iter().any(is_change) {
             true => {
-                self.replication.refresh_in_sync(&mut self.context, group);
-                self.context.driver.hurry_voters(group);
+                self.replication.refresh_isr(&mut self.context, group);
+                self.context.driver.resume_backpressured_voters(group);
             }
-            false => self.replication.watch_in_sync(&mut self.context, group),
+            false => self.replication.schedule_isr_check(&mut self.context, group),
         }
         self.context.changed.touched.insert(group);
-        self.storage.unwritten(&mut self.context, group);
-        self.decide(group, decided);
+        self.storage.schedule_write(&mut self.context, group);
+        self.complete_waiters(group, completed);
     }
 
     /// Resumes everything that waited for quorum contact. Called when the Raft group's quorum has responded
@@ -399,7 +401,7 @@ impl Shard {
         if group == RaftGroupId::METADATA
             && matches!(self.context.driver.leadership(group), Some(Leadership::Leader { .. }))
         {
-            self.on_controller(|controller, context| controller.leadership_confirmed(context));
+            self.with_controller(|controller, context| controller.leadership_confirmed(context));
         }
         for number in self.clients.waiting_for(group) {
             if let Some((call, request)) = self.clients.take_confirmed(number, group) {
@@ -420,9 +422,9 @@ impl Shard {
             partition.leaderless_since_ms = since_ms.filter(|_| is_leaderless);
         }
         if !leads {
-            let mut decided = Vec::new();
+            let mut completed = Vec::new();
             if let Some(partition) = self.context.partitions.get_mut(&group) {
-                partition.fail_waiters(&mut decided);
+                partition.fail_waiters(&mut completed);
                 if !partition.in_sync.nodes().is_empty() {
                     partition.successor_until_ms =
                         self.context.now.mono_ms + self.context.limits.timing.election_timeout_ms;
@@ -433,7 +435,7 @@ impl Shard {
                 partition.has_been_led |= matches!(leadership, Leadership::Follower { .. });
                 partition.trimming = false;
             }
-            self.decide(group, decided);
+            self.complete_waiters(group, completed);
             self.clients.reject_verifications(&mut self.context, group);
         } else {
             self.became_leader(group);
@@ -447,8 +449,8 @@ impl Shard {
         self.clients.retry_held_of(&mut self.context, group);
         self.context.changed.touched.insert(group);
         match leads {
-            true => self.replication.in_sync_begins(&mut self.context, group),
-            false => self.replication.in_sync_ends(&mut self.context, group),
+            true => self.replication.init_isr(&mut self.context, group),
+            false => self.replication.clear_isr(&mut self.context, group),
         }
         self.replication.leadership_changed(&mut self.context, group, leadership);
         self.replication.drive_membership(&mut self.context, group);
@@ -461,8 +463,8 @@ impl Shard {
         }
         if group == RaftGroupId::METADATA {
             let is_image_in_progress = self.storage.is_being_reset(group);
-            self.on_controller(|controller, context| match leads {
-                true => controller.lead(context, is_image_in_progress),
+            self.with_controller(|controller, context| match leads {
+                true => controller.become_active(context, is_image_in_progress),
                 false => controller.resign(context),
             });
         }
@@ -489,26 +491,28 @@ impl Shard {
             Leadership::Elected { .. } | Leadership::Unknown { .. } => return,
         };
         let Some(leader) = leader else { return };
-        self.leader_known(group, term, leader);
+        self.record_leader(group, term, leader);
     }
 
     /// Tells each waiting request whether the entry that it waited for was applied.
-    pub(crate) fn decide(&mut self, group: RaftGroupId, decided: Vec<(Waiter, bool)>) {
-        for (waiter, applied) in decided {
+    pub(crate) fn complete_waiters(&mut self, group: RaftGroupId, completed: Vec<(Waiter, bool)>) {
+        for (waiter, applied) in completed {
             match waiter.who {
                 Waiting::Produce { .. } => {
                     self.clients.produce_applied(&mut self.context, group, waiter, applied)
                 }
-                Waiting::Delete { .. } => self.clients.delete_decided(&mut self.context, waiter.who, applied),
+                Waiting::Delete { .. } => {
+                    self.clients.on_delete_completed(&mut self.context, waiter.who, applied)
+                }
                 Waiting::Coordinator { token } => {
-                    self.coordinators.batch_decided(&self.context, group, token, applied);
+                    self.coordinators.on_batch_completed(&self.context, group, token, applied);
                 }
                 Waiting::Marker { producer_id, number } => {
                     let marker = (group, producer_id, number);
-                    self.clients.marker_decided(&mut self.context, marker, applied);
+                    self.clients.on_marker_completed(&mut self.context, marker, applied);
                 }
                 Waiting::Metadata { plan } => {
-                    self.on_controller(|controller, context| {
+                    self.with_controller(|controller, context| {
                         controller.plan_committed(context, plan, applied)
                     });
                 }
@@ -520,7 +524,7 @@ impl Shard {
         let mut touched = std::mem::take(&mut self.context.changed.touched);
         if self.context.limits.tiering.is_some() {
             touched.append(&mut self.context.remote.cache.woken);
-            touched.iter().for_each(|group| self.tiering.partition_touched(&self.context, *group));
+            touched.iter().for_each(|group| self.tiering.on_partition_changed(&self.context, *group));
             self.clients.wake_searches(&mut self.context, &touched);
         }
         if !touched.is_empty() {
@@ -529,7 +533,7 @@ impl Shard {
                 self.serve_with_contact(call, request);
             }
         }
-        self.clients.use_reads_ahead(&mut self.context);
+        self.clients.deliver_read_aheads(&mut self.context);
         touched.into_iter().for_each(|group| self.shares.partition_touched(group));
         self.shares.run(&mut self.context);
     }

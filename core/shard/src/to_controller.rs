@@ -13,7 +13,7 @@ use super::{Event, Shard};
 
 impl Shard {
     /// Calls the controller, which only shard 0 has.
-    pub(super) fn on_controller<R: Default>(
+    pub(super) fn with_controller<R: Default>(
         &mut self,
         call: impl FnOnce(&mut ControllerHost, &mut ShardContext) -> R,
     ) -> R {
@@ -30,7 +30,7 @@ impl Shard {
     /// If the initial Raft configuration is invalid.
     pub fn begin_cluster(&mut self, peers: &[NodeId]) -> Result<(), OpenError> {
         match &mut self.controller {
-            Some(controller) => controller.begin_cluster(&mut self.context, peers),
+            Some(controller) => controller.form_or_join_cluster(&mut self.context, peers),
             None => Ok(()),
         }
     }
@@ -55,11 +55,11 @@ impl Shard {
 
     /// Records the leader of one of this shard's Raft groups. The controller is notified at the end of the
     /// step.
-    pub(super) fn leader_known(&mut self, group: RaftGroupId, term: Term, leader: NodeId) {
+    pub(super) fn record_leader(&mut self, group: RaftGroupId, term: Term, leader: NodeId) {
         let Some(partition) = self.context.partitions.get(&group) else { return };
         if group == RaftGroupId::METADATA {
             if let Some(controller) = &mut self.controller {
-                controller.metadata_leader_known(&mut self.context, leader);
+                controller.on_metadata_leader(&mut self.context, leader);
             }
             return;
         }
@@ -86,7 +86,7 @@ impl Shard {
 
     /// Forwards each leadership transfer that the controller requests to the shard that owns the Raft group.
     /// That shard ignores the request if it is not the leader or cannot transfer the leadership.
-    pub(super) fn hand_over(&mut self, transfers: &[(RaftGroupId, NodeId)]) {
+    pub(super) fn forward_leader_transfers(&mut self, transfers: &[(RaftGroupId, NodeId)]) {
         for (group, to) in transfers {
             // Id 0 means that no caller waits for the reply.
             let call = Call { origin: self.context.id, id: 0 };

@@ -27,7 +27,7 @@ use crate::storage::Removal;
 
 impl Shard {
     /// Applies a newer metadata snapshot.
-    pub(crate) fn adopt(&mut self, snapshot: Arc<Snapshot>, changes: &[Change]) {
+    pub(crate) fn apply_metadata(&mut self, snapshot: Arc<Snapshot>, changes: &[Change]) {
         let (node, known) = (self.context.node, snapshot.brokers.contains_key(&self.context.node));
         if known
             && self.context.is_registered(&self.context.snapshot)
@@ -77,7 +77,7 @@ impl Shard {
             self.replication.throttle_changed(&mut self.context);
         }
         self.context.store_rates_changed(&before);
-        self.replication.free_needed_leaders(&mut self.context);
+        self.replication.resume_needed_leaders(&mut self.context);
         if let Some(newest) = newest {
             self.create_partitions();
             self.groups_known(newest);
@@ -136,12 +136,12 @@ impl Shard {
             // and its vote, so it must not restart under the old id.
             return;
         }
-        let held = self.context.driver.state(group).map(|state| state.peer);
-        if held.is_some() && held == own {
+        let current_peer = self.context.driver.state(group).map(|state| state.peer);
+        if current_peer.is_some() && current_peer == own {
             self.context.apply_assignment(group, partition.replicas.to_vec());
             self.replication.drive_membership(&mut self.context, group);
             self.replication.preference_changed(&self.context, group);
-            return self.replication.refresh_in_sync(&mut self.context, group);
+            return self.replication.refresh_isr(&mut self.context, group);
         }
         // Any local data belongs to a replica that was removed or has lost its log.
         self.remove_partition(group, own.map_or(Removal::Reassigned, Removal::Replaced));
@@ -283,12 +283,12 @@ impl Shard {
         if let Some(partition) = self.context.partitions.get_mut(&group) {
             partition.fail_waiters(&mut decided);
         }
-        self.decide(group, decided);
+        self.complete_waiters(group, decided);
         let Some(mut partition) = self.context.partitions.remove(&group) else { return };
         self.context.driver.remove_group(group, &mut self.context.wal);
         let mark = self.context.wal.filling_turn();
         self.storage.keep_while_written(&self.context, group, mark);
-        self.replication.throttle_ends(&mut self.context, group);
+        self.replication.stop_throttling(&mut self.context, group);
         self.on_quorum_contact(group);
         self.clients.reject_verifications(&mut self.context, group);
         self.clients.partition_removed(&mut self.context, &mut partition);

@@ -38,7 +38,7 @@ pub(super) struct WatermarkQueries {
 struct Query {
     call: Call,
     number: u32,
-    ends_ms: u64,
+    deadline_ms: u64,
     /// The high watermarks received so far, in request order.
     found: Vec<Option<KafkaOffset>>,
     /// Requests not yet sent, by leader node.
@@ -63,7 +63,7 @@ impl WatermarkQueries {
         let mut query = Query {
             call,
             number: self.last_number,
-            ends_ms: context.now.mono_ms + WAIT_MS,
+            deadline_ms: context.now.mono_ms + WAIT_MS,
             found: vec![None; partitions.len()],
             unsent: BTreeMap::new(),
             in_progress: BTreeMap::new(),
@@ -83,7 +83,7 @@ impl WatermarkQueries {
         if query.in_progress.is_empty() {
             return context.reply(call, Reply::Watermarks(query.found));
         }
-        context.set_timer(query.ends_ms, Timer::Watermarks(query.number));
+        context.set_timer(query.deadline_ms, Timer::Watermarks(query.number));
         self.open.insert(query.number, query);
     }
 
@@ -106,7 +106,7 @@ impl WatermarkQueries {
     /// Replies to a query with the results received so far.
     pub(super) fn finish(&mut self, context: &mut ShardContext, number: u32) {
         let Some(query) = self.open.remove(&number) else { return };
-        context.timers.remove(&(query.ends_ms, Timer::Watermarks(number)));
+        context.timers.remove(&(query.deadline_ms, Timer::Watermarks(number)));
         context.reply(query.call, Reply::Watermarks(query.found));
     }
 }

@@ -20,16 +20,16 @@ use chronik_core_web::credentials::Credentials;
 use chronik_core_web::http::ClientInfo;
 use chronik_net::rt::clock;
 use chronik_security::acl::Operation;
-use chronik_security::sasl::{Exchange, Login, Mechanism, PasswordCheck, Refusal, Step};
-use chronik_security::tls::{LinkIdentity, MappingRules, ServerIdentity, expires_at_s, principal};
+use chronik_security::sasl::{AuthenticationError, Exchange, Login, Mechanism, PasswordCheck, Step};
+use chronik_security::tls::{MappingRules, PeerIdentity, ServerIdentity, expires_at_s, principal};
 
-use super::request::{Get, Response};
+use super::request::{GetRequest, Response};
 use crate::conditions::STALE_ACLS;
 use crate::metadata::security::SecurityState;
 use crate::security::NodeSecurity;
 use crate::security::access::Access;
 use crate::security::identity::Identity;
-use crate::security::verifiers::Known;
+use crate::security::verifiers::CredentialSource;
 
 /// The endpoint's name in the audit log.
 const NAME: &str = "admin endpoint";
@@ -46,7 +46,7 @@ pub struct Protection {
     /// The endpoint's TLS certificate and key, or `None` for plain HTTP.
     pub(super) identity: Option<Arc<ArcSwap<ServerIdentity>>>,
     /// The TLS identity that the node presents on peer connections.
-    pub(super) links: Option<Arc<ArcSwap<LinkIdentity>>>,
+    pub(super) peer_identity: Option<Arc<ArcSwap<PeerIdentity>>>,
     /// The certificate of the console, whose expiry the admin endpoint reports.
     pub(super) console: Option<Arc<ArcSwap<ServerIdentity>>>,
     /// The name of the port in the audit log; `None` for the admin endpoint.
@@ -63,15 +63,15 @@ impl std::fmt::Debug for Protection {
 }
 
 impl Protection {
-    /// Creates the settings. The endpoint uses HTTPS if `identity` is set. `links` is used only to report
+    /// Creates the settings. The endpoint uses HTTPS if `identity` is set. `peer_identity` is used only to report
     /// certificate expiry.
     #[must_use]
     pub fn new(
         security: Arc<NodeSecurity>,
         identity: Option<Arc<ArcSwap<ServerIdentity>>>,
-        links: Option<Arc<ArcSwap<LinkIdentity>>>,
+        peer_identity: Option<Arc<ArcSwap<PeerIdentity>>>,
     ) -> Self {
-        Self { security, identity, links, ..Self::default() }
+        Self { security, identity, peer_identity, ..Self::default() }
     }
 
     /// Returns these settings together with those of the console, which uses HTTPS if `identity` is set.
@@ -82,13 +82,13 @@ impl Protection {
     }
 
     /// Whether authentication is on.
-    pub(super) fn is_on(&self) -> bool {
+    pub(super) fn is_enabled(&self) -> bool {
         self.identity.is_some() || self.security.authorization.is_some()
     }
 
     /// Whether passwords are accepted over plain HTTP.
-    pub(super) fn takes_plain_passwords(&self) -> bool {
-        self.is_on() && self.identity.is_none()
+    pub(super) fn accepts_plaintext_passwords(&self) -> bool {
+        self.is_enabled() && self.identity.is_none()
     }
 
     /// Authenticates and authorizes a request. `state` is the latest known security state.
@@ -97,11 +97,11 @@ impl Protection {
     /// The error response to send.
     pub(super) fn admit(
         &self,
-        get: &Get,
+        get: &GetRequest,
         client: &ClientInfo,
         state: &SecurityState,
     ) -> Result<(), Response> {
-        if !self.is_on() {
+        if !self.is_enabled() {
             return Ok(());
         }
         let authenticated = match (get.credentials(), &client.certificates) {
@@ -109,7 +109,7 @@ impl Protection {
                 let rejected = || Response::error(401, "invalid password or token, or unknown user");
                 Some(self.authenticate(credentials, client.address, state).ok_or_else(rejected)?)
             }
-            (None, Some(_)) => Self::certified(client),
+            (None, Some(_)) => Self::authenticate_certificate(client),
             (None, None) => None,
         };
         let is_anonymous = authenticated.is_none();
@@ -123,7 +123,9 @@ impl Protection {
         let access = Access::new(&self.security, state, &identity, client.address, NAME);
         match access.may_on_cluster(Operation::Describe) {
             true => Ok(()),
-            false if self.security.is_behind(clock::boottime_ms) => Err(Response::error(403, STALE_ACLS)),
+            false if self.security.has_stale_acls(clock::boottime_ms) => {
+                Err(Response::error(403, STALE_ACLS))
+            }
             false if is_anonymous => {
                 Err(Response::error(401, "authenticate as a user with DESCRIBE permission on the cluster"))
             }
@@ -136,34 +138,39 @@ impl Protection {
     }
 
     /// Returns the identity of the client certificate, if it is unexpired and maps to a principal.
-    fn certified(client: &ClientInfo) -> Option<Arc<Identity>> {
+    fn authenticate_certificate(client: &ClientInfo) -> Option<Arc<Identity>> {
         let chain = client.certificates.as_deref()?;
         // Check the expiry again, because the certificate of a resumed TLS session was validated only when
         // the session began.
-        let is_over = expires_at_s(chain.first()?).is_none_or(|end_s| end_s <= clock::wall_ms() / 1_000);
+        let is_expired =
+            expires_at_s(chain.first()?).is_none_or(|expiry_s| expiry_s <= clock::wall_ms() / 1_000);
         // The principal is the certificate's full subject. The mapping rules of the Kafka listeners are not
         // applied, because they are written for certificates from the listeners' CAs.
-        let principal = principal(Some(chain), &MappingRules::default()).filter(|_| !is_over)?;
+        let principal = principal(Some(chain), &MappingRules::default()).filter(|_| !is_expired)?;
         Some(Identity::of_certificate(principal, None))
     }
 
-    fn token(&self, token: &str) -> Result<Login, Refusal> {
-        let keys = self.security.bearer.as_ref().ok_or(Refusal::NoTokens)?;
+    fn authenticate_token(&self, token: &str) -> Result<Login, AuthenticationError> {
+        let keys = self.security.bearer.as_ref().ok_or(AuthenticationError::NoTokens)?;
         Ok(keys.check(token, clock::wall_ms().unsigned_abs())?)
     }
 
-    fn password(&self, token: &[u8], state: &SecurityState) -> Result<Login, Refusal> {
-        let verifiers = Known { security: &self.security, state };
+    fn authenticate_password(
+        &self,
+        token: &[u8],
+        state: &SecurityState,
+    ) -> Result<Login, AuthenticationError> {
+        let verifiers = CredentialSource { security: &self.security, state };
         match Exchange::new(Mechanism::Plain).step(token, &verifiers, 0) {
             Step::CheckPassword(check) => self.check(check),
             Step::Refused(reason) => Err(reason),
-            Step::Done { .. } | Step::Continue(_) => Err(Refusal::Over),
+            Step::Done { .. } | Step::Continue(_) => Err(AuthenticationError::Over),
         }
     }
 
-    fn check(&self, check: PasswordCheck) -> Result<Login, Refusal> {
+    fn check(&self, check: PasswordCheck) -> Result<Login, AuthenticationError> {
         let passwords = &self.security.passwords;
-        if let Some(login) = check.remembered(passwords) {
+        if let Some(login) = check.cached(passwords) {
             return Ok(login);
         }
         // The number of waiters is bounded by the endpoint's thread limit.
@@ -182,10 +189,13 @@ impl Authenticator for Protection {
     }
 
     fn certificate_identity(&self, client: &ClientInfo) -> Option<Arc<Identity>> {
-        let (identity, chain) = (Self::certified(client)?, client.certificates.as_deref());
-        let mut gates = self.security.gates.values().filter(|gate| !gate.protocol.has_sasl());
-        gates
-            .all(|gate| principal(chain, &gate.mapping).as_ref() == Some(&identity.principal))
+        let (identity, chain) = (Self::authenticate_certificate(client)?, client.certificates.as_deref());
+        let mut listeners =
+            self.security.gates.values().filter(|listener_security| !listener_security.protocol.has_sasl());
+        listeners
+            .all(|listener_security| {
+                principal(chain, &listener_security.mapping).as_ref() == Some(&identity.principal)
+            })
             .then_some(identity)
     }
 
@@ -198,14 +208,14 @@ impl Authenticator for Protection {
         let received_at = Instant::now();
         let audit = &self.security.audit;
         let (mechanism, found) = match credentials {
-            Credentials::Password(token) => (Mechanism::Plain, self.password(token, state)),
-            Credentials::Token(token) => (Mechanism::OauthBearer, self.token(token)),
+            Credentials::Password(token) => (Mechanism::Plain, self.authenticate_password(token, state)),
+            Credentials::Token(token) => (Mechanism::OauthBearer, self.authenticate_token(token)),
         };
         audit.counts.http_logins.count(found.is_ok());
         match found {
             Ok(login) => Some(Identity::of_login(&login, mechanism, login.expires_at_ms)),
             Err(reason) => {
-                audit.failed_login(from, self.name.unwrap_or(NAME), &reason);
+                audit.log_failed_authentication(from, self.name.unwrap_or(NAME), &reason);
                 thread::sleep(FAILURE_DELAY.saturating_sub(received_at.elapsed()));
                 None
             }

@@ -20,10 +20,14 @@ pub(super) struct Certificate {
 pub(super) fn in_use(protection: &Protection) -> Vec<Certificate> {
     let certificate = |location: String, expires_at_s| Certificate { usage: location, expires_at_s };
     let gates = protection.security.gates.iter();
-    let listeners = gates.filter_map(|(name, gate)| {
-        Some(certificate(format!("listener {name}"), gate.identity.as_ref()?.load().expires_at_s))
+    let listeners = gates.filter_map(|(name, listener_security)| {
+        Some(certificate(
+            format!("listener {name}"),
+            listener_security.identity.as_ref()?.load().expires_at_s,
+        ))
     });
-    let links = protection.links.iter().map(|links| certificate("links".into(), links.load().expires_at_s));
+    let links =
+        protection.peer_identity.iter().map(|links| certificate("links".into(), links.load().expires_at_s));
     let http = [("admin", &protection.identity), ("console", &protection.console)].into_iter();
     let http = http.filter_map(|(location, identity)| {
         Some(certificate(location.into(), identity.as_ref()?.load().expires_at_s))
@@ -33,11 +37,14 @@ pub(super) fn in_use(protection: &Protection) -> Vec<Certificate> {
 
 /// Returns one warning per certificate that expires soon, even if it is used in several places.
 pub(super) fn warnings(certificates: &[Certificate], now_s: i64) -> Vec<String> {
-    let mut by_end: BTreeMap<i64, Vec<&str>> = BTreeMap::new();
+    let mut by_expiry: BTreeMap<i64, Vec<&str>> = BTreeMap::new();
     for Certificate { usage: location, expires_at_s } in certificates {
-        by_end.entry(*expires_at_s).or_default().push(location);
+        by_expiry.entry(*expires_at_s).or_default().push(location);
     }
-    by_end.iter().filter_map(|(end_s, locations)| warning(&locations.join(", "), *end_s, now_s)).collect()
+    by_expiry
+        .iter()
+        .filter_map(|(expiry_s, locations)| warning(&locations.join(", "), *expiry_s, now_s))
+        .collect()
 }
 
 /// Returns the certificates as JSON for `/v1/status`.

@@ -14,18 +14,18 @@ pub(super) fn cluster(view: &NodeView) -> Response {
     let responses = inspect(view, &ReportScope::default());
     let snapshot = view.snapshot.load();
     let metadata = metadata(&responses);
-    let obstacles: Vec<&str> =
+    let blocked_reasons: Vec<&str> =
         responses.reports.iter().filter_map(|report| report.obstacle.as_deref()).collect();
     let nodes: Vec<Value> = snapshot.brokers.keys().map(|id| node(&snapshot, view.node, *id)).collect();
     let body = json!({
         "cluster_id": snapshot.cluster_id.as_deref(),
         "node": view.node.0,
         "metadata_leader": snapshot.controller.map(|node| node.0),
-        "not_formed_because": obstacles,
+        "not_formed_because": blocked_reasons,
         "nodes": nodes,
         "metadata_group": metadata.map(|metadata| raft(&metadata.raft)),
-        "links": links(&responses),
-        "silent_shards": responses.silent.iter().map(|shard| shard.0).collect::<Vec<_>>(),
+        "links": peer_connections(&responses),
+        "silent_shards": responses.unresponsive.iter().map(|shard| shard.0).collect::<Vec<_>>(),
     });
     Response::json(200, &body)
 }
@@ -72,7 +72,7 @@ pub(super) fn raft(report: &RaftReport) -> Value {
     })
 }
 
-fn links(responses: &Replies) -> Vec<Value> {
+fn peer_connections(responses: &Replies) -> Vec<Value> {
     let all =
         responses.reports.iter().flat_map(|report| report.links.iter().map(move |link| (report.shard, link)));
     let one = |(shard, link): (chronik_wal::types::ShardId, &LinkReport)| {

@@ -39,7 +39,7 @@ struct Health {
 }
 
 impl Health {
-    fn holds(&self) -> bool {
+    fn is_ok(&self) -> bool {
         self.reasons.is_empty()
     }
 
@@ -48,8 +48,8 @@ impl Health {
         let degraded =
             degraded.map(|(partition, reason)| json!({ "partition": partition, "reason": reason }));
         json!({
-            "status": if self.holds() { "ok" } else { "failing" },
-            what: self.holds(),
+            "status": if self.is_ok() { "ok" } else { "failing" },
+            what: self.is_ok(),
             "reasons": self.reasons,
             "warnings": self.warnings,
             "conditions": self.conditions,
@@ -69,18 +69,18 @@ pub(super) fn ready(state: &State) -> Response {
 }
 
 /// `/health`.
-pub(super) fn both(state: &State) -> Response {
+pub(super) fn live_and_ready(state: &State) -> Response {
     let responses = inspect_shards(state);
     let (live, ready) = (liveness(responses.as_ref()), readiness(state, responses.as_ref()));
-    let holds = live.holds() && ready.holds();
+    let holds = live.is_ok() && ready.is_ok();
     let mut body = ready.json("ready");
     body["status"] = json!(if holds { "ok" } else { "failing" });
-    body["live"] = json!(live.holds());
+    body["live"] = json!(live.is_ok());
     Response::json(if holds { 200 } else { 503 }, &body)
 }
 
 fn respond(health: &Health, what: &str) -> Response {
-    Response::json(if health.holds() { 200 } else { 503 }, &health.json(what))
+    Response::json(if health.is_ok() { 200 } else { 503 }, &health.json(what))
 }
 
 fn inspect_shards(state: &State) -> Option<Replies> {
@@ -88,12 +88,12 @@ fn inspect_shards(state: &State) -> Option<Replies> {
     state.view.get().filter(|_| !state.is_stopping()).map(|view| inspect(view, &ReportScope::default()))
 }
 
-fn silent(responses: &Replies) -> impl Iterator<Item = String> {
-    responses.silent.iter().map(|shard| format!("shard {} did not respond within a second", shard.0))
+fn unresponsive_shards(responses: &Replies) -> impl Iterator<Item = String> {
+    responses.unresponsive.iter().map(|shard| format!("shard {} did not respond within a second", shard.0))
 }
 
 fn liveness(responses: Option<&Replies>) -> Health {
-    let reasons = responses.into_iter().flat_map(silent).collect();
+    let reasons = responses.into_iter().flat_map(unresponsive_shards).collect();
     Health { reasons, ..Health::default() }
 }
 
@@ -120,10 +120,10 @@ fn readiness(state: &State, responses: Option<&Replies>) -> Health {
         }
         return health;
     };
-    reasons.extend(silent(responses));
+    reasons.extend(unresponsive_shards(responses));
     reasons.extend(leaderless(&snapshot, responses));
     health.conditions = conditions(state, view, responses);
-    health.conditions.retain_topics(|_| !state.protection.is_on());
+    health.conditions.retain_topics(|_| !state.protection.is_enabled());
     // These kinds are among the reasons instead.
     let is_reason = |one: &Condition| {
         [Kind::NoController, Kind::ShardUnresponsive, Kind::ReplicaCorrupt, Kind::AclsStale]
@@ -140,21 +140,21 @@ fn readiness(state: &State, responses: Option<&Replies>) -> Health {
             "{count} corrupt partitions are offline; the server log explains how to repair each"
         ));
     }
-    if state.protection.is_on() {
+    if state.protection.is_enabled() {
         // Authorized users can get the names from `/v1/status`.
         health.degraded.clear();
     }
-    if health.holds() && !is_open {
+    if health.is_ok() && !is_open {
         let reason = "starting: clients are accepted once this node is registered in its cluster";
         health.reasons.push(reason.to_owned());
     }
     // Checked only until the node has caught up once: a later lag or election must not take every node out of
     // service.
-    if health.holds() && !state.caught_up.load(Ordering::Relaxed) {
+    if health.is_ok() && !state.caught_up.load(Ordering::Relaxed) {
         health.reasons.extend(catching_up(&snapshot, responses));
-        state.caught_up.fetch_or(health.holds(), Ordering::Relaxed);
+        state.caught_up.fetch_or(health.is_ok(), Ordering::Relaxed);
     }
-    if health.holds() && state.protection.security.is_behind(clock::boottime_ms) {
+    if health.is_ok() && state.protection.security.has_stale_acls(clock::boottime_ms) {
         health.reasons.push(STALE_ACLS.to_owned());
     }
     health
@@ -167,12 +167,12 @@ fn catching_up(snapshot: &Snapshot, responses: &Replies) -> Option<String> {
     }
     let partitions = snapshot.topics.values().flat_map(|topic| &topic.partitions);
     let here = partitions.filter(|partition| partition.replica_on(snapshot.node).is_some());
-    let (possible, without_quorum): (Vec<_>, Vec<_>) =
+    let (with_quorum, without_quorum): (Vec<_>, Vec<_>) =
         here.partition(|partition| has_quorum(snapshot, partition));
     // Until a partition's leader has contacted this node, the node knows only the ISR from before its
     // restart. Replicas without a known leader therefore also count as not in sync.
     let leaderless: usize = responses.reports.iter().map(|report| report.totals.offline).sum();
-    let behind = possible.into_iter().filter(|partition| is_behind(snapshot.node, partition)).count();
+    let behind = with_quorum.into_iter().filter(|partition| is_behind(snapshot.node, partition)).count();
     let count = behind.max(leaderless.saturating_sub(without_quorum.len()));
     (count > 0).then(|| {
         format!("catching up: {count} replicas on this node are not yet in sync; `cluster health` lists them")
@@ -187,9 +187,9 @@ fn has_quorum(snapshot: &Snapshot, partition: &PartitionView) -> bool {
 /// Whether the node's replica is outside the ISR, or is still replacing a lost replica. A replica that a
 /// reassignment adds or removes does not count.
 fn is_behind(node: NodeId, partition: &PartitionView) -> bool {
-    let [joins, leaves] =
+    let [is_joining, is_leaving] =
         [&partition.adding, &partition.removing].map(|replicas| replicas.iter().any(|one| one.node == node));
-    match (joins, leaves) {
+    match (is_joining, is_leaving) {
         (true, true) => true,
         (false, false) => partition.leader.is_none() || !partition.in_sync.contains(&node),
         _ => false,
@@ -207,15 +207,16 @@ fn leaderless(snapshot: &Snapshot, responses: &Replies) -> Option<String> {
         // A cluster that has not formed yet reports its own reason.
         "absent" if responses.reports.iter().any(|report| report.obstacle.is_some()) => None,
         _ => {
-            let away: Vec<String> = unreachable(snapshot, metadata).iter().map(ToString::to_string).collect();
+            let unreachable_nodes: Vec<String> =
+                unreachable(snapshot, metadata).iter().map(ToString::to_string).collect();
             let members = snapshot.brokers.len();
-            Some(match away.len() * 2 >= members.max(1) && members > 1 {
+            Some(match unreachable_nodes.len() * 2 >= members.max(1) && members > 1 {
                 true => format!(
                     "the metadata quorum has lost its majority: of {members} nodes, these are unreachable \
                      from this node: {}; no metadata can be changed and no writes are acknowledged until \
                      one of them is back (if their disks are lost, run chronik-server cluster recover \
                      --unsafe)",
-                    away.join(", ")
+                    unreachable_nodes.join(", ")
                 ),
                 false => {
                     "the metadata quorum has no leader: an election is pending or in progress".to_owned()
@@ -242,8 +243,8 @@ fn conditions(state: &State, view: &NodeView, responses: &Replies) -> Conditions
         shards: responses.reports.iter().map(|report| &report.totals).collect(),
         mirrors: view.mirrors.status(&snapshot),
         store_url: view.store_url.as_deref(),
-        shows_store_details: !state.protection.is_on(),
-        has_stale_acls: state.protection.security.is_behind(clock::boottime_ms),
+        shows_store_details: !state.protection.is_enabled(),
+        has_stale_acls: state.protection.security.has_stale_acls(clock::boottime_ms),
     };
     let mut found = node.conditions();
     for warning in expiring_certificates(state) {

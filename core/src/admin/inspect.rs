@@ -15,7 +15,7 @@ use super::NodeView;
 use crate::metadata::snapshot::Snapshot;
 use crate::runtime::pump::MailboxItem;
 use crate::shard::message::{Reply, Request};
-use crate::shard::report::{Inquiry, ReportScope, ShardReport};
+use crate::shard::report::{ReportRequest, ReportScope, ShardReport};
 
 /// Time after which a shard that has not replied is considered not live.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(1);
@@ -29,7 +29,7 @@ pub(super) struct Replies {
     /// The reports, in shard order.
     pub(super) reports: Vec<ShardReport>,
     /// The shards that did not reply.
-    pub(super) silent: Vec<ShardId>,
+    pub(super) unresponsive: Vec<ShardId>,
 }
 
 /// Requests a report from every shard.
@@ -39,7 +39,7 @@ pub(super) fn inspect(view: &NodeView, scope: &ReportScope) -> Replies {
     for shard in &view.shards {
         post(
             shard,
-            MailboxItem::Inspect(Inquiry { scope: scope.clone(), answer: response.clone() }),
+            MailboxItem::Inspect(ReportRequest { scope: scope.clone(), answer: response.clone() }),
             deadline,
         );
     }
@@ -52,22 +52,22 @@ pub(super) fn inspect(view: &NodeView, scope: &ReportScope) -> Replies {
         reports.insert(report.shard, report);
     }
     let all = (0..view.shards.len()).map(|number| ShardId(number as u16));
-    let silent = all.filter(|shard| !reports.contains_key(shard)).collect();
-    Replies { reports: reports.into_values().collect(), silent }
+    let unresponsive = all.filter(|shard| !reports.contains_key(shard)).collect();
+    Replies { reports: reports.into_values().collect(), unresponsive }
 }
 
 /// Returns the high watermarks of partitions that other nodes lead, in the order given. Empty if shard 0 does
 /// not reply.
-pub(super) fn watermarks_elsewhere(
+pub(super) fn remote_watermarks(
     view: &NodeView,
     responses: &Replies,
     partitions: Vec<(Uuid, i32)>,
 ) -> Vec<Option<KafkaOffset>> {
-    let is_worth_it = !partitions.is_empty() && !responses.silent.contains(&ShardId(0));
-    let Some(shard) = view.shards.first().filter(|_| is_worth_it) else { return Vec::new() };
+    let should_query = !partitions.is_empty() && !responses.unresponsive.contains(&ShardId(0));
+    let Some(shard) = view.shards.first().filter(|_| should_query) else { return Vec::new() };
     let deadline = Instant::now() + REPLY_TIMEOUT;
     let (response, reply) = mpsc::channel();
-    post(shard, MailboxItem::Ask(Request::Watermarks(partitions), response), deadline);
+    post(shard, MailboxItem::Request(Request::Watermarks(partitions), response), deadline);
     match reply.recv_timeout(deadline.saturating_duration_since(Instant::now())) {
         Ok(Reply::Watermarks(found)) => found,
         _ => Vec::new(),
@@ -75,11 +75,11 @@ pub(super) fn watermarks_elsewhere(
 }
 
 fn post(shard: &Sender<MailboxItem>, mut messages: MailboxItem, deadline: Instant) {
-    while let Err(Full(back)) = shard.try_send(messages) {
+    while let Err(Full(returned)) = shard.try_send(messages) {
         if Instant::now() >= deadline || shard.is_closed() {
             return;
         }
-        messages = back;
+        messages = returned;
         thread::sleep(RETRY_PAUSE);
     }
 }

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use chronik_wal::types::{KafkaOffset, RaftGroupId};
 
 use super::NodeView;
-use super::inspect::{Replies, watermarks_elsewhere};
+use super::inspect::{Replies, remote_watermarks};
 use crate::coordinator::report::{CommittedOffset, GroupReport};
 use crate::metadata::snapshot::Snapshot;
 
@@ -40,7 +40,7 @@ impl Watermarks {
             })
             .collect();
         let (groups, partitions): (Vec<_>, Vec<_>) = led_elsewhere.into_iter().unzip();
-        let reported = groups.into_iter().zip(watermarks_elsewhere(view, responses, partitions));
+        let reported = groups.into_iter().zip(remote_watermarks(view, responses, partitions));
         by_group.extend(reported.filter_map(|(group, end)| Some((group, end?))));
         Self { snapshot, by_group }
     }

@@ -60,7 +60,7 @@ use chronik_wal::types::NodeId;
 use rustls::ServerConfig;
 
 pub(crate) use self::access::Protection;
-use self::request::{Get, Response};
+use self::request::{GetRequest, Response};
 use crate::client_metrics::ClientMetrics;
 use crate::metadata::snapshot::Snapshot;
 use crate::metrics::ShardMetrics;
@@ -153,12 +153,15 @@ impl Site for State {
     }
 
     fn limits(&self) -> Limits {
-        let head_bytes = if self.protection.is_on() { HEAD_WITH_TOKEN_BYTES_MAX } else { HEAD_BYTES_MAX };
+        let head_bytes =
+            if self.protection.is_enabled() { HEAD_WITH_TOKEN_BYTES_MAX } else { HEAD_BYTES_MAX };
         Limits { head_bytes, body_bytes: 0, workers: WORKERS_MAX, keeps_alive: false, niceness: 0 }
     }
 
     fn respond(&self, request: &http::Request, client: &ClientInfo) -> http::Response {
-        Get::of(request).map_or_else(|rejection| rejection, |get| route(self, &get, client)).into()
+        GetRequest::from_http(request)
+            .map_or_else(|rejection| rejection, |get| route(self, &get, client))
+            .into()
     }
 
     fn reject(&self, status: u16, reason: &str) -> http::Response {
@@ -175,14 +178,14 @@ pub struct AdminEndpoint {
 }
 
 impl AdminEndpoint {
-    /// Starts serving on a bound port. Until [`AdminEndpoint::runs`] is called, every request except the
+    /// Starts serving on a bound port. Until [`AdminEndpoint::set_running`] is called, every request except the
     /// liveness check gets 503.
     ///
     /// # Errors
     /// If the thread or its event loop cannot be created.
     pub fn start(listener: BoundListener, protection: Protection) -> io::Result<Self> {
         let address = listener.address();
-        if protection.takes_plain_passwords() && !address.ip().is_loopback() {
+        if protection.accepts_plaintext_passwords() && !address.ip().is_loopback() {
             tracing::warn!(%address, "the admin endpoint accepts passwords over plain HTTP: set tls.admin = true");
         }
         let state = Arc::new(State::new(protection));
@@ -197,29 +200,29 @@ impl AdminEndpoint {
     }
 
     /// Records that the shards are running. Must be called only once.
-    pub fn runs(&self, view: NodeView) {
+    pub fn set_running(&self, view: NodeView) {
         let first = self.state.view.set(view).is_ok();
         debug_assert!(first, "runs() must be called only once");
     }
 
     /// Records that client connections are accepted.
-    pub fn opens(&self) {
+    pub fn set_open(&self) {
         self.state.open.store(true, Ordering::Release);
     }
 
     /// Records that the node is shutting down. The readiness check fails from then on.
-    pub fn stops(&self) {
+    pub fn set_stopping(&self) {
         self.state.stopping.store(true, Ordering::Release);
     }
 }
 
 /// Routes a request to the handler of its path.
-fn route(state: &State, get: &Get, client: &ClientInfo) -> Response {
+fn route(state: &State, get: &GetRequest, client: &ClientInfo) -> Response {
     match get.path() {
-        "/health" => return health::both(state),
+        "/health" => return health::live_and_ready(state),
         "/health/live" => return health::live(state),
         "/health/ready" => return health::ready(state),
-        "/" if !state.protection.is_on() => return Response::json(200, &status::index()),
+        "/" if !state.protection.is_enabled() => return Response::json(200, &status::index()),
         "/" | "/metrics" | "/v1/status" | "/v1/cluster" | "/v1/partitions" | "/v1/groups"
         | "/v1/transactions" | "/metrics/clients" => {}
         _ => return Response::error(404, "no such path; GET / lists the available paths"),
@@ -229,7 +232,8 @@ fn route(state: &State, get: &Get, client: &ClientInfo) -> Response {
     };
     let security = view.snapshot.load().security.clone();
     if let Err(rejection) = state.protection.admit(get, client, &security) {
-        let is_stale = rejection.status == 403 && state.protection.security.is_behind(clock::boottime_ms);
+        let is_stale =
+            rejection.status == 403 && state.protection.security.has_stale_acls(clock::boottime_ms);
         return if is_stale && get.path() == "/metrics" {
             health::metrics_only(state, view)
         } else {

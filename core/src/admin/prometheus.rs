@@ -78,19 +78,19 @@ pub(super) fn metrics(state: &State, view: &NodeView) -> Response {
     traffic(&mut families, view);
     cluster(&mut families, view, &responses);
     raft_metrics::raft(&mut families, view, &responses);
-    raft_metrics::links(&mut families, &responses);
+    raft_metrics::peer_connections(&mut families, &responses);
     security_metrics::security(&mut families, &state.protection, view);
-    let partitions_left_out = partitions(&mut families, &responses);
-    let (groups_left_out, offsets_left_out) = groups(&mut families, view, &responses);
+    let omitted_partitions = partitions(&mut families, &responses);
+    let (omitted_groups, omitted_offsets) = groups(&mut families, view, &responses);
     families
         .gauge(
             "chronik_metrics_left_out",
             "Partitions, groups and committed offsets omitted from the metrics because there are too many, \
              by kind.",
         )
-        .set(label("kind", "partition"), partitions_left_out)
-        .set(label("kind", "group"), groups_left_out)
-        .set(label("kind", "committed_offset"), offsets_left_out);
+        .set(label("kind", "partition"), omitted_partitions)
+        .set(label("kind", "group"), omitted_groups)
+        .set(label("kind", "committed_offset"), omitted_offsets);
     match families.encode() {
         Ok(text) => Response::prometheus(text),
         Err(_) => Response::error(503, "the metrics cannot be encoded"),
@@ -190,7 +190,7 @@ fn shards(families: &mut Families, view: &NodeView, responses: &Replies) {
     for report in &responses.reports {
         families.set(label("shard", report.shard.0), 1);
     }
-    for shard in &responses.silent {
+    for shard in &responses.unresponsive {
         families.set(label("shard", shard.0), 0);
     }
     families.counter(
@@ -438,8 +438,8 @@ fn cluster(families: &mut Families, view: &NodeView, responses: &Replies) {
     families
         .gauge("chronik_topics", "Topics of the cluster, internal ones included.")
         .set(vec![], snapshot.topics.len());
-    let all = |figure: fn(&Totals) -> usize| {
-        responses.reports.iter().map(|report| figure(&report.totals)).sum::<usize>()
+    let all = |value_of: fn(&Totals) -> usize| {
+        responses.reports.iter().map(|report| value_of(&report.totals)).sum::<usize>()
     };
     families
         .gauge(
@@ -481,8 +481,8 @@ fn cluster(families: &mut Families, view: &NodeView, responses: &Replies) {
             t.coordinators_loading
         }),
     ];
-    for (name, help, figure) in gauges {
-        families.gauge(name, help).set(vec![], all(figure));
+    for (name, help, value_of) in gauges {
+        families.gauge(name, help).set(vec![], all(value_of));
     }
     let corrupt: usize = responses.reports.iter().map(|report| report.damaged.len()).sum();
     families

@@ -12,7 +12,7 @@ use super::prometheus::{Family, by_shard, by_shard_report, label};
 use crate::shard::report::{IncomingReport, LinkReport};
 
 type CountOf = fn(&DriverCounters) -> u64;
-type LinkOf = fn(&LinkReport) -> u64;
+type PeerConnectionValue = fn(&LinkReport) -> u64;
 
 /// Adds the Raft metrics, summed per shard. One series per Raft group would be too many.
 pub(super) fn raft(families: &mut Families, view: &NodeView, responses: &Replies) {
@@ -67,24 +67,24 @@ pub(super) fn raft(families: &mut Families, view: &NodeView, responses: &Replies
 }
 
 /// Adds the peer connection metrics, per peer node and summed over all shards.
-pub(super) fn links(families: &mut Families, responses: &Replies) {
+pub(super) fn peer_connections(families: &mut Families, responses: &Replies) {
     let mut by_node: BTreeMap<i32, Vec<&LinkReport>> = BTreeMap::new();
     for link in responses.reports.iter().flat_map(|report| &report.links) {
         by_node.entry(link.node.0).or_default().push(link);
     }
-    let gauges: [Family<LinkOf>; 2] = [
+    let gauges: [Family<PeerConnectionValue>; 2] = [
         ("chronik_links_up", "Established connections from this node's shards to the peer node.", |l| {
             u64::from(l.is_up)
         }),
         ("chronik_link_waiting_bytes", "Bytes waiting to be sent to the peer node.", |l| l.waiting.1 as u64),
     ];
-    for (name, help, figure) in gauges {
+    for (name, help, value_of) in gauges {
         families.gauge(name, help);
         for (node, links) in &by_node {
-            families.set(label("peer", node), links.iter().map(|link| figure(link)).sum::<u64>());
+            families.set(label("peer", node), links.iter().map(|link| value_of(link)).sum::<u64>());
         }
     }
-    let counters: [Family<LinkOf>; 3] = [
+    let counters: [Family<PeerConnectionValue>; 3] = [
         ("chronik_link_frames_out_total", "Frames sent to the peer node.", |l| l.sent_frames),
         (
             "chronik_link_frames_dropped_total",
@@ -93,14 +93,14 @@ pub(super) fn links(families: &mut Families, responses: &Replies) {
         ),
         ("chronik_link_connections_total", "Connections established to the peer node.", |l| l.connections),
     ];
-    for (name, help, figure) in counters {
+    for (name, help, value_of) in counters {
         families.counter(name, help);
         for (node, links) in &by_node {
-            families.set(label("peer", node), links.iter().map(|link| figure(link)).sum::<u64>());
+            families.set(label("peer", node), links.iter().map(|link| value_of(link)).sum::<u64>());
         }
     }
-    let sum = |figure: fn(&IncomingReport) -> u64| -> u64 {
-        responses.reports.iter().map(|report| figure(&report.incoming)).sum()
+    let sum = |value_of: fn(&IncomingReport) -> u64| -> u64 {
+        responses.reports.iter().map(|report| value_of(&report.incoming)).sum()
     };
     families
         .counter("chronik_link_frames_in_total", "Frames received from other nodes.")

@@ -11,18 +11,18 @@ pub(super) const PROMETHEUS_TEXT: &str = "text/plain; version=0.0.4; charset=utf
 
 /// A GET or HEAD request. They differ only in whether the response body is sent.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Get {
+pub(super) struct GetRequest {
     path: String,
     query: Vec<(String, String)>,
     credentials: Option<Credentials>,
 }
 
-impl Get {
+impl GetRequest {
     /// Decodes a request.
     ///
     /// # Errors
     /// The error response, if the request is not a GET or HEAD with a valid target.
-    pub(super) fn of(request: &http::Request) -> Result<Self, Response> {
+    pub(super) fn from_http(request: &http::Request) -> Result<Self, Response> {
         if !matches!(*request.method(), Method::GET | Method::HEAD) {
             return Err(Response::error(
                 405,
@@ -32,11 +32,11 @@ impl Get {
         let bad = || Response::error(400, "the path or the query has an invalid percent encoding");
         let parameter = |item: &str| {
             let (key, value) = item.split_once('=').unwrap_or((item, ""));
-            Some((decoded(key)?, decoded(value)?))
+            Some((percent_decode(key)?, percent_decode(value)?))
         };
         let items = request.uri().query().unwrap_or_default().split('&').filter(|item| !item.is_empty());
         let query = items.map(parameter).collect::<Option<Vec<_>>>().ok_or_else(bad)?;
-        let path = decoded(request.uri().path()).ok_or_else(bad)?;
+        let path = percent_decode(request.uri().path()).ok_or_else(bad)?;
         Ok(Self { path, query, credentials: Credentials::of(request.headers()) })
     }
 
@@ -58,18 +58,18 @@ impl Get {
 
 /// Decodes the text of a request head.
 #[cfg(test)]
-pub(super) fn parse(head: &[u8]) -> Result<Get, Response> {
+pub(super) fn parse(head: &[u8]) -> Result<GetRequest, Response> {
     let (line, headers) = std::str::from_utf8(head).unwrap().split_once("\r\n").unwrap();
     let words: Vec<&str> = line.split(' ').collect();
     let request = hyper::Request::builder().method(words[0]).uri(words[1]);
     let headers = headers.lines().filter_map(|line| line.split_once(": "));
-    Get::of(
+    GetRequest::from_http(
         &headers.fold(request, |request, (name, value)| request.header(name, value)).body("".into()).unwrap(),
     )
 }
 
 /// Decodes percent encoding. Returns `None` if the encoding is malformed or the result is not UTF-8.
-fn decoded(text: &str) -> Option<String> {
+fn percent_decode(text: &str) -> Option<String> {
     let mut bytes = Vec::with_capacity(text.len());
     let mut rest = text.as_bytes();
     while let Some((first, others)) = rest.split_first() {
@@ -116,12 +116,13 @@ impl From<Response> for http::Response {
     fn from(Response { status, content_type, body }: Response) -> Self {
         let mut response = Self::new(body.into());
         *response.status_mut() = StatusCode::from_u16(status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
-        let how = match status {
+        let extra_header = match status {
             401 => Some((WWW_AUTHENTICATE, "Basic realm=\"chronik\", charset=\"UTF-8\"")),
             405 => Some((ALLOW, "GET, HEAD")),
             _ => None,
         };
-        let headers = [(CONTENT_TYPE, content_type), (CACHE_CONTROL, "no-store")].into_iter().chain(how);
+        let headers =
+            [(CONTENT_TYPE, content_type), (CACHE_CONTROL, "no-store")].into_iter().chain(extra_header);
         response.headers_mut().extend(headers.map(|(name, value)| (name, HeaderValue::from_static(value))));
         response
     }

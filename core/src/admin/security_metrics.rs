@@ -68,7 +68,11 @@ fn connection_rate(families: &mut Families, protection: &Protection) {
     }
     families.counter("chronik_tls_handshakes_total", "TLS handshakes with clients, by endpoint and outcome.");
     for (name, listener) in counts.listeners() {
-        if protection.security.gate(name).is_some_and(|gate| gate.identity.is_some()) {
+        if protection
+            .security
+            .listener_security(name)
+            .is_some_and(|listener_security| listener_security.identity.is_some())
+        {
             outcomes(families, &label("place", format!("listener {name}")), &listener.handshakes);
         }
     }
@@ -80,8 +84,8 @@ fn connection_rate(families: &mut Families, protection: &Protection) {
         "Authentication attempts, by mechanism and outcome. The mechanism HTTP counts attempts on the admin \
          endpoint. The mechanism 'none' counts clients that did not request a supported mechanism.",
     );
-    for (mechanism, logins) in counts.logins() {
-        outcomes(families, &label("mechanism", mechanism), logins);
+    for (mechanism, authentications) in counts.authentications() {
+        outcomes(families, &label("mechanism", mechanism), authentications);
     }
 }
 

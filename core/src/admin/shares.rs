@@ -3,11 +3,11 @@
 use super::collector::Families;
 use super::inspect::Replies;
 use super::prometheus::label;
-use crate::shard::shares::ShareFigures;
+use crate::shard::shares::ShareStats;
 
 /// Adds the share group series.
 pub(super) fn metrics(families: &mut Families, responses: &Replies) {
-    let sum = |of: &dyn Fn(&ShareFigures) -> u64| -> u64 {
+    let sum = |of: &dyn Fn(&ShareStats) -> u64| -> u64 {
         responses.reports.iter().map(|report| of(&report.totals.shares)).sum()
     };
     families.gauge(

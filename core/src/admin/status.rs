@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use super::inspect::{Replies, inspect};
 use super::lag::Watermarks;
 use super::process::{Process, disk};
-use super::request::{Get, Response};
+use super::request::{GetRequest, Response};
 use super::{NodeView, State, certificates, health};
 use crate::coordinator::report::GroupReport;
 use crate::metrics::ShardMetrics;
@@ -122,7 +122,7 @@ fn shard(number: usize, metrics: &ShardMetrics, responses: &Replies) -> Value {
 }
 
 /// Returns the request's `limit` parameter, or the default.
-pub(super) fn limit(get: &Get) -> Result<usize, Response> {
+pub(super) fn limit(get: &GetRequest) -> Result<usize, Response> {
     let Some(text) = get.parameter("limit") else { return Ok(PAGE_ROWS_DEFAULT) };
     let limit = text.parse().ok().filter(|limit| (1..=PAGE_ROWS_MAX).contains(limit));
     limit.ok_or_else(|| Response::error(400, &format!("limit must be a number from 1 to {PAGE_ROWS_MAX}")))
@@ -135,18 +135,21 @@ pub(super) fn paged<'a, T, K: Ord + ToString>(
     mut rows: Vec<&'a T>,
     limit: usize,
     key: impl Fn(&'a T) -> K,
-    show: impl FnOnce(Vec<&'a T>) -> Value,
+    to_json: impl FnOnce(Vec<&'a T>) -> Value,
     responses: &Replies,
 ) -> Response {
     rows.sort_unstable_by_key(|row| key(row));
     let more = rows.len() > limit;
     rows.truncate(limit);
     let next = rows.last().filter(|_| more).map(|row| key(row).to_string());
-    Response::json(200, &json!({ name: show(rows), "next": next, "silent_shards": silent(responses) }))
+    Response::json(
+        200,
+        &json!({ name: to_json(rows), "next": next, "silent_shards": unresponsive_shards(responses) }),
+    )
 }
 
 /// `/v1/partitions`: paginated by Raft group id; `after` is a Raft group id.
-pub(super) fn partitions(view: &NodeView, get: &Get) -> Response {
+pub(super) fn partitions(view: &NodeView, get: &GetRequest) -> Response {
     let after = get.parameter("after").map(|text| text.parse::<u64>().map(RaftGroupId));
     let (limit, after) = match (limit(get), after.transpose()) {
         (Ok(limit), Ok(after)) => (limit, after),
@@ -161,8 +164,8 @@ pub(super) fn partitions(view: &NodeView, get: &Get) -> Response {
     let page = PartitionPage { after, limit: limit + 1 };
     let responses = inspect(view, &ReportScope { partitions: Some(page), ..ReportScope::default() });
     let rows = responses.reports.iter().flat_map(|report| &report.partitions).collect();
-    let show = |rows: Vec<_>| rows.into_iter().map(partition).collect();
-    paged("partitions", rows, limit, |row: &PartitionReport| row.group.0, show, &responses)
+    let to_json = |rows: Vec<_>| rows.into_iter().map(partition).collect();
+    paged("partitions", rows, limit, |row: &PartitionReport| row.group.0, to_json, &responses)
 }
 
 fn partition(row: &PartitionReport) -> Value {
@@ -185,12 +188,12 @@ fn partition(row: &PartitionReport) -> Value {
     })
 }
 
-fn silent(responses: &Replies) -> Vec<u16> {
-    responses.silent.iter().map(|shard| shard.0).collect()
+fn unresponsive_shards(responses: &Replies) -> Vec<u16> {
+    responses.unresponsive.iter().map(|shard| shard.0).collect()
 }
 
 /// `/v1/groups`: paginated by group id; `after` is a group id.
-pub(super) fn groups(view: &NodeView, get: &Get) -> Response {
+pub(super) fn groups(view: &NodeView, get: &GetRequest) -> Response {
     let limit = match limit(get) {
         Ok(limit) => limit,
         Err(rejection) => return rejection,
@@ -199,11 +202,11 @@ pub(super) fn groups(view: &NodeView, get: &Get) -> Response {
     let page = GroupPage { after, limit: limit + 1, offsets_max: PAGE_OFFSETS_MAX };
     let responses = inspect(view, &ReportScope { groups: Some(page), ..ReportScope::default() });
     let rows = responses.reports.iter().flat_map(|report| &report.groups).collect();
-    let show = |rows: Vec<&GroupReport>| {
+    let to_json = |rows: Vec<&GroupReport>| {
         let watermarks = Watermarks::find(view, &responses, rows.iter().flat_map(|row| &row.offsets));
         rows.into_iter().map(|row| group(row, &watermarks)).collect()
     };
-    paged("groups", rows, limit, |row: &GroupReport| &row.id, show, &responses)
+    paged("groups", rows, limit, |row: &GroupReport| &row.id, to_json, &responses)
 }
 
 fn group(row: &GroupReport, watermarks: &Watermarks) -> Value {

@@ -62,7 +62,7 @@ impl World {
             let (sender, inbox) = mailbox::<MailboxItem>(8).unwrap();
             senders.push(sender);
             match report {
-                Some(report) => play(inbox, report, done.clone()),
+                Some(report) => run_scripted_shard(inbox, report, done.clone()),
                 None => silent.push(inbox),
             }
         }
@@ -101,12 +101,12 @@ fn anonymous() -> ClientInfo {
     ClientInfo { address: IpAddr::from([127, 0, 0, 1]), certificates: None }
 }
 
-fn play(inbox: Unbound<MailboxItem>, report: Report, done: Arc<AtomicBool>) {
+fn run_scripted_shard(inbox: Unbound<MailboxItem>, report: Report, done: Arc<AtomicBool>) {
     thread::spawn(move || {
         while !done.load(Ordering::Acquire) {
             match inbox.try_recv() {
-                Some(MailboxItem::Inspect(inquiry)) => {
-                    let _ = inquiry.answer.send(report(&inquiry.scope));
+                Some(MailboxItem::Inspect(request)) => {
+                    let _ = request.answer.send(report(&request.scope));
                 }
                 Some(other) => panic!("the endpoint sent {other:?}"),
                 None => thread::sleep(Duration::from_millis(1)),
@@ -139,7 +139,7 @@ fn raft(role: &'static str, members: Vec<MemberReport>) -> RaftReport {
 
 /// Scripts shard 0 of a node in a three-node cluster. The node has `role` in the metadata quorum, and is
 /// connected to `nodes_up`.
-fn of_three(role: &'static str, nodes_up: &'static [i32]) -> Option<Report> {
+fn three_node_report(role: &'static str, nodes_up: &'static [i32]) -> Option<Report> {
     Some(Box::new(move |_| {
         let member = MemberReport { node: Some(NodeId(2)), peer: PeerId(5), is_voter: true, lag: 3 };
         let up = |node: &i32| NodeId(*node);
@@ -182,8 +182,8 @@ fn of_three(role: &'static str, nodes_up: &'static [i32]) -> Option<Report> {
 }
 
 /// Creates a node whose metadata has nodes 1 to 3 registered.
-fn world_of_three(role: &'static str, nodes_up: &'static [i32]) -> World {
-    let world = World::new(vec![of_three(role, nodes_up)], true);
+fn three_node_world(role: &'static str, nodes_up: &'static [i32]) -> World {
+    let world = World::new(vec![three_node_report(role, nodes_up)], true);
     let (mut state, mut builder) =
         (MetadataState::default(), SnapshotBuilder::new(NodeId(1), 1, ConfigMap::new()));
     for node in 1..=3 {
@@ -206,18 +206,18 @@ fn world_of_three(role: &'static str, nodes_up: &'static [i32]) -> World {
 
 #[test]
 fn lost_majority_reason_lists_the_unreachable_nodes() {
-    let (status, body) = world_of_three("unknown", &[]).json("/health");
+    let (status, body) = three_node_world("unknown", &[]).json("/health");
     assert_eq!(status, 503);
     let reason = body["reasons"][0].as_str().unwrap();
     assert!(reason.starts_with("the metadata quorum has lost its majority: of 3 nodes"), "{reason}");
     assert!(reason.contains(": 2, 3;") && reason.contains("recover --unsafe"), "{reason}");
-    let (status, body) = world_of_three("unknown", &[2, 3]).json("/health");
+    let (status, body) = three_node_world("unknown", &[2, 3]).json("/health");
     assert_eq!((status, body["reasons"][0].as_str().unwrap().contains("election")), (503, true));
 }
 
 #[test]
 fn problems_on_other_nodes_are_warnings_and_keep_the_node_ready() {
-    let (status, body) = world_of_three("leader", &[2]).json("/health/ready");
+    let (status, body) = three_node_world("leader", &[2]).json("/health/ready");
     assert_eq!((status, &body["reasons"]), (200, &serde_json::json!([])));
     let warnings = [
         "node 3 is unreachable from this node",
@@ -230,7 +230,7 @@ fn problems_on_other_nodes_are_warnings_and_keep_the_node_ready() {
 
 #[test]
 fn the_cluster_as_one_node_sees_it() {
-    let world = world_of_three("leader", &[2]);
+    let world = three_node_world("leader", &[2]);
     let (status, body) = world.json("/v1/cluster");
     assert_eq!((status, &body["metadata_leader"]), (200, &1.into()));
     assert_eq!(body["nodes"].as_array().unwrap().len(), 3);
@@ -374,9 +374,10 @@ fn a_node_that_still_recovers_is_live_but_not_ready() {
 
 #[test]
 fn node_waiting_for_its_cluster_reports_why_and_serves_status() {
-    let waits = |_: &ReportScope| ShardReport { obstacle: Some("waiting for node 2".into()), ..empty(0) };
+    let waiting_report =
+        |_: &ReportScope| ShardReport { obstacle: Some("waiting for node 2".into()), ..empty(0) };
     for (report, reason) in [
-        (Some(Box::new(waits) as Report), "waiting for node 2"),
+        (Some(Box::new(waiting_report) as Report), "waiting for node 2"),
         (healthy(0), "starting: clients are accepted once this node is registered in its cluster"),
     ] {
         let world = World::new(vec![report], true);
@@ -420,7 +421,7 @@ fn full_mailbox_does_not_block_the_endpoint() {
     };
     let started_at = Instant::now();
     let responses = inspect::inspect(&view, &ReportScope::default());
-    assert_eq!(responses.silent, [ShardId(0)]);
+    assert_eq!(responses.unresponsive, [ShardId(0)]);
     assert!(started_at.elapsed() < Duration::from_secs(4));
 }
 

@@ -5,9 +5,9 @@ use chronik_wal::tiered::StoreRequest;
 use super::collector::Families;
 use super::inspect::Replies;
 use super::prometheus::{Family, label};
-use crate::shard::TieringFigures;
+use crate::shard::TieringStats;
 
-type Read = fn(&TieringFigures) -> u64;
+type Read = fn(&TieringStats) -> u64;
 
 const COUNTERS: [Family<Read>; 6] = [
     ("chronik_store_uploaded_bytes_total", "Bytes uploaded to the object store.", |of| {
@@ -52,16 +52,16 @@ const GAUGES: [Family<Read>; 4] = [
 ];
 
 /// Returns the figures of every shard that has responded.
-pub(super) fn stats(responses: &Replies) -> Vec<&TieringFigures> {
+pub(super) fn stats(responses: &Replies) -> Vec<&TieringStats> {
     responses.reports.iter().filter_map(|report| report.totals.tiering.as_ref()).collect()
 }
 
 /// Adds the series of tiered storage.
-pub(super) fn metrics(families: &mut Families, shards: &[&TieringFigures]) {
+pub(super) fn metrics(families: &mut Families, shards: &[&TieringStats]) {
     if shards.is_empty() {
         return;
     }
-    let sum = |read: &dyn Fn(&TieringFigures) -> u64| shards.iter().copied().map(read).sum::<u64>();
+    let sum = |read: &dyn Fn(&TieringStats) -> u64| shards.iter().copied().map(read).sum::<u64>();
     let max = |read: Read| shards.iter().copied().map(read).max().unwrap_or(0);
     for (name, help, read) in COUNTERS {
         families.counter(name, help).set(Vec::new(), sum(&read));

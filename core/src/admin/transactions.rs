@@ -5,13 +5,13 @@ use serde_json::{Value, json};
 use super::collector::Families;
 use super::inspect::{Replies, inspect};
 use super::prometheus::label;
-use super::request::{Get, Response};
+use super::request::{GetRequest, Response};
 use super::{NodeView, status};
 use crate::coordinator::transaction::{TopicPartition, TransactionStats, TransactionView};
 use crate::shard::report::{ReportScope, TransactionPage};
 
 /// `/v1/transactions`: paginated by transactional id; `after` is a transactional id.
-pub(super) fn transactions(view: &NodeView, get: &Get) -> Response {
+pub(super) fn transactions(view: &NodeView, get: &GetRequest) -> Response {
     let limit = match status::limit(get) {
         Ok(limit) => limit,
         Err(rejection) => return rejection,
@@ -20,8 +20,8 @@ pub(super) fn transactions(view: &NodeView, get: &Get) -> Response {
     let page = TransactionPage { after, limit: limit + 1 };
     let responses = inspect(view, &ReportScope { transactions: Some(page), ..ReportScope::default() });
     let rows = responses.reports.iter().flat_map(|report| &report.transactions).collect();
-    let show = |rows: Vec<_>| rows.into_iter().map(transaction).collect();
-    status::paged("transactions", rows, limit, |row: &TransactionView| &row.id, show, &responses)
+    let to_json = |rows: Vec<_>| rows.into_iter().map(transaction).collect();
+    status::paged("transactions", rows, limit, |row: &TransactionView| &row.id, to_json, &responses)
 }
 
 fn transaction(row: &TransactionView) -> Value {

@@ -67,7 +67,7 @@ fn repair_log(args: &RepairArgs) -> ExitCode {
         Err(error) => return fail(&error.to_string()),
     };
     match write!(std::io::stdout(), "{report}") {
-        Ok(()) if report.is_sound() => ExitCode::SUCCESS,
+        Ok(()) if report.is_valid() => ExitCode::SUCCESS,
         Ok(()) => ExitCode::FAILURE,
         Err(error) => fail(&error.to_string()),
     }

@@ -9,7 +9,7 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use chronik_core_cli::cluster::{Failure, Outcome, table, tell};
+use chronik_core_cli::cluster::{Failure, Outcome, print_outcome, table};
 use chronik_text::file::{self, Latin1};
 use chronik_text::path::expand_home;
 use clap::{Args, Subcommand};
@@ -47,7 +47,7 @@ pub struct ImportArgs {
 /// Runs a `config` command.
 #[must_use]
 pub fn run(ConfigCommand::Import(args): &ConfigCommand) -> ExitCode {
-    tell(args.json, convert(args).map_err(Failure::Refused))
+    print_outcome(args.json, convert(args).map_err(Failure::Refused))
 }
 
 fn convert(args: &ImportArgs) -> Result<Outcome, String> {

@@ -3,7 +3,7 @@
 pub use crate::handlers::AUTHORIZED_OPERATIONS_OMITTED as OPERATIONS_NOT_ASKED;
 
 pub mod admin {
-    pub use crate::handlers::cluster::metadata_changes::answer;
+    pub use crate::handlers::cluster::metadata_changes::handle as answer;
 }
 
 pub mod configs {
@@ -20,12 +20,15 @@ pub mod fetch {
 
 pub mod fetch_session {
     pub use crate::handlers::data::fetch_session::{
-        PartitionKey, Plan, SessionCache, SessionRequest, Told, TopicKey, Wanted,
+        PartitionFetchParams as Wanted, PartitionKey, Plan, ReportedState as Told, SessionCache,
+        SessionRequest, TopicKey,
     };
 }
 
 pub mod find_coordinator {
-    pub use crate::handlers::groups::find_coordinator::{FindCoordinatorAnswer, find_coordinator, leaders};
+    pub use crate::handlers::groups::find_coordinator::{
+        FindCoordinatorReply as FindCoordinatorAnswer, find_coordinator, leaders,
+    };
 }
 
 pub mod log_dirs {
@@ -34,12 +37,13 @@ pub mod log_dirs {
 
 pub mod metadata {
     pub use crate::handlers::cluster::metadata::{
-        BrokerRow, MetadataAnswer, MetadataQuery, TopicKey, TopicRow, TopicSelection, metadata,
+        BrokerRow, MetadataQuery, MetadataReply as MetadataAnswer, TopicKey, TopicRow, TopicSelection,
+        metadata,
     };
 }
 
 pub mod offsets {
-    pub use crate::handlers::data::offsets::{delete_records, epoch_ends, list};
+    pub use crate::handlers::data::offsets::{delete_records, list, offset_for_leader_epoch as epoch_ends};
 }
 
 pub mod produce {
@@ -51,11 +55,13 @@ pub mod producer_id {
 }
 
 pub mod settle {
-    pub use crate::handlers::cluster::leader_check::{LEADERS_MAX, LeaderCheck as Look, Step, settle};
+    pub use crate::handlers::cluster::leader_check::{
+        LEADERS_MAX, LeaderCheck as Look, Step, wait_for_live_leaders as settle,
+    };
 }
 
 pub mod topic_partitions {
-    pub use crate::handlers::cluster::topic_partitions::{describe_topic_partitions, refused};
+    pub use crate::handlers::cluster::topic_partitions::{describe_topic_partitions, rejected as refused};
 }
 
 #[doc(hidden)]

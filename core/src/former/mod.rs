@@ -27,7 +27,7 @@ pub mod peers {
 
 pub(crate) mod shard {
     pub mod pace {
-        pub use crate::runtime::step_budget::Pace;
+        pub use crate::runtime::step_budget::StepBudget as Pace;
     }
 
     pub mod pump {
@@ -35,7 +35,7 @@ pub(crate) mod shard {
     }
 
     pub mod router {
-        pub use crate::runtime::router::{Router, Then};
+        pub use crate::runtime::router::{ReplyCallback as Then, Router};
     }
 }
 

@@ -20,6 +20,100 @@ pub(crate) mod handlers_dispatch {
     pub use crate::handlers::dispatch::frame_or_close as frame_or_leave;
 }
 
+pub(crate) mod handlers_groups {
+    pub use crate::handlers::groups::handle as answer;
+}
+
 pub(crate) mod handlers_service {
     pub use crate::handlers::context::{HandlerContext as Broker, resolve, resolve_key, resolve_name};
+}
+
+pub(crate) mod node_repair {
+    pub use crate::node::repair::CorruptPartition as Damage;
+}
+
+pub(crate) mod node_repair_recover {
+    pub use crate::node::repair::recover::{RecoverySummary as Survey, plan as survey};
+}
+
+mod methods {
+    use crate::admin::AdminEndpoint;
+    use crate::handlers::affinity::Affinity;
+    use crate::handlers::data::fetch_session::PartitionKey;
+    use crate::handlers::data::fetch_session::ReportedState;
+    use crate::handlers::data::fetch_session::SessionCache;
+    use crate::handlers::service::Connection;
+    use crate::node::repair::RepairError;
+    use crate::node::repair::Report;
+    use crate::node::repair::recover::Recovery;
+    use crate::node::repair::recover::RecoverySummary;
+    use crate::runtime::peers::Peers;
+    use crate::runtime::router::Router;
+    use chronik_wal::types::NodeId;
+    use chronik_wal::types::ShardId;
+    use std::sync::Arc;
+
+    #[doc(hidden)]
+    impl AdminEndpoint {
+        pub fn stops(&self) {
+            self.set_stopping();
+        }
+    }
+
+    #[doc(hidden)]
+    impl Affinity {
+        pub fn note(
+            &mut self,
+            own: ShardId,
+            owner: Option<ShardId>,
+            now_ms: impl FnOnce() -> u64,
+        ) -> Option<ShardId> {
+            self.record_request(own, owner, now_ms)
+        }
+    }
+
+    #[doc(hidden)]
+    impl Connection {
+        pub fn note_owners(&mut self, router: &Router, owners: impl Iterator<Item = ShardId>) {
+            self.record_owners(router, owners);
+        }
+    }
+
+    #[doc(hidden)]
+    impl Peers {
+        pub fn heard(&self, node: NodeId, address: Option<Arc<str>>) {
+            self.on_peer_connected(node, address);
+        }
+    }
+
+    #[doc(hidden)]
+    impl Recovery<'_> {
+        pub fn survey(&self) -> &RecoverySummary {
+            self.summary()
+        }
+
+        pub fn carry_out(self) -> Result<RecoverySummary, RepairError> {
+            self.execute()
+        }
+    }
+
+    #[doc(hidden)]
+    impl Report {
+        pub fn is_sound(&self) -> bool {
+            self.is_valid()
+        }
+    }
+
+    #[doc(hidden)]
+    impl SessionCache {
+        pub fn tell(
+            &mut self,
+            session_id: i32,
+            key: &PartitionKey,
+            reported: ReportedState,
+            has_records: bool,
+        ) -> bool {
+            self.record_reported(session_id, key, reported, has_records)
+        }
+    }
 }

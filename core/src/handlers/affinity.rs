@@ -21,7 +21,7 @@ const OTHERS_MAX: u32 = WINDOW_REQUESTS / 16;
 
 /// Minimum time between attempts to move a connection, so that it does not flap when the client's access
 /// pattern changes.
-const STAY_MS: u64 = 5_000;
+const MOVE_COOLDOWN_MS: u64 = 5_000;
 
 /// Tracks which shards the data requests of one connection target.
 #[derive(Debug, Default)]
@@ -43,7 +43,7 @@ impl Affinity {
     /// If the window can no longer lead to a move, it restarts with this request. A client's first requests
     /// (for example, the one that redirected it to the right partition) therefore delay the decision by only
     /// a few requests.
-    pub fn note(
+    pub fn record_request(
         &mut self,
         own: ShardId,
         owner: Option<ShardId>,
@@ -63,7 +63,8 @@ impl Affinity {
         self.begin(None);
         let shard = candidate.filter(|shard| *shard != own)?;
         let now_ms = now_ms();
-        let may_move = self.moved_ms.is_none_or(|moved_ms| now_ms.saturating_sub(moved_ms) >= STAY_MS);
+        let may_move =
+            self.moved_ms.is_none_or(|moved_ms| now_ms.saturating_sub(moved_ms) >= MOVE_COOLDOWN_MS);
         if may_move {
             self.moved_ms = Some(now_ms);
         }
@@ -102,8 +103,8 @@ mod tests {
     /// Records the requests in order, all at `now_ms`. Returns each proposed move as (1-based request number,
     /// shard).
     fn moves(affinity: &mut Affinity, now_ms: u64, owners: &[Option<ShardId>]) -> Vec<(usize, u16)> {
-        let noted = owners.iter().map(|owner| affinity.note(OWN, *owner, || now_ms));
-        noted.enumerate().filter_map(|(index, requested)| Some((index + 1, requested?.0))).collect()
+        let destinations = owners.iter().map(|owner| affinity.record_request(OWN, *owner, || now_ms));
+        destinations.enumerate().filter_map(|(index, requested)| Some((index + 1, requested?.0))).collect()
     }
 
     #[test]
@@ -116,8 +117,8 @@ mod tests {
     fn local_and_multi_shard_requests_do_not_move_the_connection() {
         assert_eq!(moves(&mut Affinity::default(), 0, &[Some(OWN); 1_000]), []);
         assert_eq!(moves(&mut Affinity::default(), 0, &[None; 1_000]), []);
-        let in_turn: Vec<_> = (0..1_000).map(|request| Some(ShardId(request % 3))).collect();
-        assert_eq!(moves(&mut Affinity::default(), 0, &in_turn), []);
+        let round_robin: Vec<_> = (0..1_000).map(|request| Some(ShardId(request % 3))).collect();
+        assert_eq!(moves(&mut Affinity::default(), 0, &round_robin), []);
     }
 
     #[test]
@@ -172,7 +173,7 @@ mod tests {
 
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(256))]
-        /// For any request sequence, the last 64 requests justify each move, and moves are at least `STAY_MS`
+        /// For any request sequence, the last 64 requests justify each move, and moves are at least `MOVE_COOLDOWN_MS`
         /// apart.
         #[test]
         fn every_move_is_justified_by_the_last_window(
@@ -184,11 +185,11 @@ mod tests {
             let mut last_ms = None;
             for (index, owner) in owners.iter().enumerate() {
                 let now_ms = index as u64 * pause_ms;
-                let Some(shard) = affinity.note(OWN, *owner, || now_ms) else { continue };
+                let Some(shard) = affinity.record_request(OWN, *owner, || now_ms) else { continue };
                 prop_assert!(shard != OWN && index + 1 >= 64);
                 let window = &owners[index + 1 - 64..=index];
                 prop_assert!(window.iter().filter(|owner| **owner == Some(shard)).count() >= 60);
-                prop_assert!(last_ms.is_none_or(|last_ms| now_ms - last_ms >= STAY_MS));
+                prop_assert!(last_ms.is_none_or(|last_ms| now_ms - last_ms >= MOVE_COOLDOWN_MS));
                 last_ms = Some(now_ms);
             }
         }

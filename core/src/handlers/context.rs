@@ -25,7 +25,7 @@ use crate::metadata::names::is_internal;
 use crate::metadata::snapshot::{Snapshot, TopicView};
 use crate::metrics::ShardMetrics;
 use crate::metrics::limits::Limit;
-use crate::metrics::security::Visit;
+use crate::metrics::security::ConnectionGuard;
 use crate::runtime::password_thread::PasswordThread;
 use crate::runtime::peers::NodeProbe;
 use crate::runtime::router::Router;
@@ -117,7 +117,7 @@ pub struct Connection {
     /// The listener that accepted the connection.
     pub listener: Arc<str>,
     /// The connection's entry in that listener's statistics.
-    pub(super) visit: Visit,
+    pub(super) listener_stats_entry: ConnectionGuard,
     /// The client's authentication state.
     pub client: Client,
     /// Client software name and version (ApiVersions v3 and later).
@@ -153,8 +153,8 @@ impl Connection {
             peer: info.peer,
             host: format!("/{}", info.peer.ip()).into(),
             listener: info.listener.clone(),
-            visit: security.audit.counts.visit(&info.listener),
-            client: Client::new(security.gate(&info.listener).cloned()),
+            listener_stats_entry: security.audit.counts.track_connection(&info.listener),
+            client: Client::new(security.listener_security(&info.listener).cloned()),
             software: String::new(),
             permissions: TopicPermissionCache::default(),
             trust: HeaderTrust::Claimed,
@@ -186,10 +186,10 @@ impl Connection {
     }
 
     /// Records which shards a Produce, a Fetch or a stable group's heartbeat targets.
-    pub fn note_owners(&mut self, router: &Router, owners: impl Iterator<Item = ShardId>) {
+    pub fn record_owners(&mut self, router: &Router, owners: impl Iterator<Item = ShardId>) {
         if router.has_other_shards() {
             let owner = affinity::sole(owners);
-            self.destination = self.affinity.note(router.shard(), owner, clock::monotonic_ms);
+            self.destination = self.affinity.record_request(router.shard(), owner, clock::monotonic_ms);
         }
     }
 }

@@ -48,7 +48,7 @@ pub enum Outcome {
     /// Close the connection, because the protocol has no response for this case.
     Close,
     /// Close the connection for the given reason.
-    Refuse(&'static str),
+    Reject(&'static str),
 }
 
 impl Outcome {
@@ -103,7 +103,7 @@ pub fn dispatch(
     done: impl FnOnce() -> Done,
 ) -> Started {
     let bytes = request_frame.len();
-    let request_frame = match sasl::take(context, connection, request_frame) {
+    let request_frame = match sasl::handle_frame(context, connection, request_frame) {
         Ok(started) => return started,
         Err(request_frame) => request_frame,
     };
@@ -125,7 +125,7 @@ pub fn dispatch(
     let api_key = header.api.key();
     let meter = QuotaMeter::start(context, connection, &header, started);
     let counted = context.clone();
-    let count = move || counted.metrics.answered(api_key, bytes, started.elapsed().as_micros() as u64);
+    let count = move || counted.metrics.record_request(api_key, bytes, started.elapsed().as_micros() as u64);
     let response = match request {
         Request::Produce(request) => {
             let done = done();
@@ -133,7 +133,7 @@ pub fn dispatch(
                 count();
                 done(outcome);
             });
-            meter.produced(bytes);
+            meter.charge_produce(bytes);
             produce::start(context, connection, header, request, meter.clone(), counted);
             // Mute immediately: many more requests may already be in flight, and with acks=0 there is no
             // response that could carry the throttle time.
@@ -151,7 +151,7 @@ pub fn dispatch(
         }
         request => start(context, connection, header, request, &meter),
     };
-    let response = meter.watch(response);
+    let response = meter.measure(response);
     Started::Later(Box::pin(async move {
         let outcome = response.await;
         count();
@@ -182,25 +182,25 @@ fn start(
         Request::ApiVersions(request) => {
             let snapshot = context.router.snapshot();
             let response = if !request.is_valid(header.api_version) {
-                ApiVersionsResponse::refused(ErrorCode::InvalidRequest)
+                ApiVersionsResponse::rejected(ErrorCode::InvalidRequest)
             } else if request.is_misrouted(snapshot.cluster_id.as_deref(), snapshot.node.0) {
-                ApiVersionsResponse::refused(ErrorCode::RebootstrapRequired)
+                ApiVersionsResponse::rejected(ErrorCode::RebootstrapRequired)
             } else {
                 let (name, version) = (&request.client_software_name, &request.client_software_version);
                 connection.software = format!("{name} {version}");
                 connection.trust = software::header_trust(name, version);
                 // Record this only on success: a client that started with a version too new for this node
                 // sends the request again.
-                connection.client.told_versions();
+                connection.client.on_api_versions();
                 api_versions(&snapshot)
             };
-            now(&header, Response::ApiVersions(response))
+            respond_now(&header, Response::ApiVersions(response))
         }
         Request::GetTelemetrySubscriptions(request) => {
             let mut response =
                 telemetry::subscribe(&context.router.snapshot(), connection, &header, &request);
             meter.set_throttle(&mut response);
-            now(&header, response)
+            respond_now(&header, response)
         }
         Request::PushTelemetry(request) => {
             let (stored, meter) =
@@ -211,17 +211,21 @@ fn start(
                 frame(encode_response(&header, response))
             })
         }
-        request => slow(context, connection, header, request, meter.clone()),
+        request => start_slow_path(context, connection, header, request, meter.clone()),
     }
 }
 
 /// Returns the supported APIs and the cluster's finalized feature levels (core/docs/safety.md, rule 26).
 fn api_versions(snapshot: &Snapshot) -> ApiVersionsResponse {
     let FinalizedFeatures { transaction_version, group_versions, epoch } = snapshot.features;
-    let of_groups = Kind::ALL.map(|kind| (kind.feature(), kind.feature_max(), group_versions[kind as usize]));
-    let all =
-        of_groups.into_iter().chain([(TRANSACTION_VERSION, TRANSACTION_VERSION_MAX, transaction_version)]);
-    let all = all.map(|(name, most, level)| (StrBytes::from_static_str(name), most, level));
+    let group_features =
+        Kind::ALL.map(|kind| (kind.feature(), kind.feature_max(), group_versions[kind as usize]));
+    let all = group_features.into_iter().chain([(
+        TRANSACTION_VERSION,
+        TRANSACTION_VERSION_MAX,
+        transaction_version,
+    )]);
+    let all = all.map(|(name, max_level, level)| (StrBytes::from_static_str(name), max_level, level));
     let supported =
         all.clone().map(|(name, max_version, _)| SupportedFeature { name, min_version: 0, max_version });
     let mut response = ApiVersionsResponse::supported(supported.collect());
@@ -259,7 +263,7 @@ fn is_for_another_node(
 }
 
 /// Starts a request that has no dedicated fast path.
-fn slow(
+fn start_slow_path(
     context: &Rc<HandlerContext>,
     connection: &Connection,
     header: RequestHeader,
@@ -271,8 +275,8 @@ fn slow(
         authorization::authorize_request(&access, &context.router.snapshot(), header.api_version, request);
     let (request, rejected) = match validated {
         AuthorizationResult::Allowed(request) => (request, None),
-        AuthorizationResult::Partly(request, rejected) => (request, Some(rejected)),
-        AuthorizationResult::Denied(Some(response)) => return now(&header, response),
+        AuthorizationResult::PartlyAllowed(request, rejected) => (request, Some(rejected)),
+        AuthorizationResult::Denied(Some(response)) => return respond_now(&header, response),
         AuthorizationResult::Denied(None) => return Box::pin(std::future::ready(Outcome::Close)),
     };
     let change = audit::RequestedChange::new(connection, &request);
@@ -312,7 +316,7 @@ async fn handle(
     }
     Some(match request {
         Request::ListOffsets(request) => offsets::list(context, version, request).await,
-        Request::OffsetForLeaderEpoch(request) => offsets::epoch_ends(context, request).await,
+        Request::OffsetForLeaderEpoch(request) => offsets::offset_for_leader_epoch(context, request).await,
         Request::DeleteRecords(request) => offsets::delete_records(context, request).await,
         Request::DescribeLogDirs(request) => log_dirs::describe(context, access, version, request).await,
         Request::UnregisterController(request) => {
@@ -336,7 +340,7 @@ async fn handle(
         | Request::TxnOffsetCommit(_)
         | Request::DescribeGroups(_)
         | Request::DeleteGroups(_)
-        | Request::ListGroups(_)) => return groups::answer(context, caller, access, request).await,
+        | Request::ListGroups(_)) => return groups::handle(context, caller, access, request).await,
         request @ (Request::DescribeAcls(_) | Request::CreateAcls(_) | Request::DeleteAcls(_)) => {
             return acls::handle(&context, request).await;
         }
@@ -355,11 +359,11 @@ async fn handle(
         request @ (Request::DescribeClientQuotas(_) | Request::AlterClientQuotas(_)) => {
             return client_quotas::handle(&context, request).await;
         }
-        request => return metadata_changes::answer(context, header, listener, access, meter, request).await,
+        request => return metadata_changes::handle(context, header, listener, access, meter, request).await,
     })
 }
 
-fn now(header: &RequestHeader, response: Response) -> Later {
+fn respond_now(header: &RequestHeader, response: Response) -> Later {
     let outcome = frame(encode_response(header, response));
     Box::pin(std::future::ready(outcome))
 }

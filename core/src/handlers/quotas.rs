@@ -25,13 +25,13 @@ use crate::security::quotas::Limits;
 
 /// The quota meter of one request. Clones share their state.
 #[derive(Clone, Default)]
-pub struct QuotaMeter(Option<Rc<Running>>);
+pub struct QuotaMeter(Option<Rc<MeterState>>);
 
-struct Running {
+struct MeterState {
     limits: Arc<Limits>,
     metrics: Arc<ShardMetrics>,
     /// Nanoseconds of work that have not been charged yet.
-    unpaid_ns: Cell<u64>,
+    uncharged_ns: Cell<u64>,
     /// Start of the current period of work; `None` while the request is waiting.
     since: Cell<Option<Instant>>,
     /// The quota with the longest throttle time, and that time in milliseconds.
@@ -52,18 +52,18 @@ impl QuotaMeter {
         let (security, now_ms) = (&context.security, clock::monotonic_ms);
         let limits = connection.quotas.look_up(security, &snapshot.security, identity, client_id, now_ms);
         Self(limits.map(|limits| {
-            Rc::new(Running {
+            Rc::new(MeterState {
                 limits: limits.clone(),
                 metrics: context.metrics.clone(),
-                unpaid_ns: Cell::new(0),
-                since: Cell::new(limits.counts_work().then_some(started)),
+                uncharged_ns: Cell::new(0),
+                since: Cell::new(limits.has_request_time_quota().then_some(started)),
                 wait: Cell::new(None),
             })
         }))
     }
 
     /// Charges a Produce request of `bytes` bytes.
-    pub fn produced(&self, bytes: usize) {
+    pub fn charge_produce(&self, bytes: usize) {
         if let Some(running) = &self.0 {
             let wait_ms = running.limits.produced(bytes as u64, clock::monotonic_ms());
             running.wait_for(QuotaKey::ProducerByteRate, wait_ms);
@@ -89,7 +89,7 @@ impl QuotaMeter {
 
     /// Charges the record bytes of a share fetch. The records are sent even if they exceed the quota, because
     /// they are already locked for this client.
-    pub fn delivered(&self, bytes: usize) {
+    pub fn charge_share_fetch(&self, bytes: usize) {
         if let Some(running) = &self.0 {
             let wait_ms = running.limits.delivered(bytes as u64, clock::monotonic_ms());
             running.wait_for(QuotaKey::ConsumerByteRate, wait_ms);
@@ -97,12 +97,16 @@ impl QuotaMeter {
     }
 
     /// Wraps a controller request so that the active controller charges it to the client's mutation quota, if
-    /// there is one. `knows_rejection` is whether the client understands THROTTLING_QUOTA_EXCEEDED.
+    /// there is one. `supports_rejection` is whether the client understands THROTTLING_QUOTA_EXCEEDED.
     #[must_use]
-    pub fn limited(&self, request: ControllerRequest, knows_rejection: bool) -> ControllerRequest {
+    pub fn with_mutation_quota(
+        &self,
+        request: ControllerRequest,
+        supports_rejection: bool,
+    ) -> ControllerRequest {
         match self.0.as_ref().and_then(|running| running.limits.mutator()) {
             Some(mutator) => {
-                let mutator = Mutator { knows_refusal: knows_rejection, ..mutator.clone() };
+                let mutator = Mutator { knows_refusal: supports_rejection, ..mutator.clone() };
                 ControllerRequest::Limited(mutator, Box::new(request))
             }
             None => request,
@@ -150,7 +154,7 @@ impl QuotaMeter {
     /// Wraps the future so that the time spent polling it is charged, and the connection is muted for the
     /// throttle time afterwards.
     #[must_use]
-    pub fn watch(self, mut response: Later) -> Later {
+    pub fn measure(self, mut response: Later) -> Later {
         let Some(running) = self.0.clone() else { return response };
         running.pause();
         Box::pin(async move {
@@ -165,7 +169,7 @@ impl QuotaMeter {
     }
 }
 
-impl Running {
+impl MeterState {
     fn wait_for(&self, quota: QuotaKey, wait_ms: u64) {
         if wait_ms > self.wait_ms() {
             self.wait.set(Some((quota, wait_ms)));
@@ -177,13 +181,13 @@ impl Running {
     }
 
     fn resume(&self) {
-        self.since.set(self.limits.counts_work().then(Instant::now));
+        self.since.set(self.limits.has_request_time_quota().then(Instant::now));
     }
 
     fn pause(&self) {
         if let Some(since) = self.since.take() {
             let worked_ns = u64::try_from(since.elapsed().as_nanos()).unwrap_or(u64::MAX);
-            self.unpaid_ns.set(self.unpaid_ns.get().saturating_add(worked_ns));
+            self.uncharged_ns.set(self.uncharged_ns.get().saturating_add(worked_ns));
         }
     }
 
@@ -193,9 +197,9 @@ impl Running {
             self.pause();
             self.resume();
         }
-        let worked_ns = self.unpaid_ns.take();
+        let worked_ns = self.uncharged_ns.take();
         if worked_ns > 0 {
-            let wait_ms = self.limits.worked(worked_ns, clock::monotonic_ms());
+            let wait_ms = self.limits.record_request_time(worked_ns, clock::monotonic_ms());
             self.wait_for(QuotaKey::RequestPercentage, wait_ms);
         }
     }

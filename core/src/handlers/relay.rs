@@ -46,7 +46,7 @@ async fn serve(context: &Rc<HandlerContext>, request: Relayed) -> RelayResult {
     let info = ConnectionInfo { id: 0, peer, local: peer, listener: NO_LISTENER.into() };
     let mut connection = Connection::new(&info, &context.security);
     connection.listener = request.listener.into();
-    connection.client.certified(Identity::of_certificate(Principal::user(&request.user), None));
+    connection.client.set_tls_identity(Identity::of_certificate(Principal::user(&request.user), None));
     let (sender, deferred) = oneshot();
     let done = move || -> Done { Box::new(move |outcome| sender.send(outcome)) };
     let outcome = match dispatch(context, &mut connection, BytesMut::from(request.frame), done) {
@@ -57,15 +57,15 @@ async fn serve(context: &Rc<HandlerContext>, request: Relayed) -> RelayResult {
     let (frame, mute_ms) = match outcome {
         Outcome::Reply(frame) | Outcome::ReplyThenClose(frame, _) => (frame, 0),
         Outcome::ReplyThenMute(frame, mute_ms) => (frame, mute_ms),
-        Outcome::Refuse(reason) => return Err(reason.to_owned()),
+        Outcome::Reject(reason) => return Err(reason.to_owned()),
         Outcome::NoReply | Outcome::Close => return Err("the node rejected the request".to_owned()),
     };
     let mute_ms = u32::try_from(mute_ms.max(connection.mute_ms)).unwrap_or(u32::MAX);
-    Ok(RelayResponse { slices: cut_off(frame.into_slices(), request.bytes_max as usize), mute_ms })
+    Ok(RelayResponse { slices: truncate(frame.into_slices(), request.bytes_max as usize), mute_ms })
 }
 
 /// Returns the first `bytes_max` bytes of the slices, without copying.
-fn cut_off(mut slices: Vec<Bytes>, mut bytes_max: usize) -> Vec<Bytes> {
+fn truncate(mut slices: Vec<Bytes>, mut bytes_max: usize) -> Vec<Bytes> {
     slices.retain_mut(|slice| {
         slice.truncate(bytes_max);
         bytes_max -= slice.len();

@@ -35,7 +35,7 @@ impl Service for BrokerService {
     }
 
     fn security(&self, info: &ConnectionInfo) -> Option<Arc<ServerConfig>> {
-        let identity = self.0.security.gate(&info.listener)?.identity.as_ref()?;
+        let identity = self.0.security.listener_security(&info.listener)?.identity.as_ref()?;
         Some(identity.load().config.clone())
     }
 
@@ -44,27 +44,32 @@ impl Service for BrokerService {
         connection: &mut Connection,
         certificates: Option<Vec<CertificateDer<'static>>>,
     ) -> Result<(), CloseReason> {
-        connection.visit.secured();
-        let gate = self.0.security.gate(&connection.listener);
-        if gate.is_some_and(|gate| gate.protocol.has_sasl()) {
+        connection.listener_stats_entry.secured();
+        let listener_security = self.0.security.listener_security(&connection.listener);
+        if listener_security.is_some_and(|listener_security| listener_security.protocol.has_sasl()) {
             return Ok(());
         }
         let ends_at_ms = certificates
             .as_deref()
             .and_then(|chain| expires_at_s(chain.first()?))
             .map(|end_s| end_s.unsigned_abs() * 1_000);
-        let principal = gate.and_then(|gate| principal(certificates.as_deref(), &gate.mapping));
+        let principal = listener_security
+            .and_then(|listener_security| principal(certificates.as_deref(), &listener_security.mapping));
         let Some(principal) = principal else {
             let reason = "no principal mapping rule matches the name in the client's certificate";
-            self.0.security.audit.failed_login(connection.peer.ip(), &connection.listener, &reason);
+            self.0.security.audit.log_failed_authentication(
+                connection.peer.ip(),
+                &connection.listener,
+                &reason,
+            );
             return Err(CloseReason::Service(reason));
         };
-        connection.client.certified(Identity::of_certificate(principal, ends_at_ms));
+        connection.client.set_tls_identity(Identity::of_certificate(principal, ends_at_ms));
         Ok(())
     }
 
     fn is_stranger(&self, connection: &Connection) -> bool {
-        connection.client.is_stranger()
+        connection.client.is_unauthenticated()
     }
 
     fn pipelines(&self, connection: &Connection, frame: &[u8]) -> bool {
@@ -96,7 +101,7 @@ impl Service for BrokerService {
     fn closed(&self, connection: Connection, reason: &CloseReason) {
         self.0.metrics.connections.sub(1);
         self.0.watches.borrow_mut().remove(connection.id);
-        for session in self.0.share_sessions.leave(connection.id, connection.share_sessions) {
+        for session in self.0.share_sessions.end_for_connection(connection.id, connection.share_sessions) {
             share_fetch::release(&self.0, &session);
         }
         if let Some(instance) = &connection.telemetry {
@@ -109,14 +114,18 @@ impl Service for BrokerService {
             self.0.metrics.limits.hit(Limit::ResponseMemory, 1, clock::monotonic_ms());
         }
         if let CloseReason::Security(_) = reason {
-            connection.visit.failed();
+            connection.listener_stats_entry.failed();
         }
         let is_rejected = matches!(
             reason,
             CloseReason::Security(_) | CloseReason::Frame(_) | CloseReason::Stranger | CloseReason::Crowded
         );
-        if is_rejected && connection.client.is_stranger() {
-            self.0.security.audit.failed_login(connection.peer.ip(), &connection.listener, reason);
+        if is_rejected && connection.client.is_unauthenticated() {
+            self.0.security.audit.log_failed_authentication(
+                connection.peer.ip(),
+                &connection.listener,
+                reason,
+            );
         }
         tracing::debug!(
             connection = connection.id,
@@ -169,7 +178,7 @@ impl From<Outcome> for connection::Outcome {
                 frame: connection::ResponseFrame::Many(frame.into_slices()),
                 reason: CloseReason::Service(reason),
             },
-            Outcome::Refuse(reason) => Self::Close(CloseReason::Service(reason)),
+            Outcome::Reject(reason) => Self::Close(CloseReason::Service(reason)),
             Outcome::NoReply => Self::NoReply,
             Outcome::Close => {
                 Self::Close(CloseReason::Service("the protocol has no response for this request"))

@@ -18,7 +18,7 @@ use uuid::Uuid;
 
 use super::cluster::configs::describe_configs;
 use super::cluster::describe_cluster;
-use super::cluster::metadata::{MetadataAnswer, MetadataQuery, TopicKey, TopicSelection, metadata};
+use super::cluster::metadata::{MetadataQuery, MetadataReply, TopicKey, TopicSelection, metadata};
 use super::cluster::topic_partitions::describe_topic_partitions;
 use super::groups::find_coordinator::find_coordinator;
 use super::*;
@@ -101,7 +101,7 @@ impl World {
         Arc::new(self.builder.current().clone())
     }
 
-    fn send(&self, version: i16, topics: Option<Vec<TopicKey<'_>>>) -> MetadataAnswer {
+    fn send(&self, version: i16, topics: Option<Vec<TopicKey<'_>>>) -> MetadataReply {
         metadata(&self.snapshot(), &query(version, topics))
     }
 }
@@ -130,11 +130,11 @@ fn text(text: &str) -> StrBytes {
     StrBytes::from_string(text.to_owned())
 }
 
-fn rows(response: &MetadataAnswer) -> Vec<(i16, Option<&str>)> {
+fn rows(response: &MetadataReply) -> Vec<(i16, Option<&str>)> {
     response.topics.iter().map(|row| (row.error_code, row.name.as_deref())).collect()
 }
 
-fn partitions(response: &MetadataAnswer) -> Vec<PartitionRow> {
+fn partitions(response: &MetadataReply) -> Vec<PartitionRow> {
     response.topics[0].partitions(response).collect()
 }
 
@@ -379,9 +379,9 @@ fn coordinators_are_the_leaders_of_the_offsets_topic() {
         (15, -1, -1)
     );
     world.topic(1, "__consumer_offsets", 5);
-    let unled = send(&world, 4, 0, &["g"]);
-    assert_eq!(unled.needs_topic, None);
-    assert_eq!(unled.response.coordinators[0].error_code, 15);
+    let leaderless = send(&world, 4, 0, &["g"]);
+    assert_eq!(leaderless.needs_topic, None);
+    assert_eq!(leaderless.response.coordinators[0].error_code, 15);
     for partition in 0..5 {
         world.lead(1, partition, 1, partition % 3 + 1);
     }
@@ -436,9 +436,9 @@ fn describe(
 }
 
 /// A described config: its value, source, type, read-only flag, and synonyms with their sources.
-type Shown = (Option<String>, i8, i8, bool, Vec<(String, i8)>);
+type DescribedConfig = (Option<String>, i8, i8, bool, Vec<(String, i8)>);
 
-fn shown(configs: &[DescribeConfigsResourceResult], name: &str) -> Shown {
+fn described_config(configs: &[DescribeConfigsResourceResult], name: &str) -> DescribedConfig {
     let config = configs.iter().find(|config| &*config.name == name).unwrap();
     let synonyms = config.synonyms.iter().map(|synonym| (synonym.name.to_string(), synonym.source)).collect();
     (
@@ -473,11 +473,11 @@ fn behaviour_42_every_config_is_described_with_its_source() {
     assert_eq!(topic.len(), 38);
     let synonyms =
         vec![synonym("retention.ms", 1), synonym("log.retention.ms", 3), synonym("log.retention.hours", 5)];
-    assert_eq!(shown(&topic, "retention.ms"), (own("5"), 1, 5, false, synonyms));
-    assert_eq!(shown(&topic, "cleanup.policy").0, own("delete"));
-    assert_eq!(shown(&topic, "cleanup.policy").2, 7);
+    assert_eq!(described_config(&topic, "retention.ms"), (own("5"), 1, 5, false, synonyms));
+    assert_eq!(described_config(&topic, "cleanup.policy").0, own("delete"));
+    assert_eq!(described_config(&topic, "cleanup.policy").2, 7);
     assert_eq!(
-        shown(&topic, "unclean.leader.election.enable").0,
+        described_config(&topic, "unclean.leader.election.enable").0,
         own("false"),
         "Raft never elects an unclean leader"
     );
@@ -485,17 +485,17 @@ fn behaviour_42_every_config_is_described_with_its_source() {
     let broker = describe(&world, 4, "1", None).unwrap();
     assert_eq!(broker.len(), 358);
     assert_eq!(
-        shown(&broker, "num.partitions"),
+        described_config(&broker, "num.partitions"),
         (own("4"), 4, 3, true, vec![synonym("num.partitions", 4), synonym("num.partitions", 5)])
     );
-    let (value, source, ..) = shown(&broker, "log.retention.ms");
+    let (value, source, ..) = described_config(&broker, "log.retention.ms");
     assert_eq!((value, source), (own("6"), 3));
-    assert_eq!(shown(&broker, "ssl.key.password").0, None);
+    assert_eq!(described_config(&broker, "ssl.key.password").0, None);
     assert!(broker.iter().find(|config| &*config.name == "ssl.key.password").unwrap().is_sensitive);
     let all = describe(&world, 4, "", None).unwrap();
     assert_eq!(all.len(), 1, "only the configs that are set cluster-wide must be listed");
     assert_eq!(
-        shown(&all, "log.retention.ms"),
+        described_config(&all, "log.retention.ms"),
         (own("6"), 3, 5, false, vec![synonym("log.retention.ms", 3)])
     );
     assert_eq!(describe(&world, 2, "a", Some(&["retention.ms", "no.such"])).unwrap().len(), 1);

@@ -43,16 +43,16 @@ use crate::security::reloaders::CertificateReloaders;
 /// Maximum time that a new node waits for its configured peers to register too, so that its first client sees
 /// all of them. The wait is bounded because a peer that helped form the cluster may go down immediately
 /// afterwards.
-const OTHERS_WAIT: Duration = Duration::from_secs(3);
+const PEERS_WAIT: Duration = Duration::from_secs(3);
 
 /// Maximum time that startup waits for Raft groups to have leaders before serving clients anyway.
 const LEADERS_WAIT: Duration = Duration::from_millis(500);
 
 /// Interval between checks for changed certificate files.
-const CERTIFICATES_EVERY: Duration = Duration::from_secs(60);
+const CERTIFICATE_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Interval between checks for memory that can be returned to the system.
-const TRIM_CHECK_EVERY: Duration = Duration::from_secs(5);
+const TRIM_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Initial and maximum interval between polls of the metadata.
 const METADATA_POLL_INTERVAL: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(100));
@@ -97,22 +97,23 @@ impl Notices<'_> {
             return Ok(None);
         }
         let (registered, config) = (Instant::now(), self.config);
-        let is_there = |snapshot: &Snapshot, node: &NodeId| {
+        let is_active_broker = |snapshot: &Snapshot, node: &NodeId| {
             snapshot.brokers.contains_key(node) && !snapshot.fenced.contains(node)
         };
         self.until(|| {
             let snapshot = published.load();
-            config.peers.keys().all(|node| is_there(&snapshot, node)) || registered.elapsed() >= OTHERS_WAIT
+            config.peers.keys().all(|node| is_active_broker(&snapshot, node))
+                || registered.elapsed() >= PEERS_WAIT
         })
     }
 
-    /// Handles notices until `holds` returns true. Returns the signal's name if a stop signal arrives first.
-    fn until(&mut self, holds: impl Fn() -> bool) -> Result<Option<StopSignal>, StartError> {
+    /// Handles notices until `condition` returns true. Returns the signal's name if a stop signal arrives first.
+    fn until(&mut self, condition: impl Fn() -> bool) -> Result<Option<StopSignal>, StartError> {
         let started_at = Instant::now();
-        while !holds() {
+        while !condition() {
             let (shortest, longest) = METADATA_POLL_INTERVAL;
             match self.inbox.recv_timeout((started_at.elapsed() / 32).clamp(shortest, longest)) {
-                Ok(Notice::Cluster(id)) => self.note(&id)?,
+                Ok(Notice::Cluster(id)) => self.record_cluster_id(&id)?,
                 Ok(Notice::Reload) => self.reload(),
                 Ok(Notice::Stop(name)) => return Ok(Some(name)),
                 Err(RecvTimeoutError::Timeout) => {}
@@ -134,12 +135,12 @@ impl Notices<'_> {
         let mut sampler = Sampler::new(history, metrics, Instant::now());
         loop {
             match self.inbox.recv_timeout(SAMPLE_EVERY) {
-                Ok(Notice::Cluster(id)) => self.note(&id)?,
+                Ok(Notice::Cluster(id)) => self.record_cluster_id(&id)?,
                 Ok(Notice::Reload) => self.reload(),
                 Ok(Notice::Stop(name)) => return Ok(name),
                 Err(RecvTimeoutError::Timeout) => {
                     sampler.sample(Instant::now());
-                    if checked_at.elapsed() < TRIM_CHECK_EVERY {
+                    if checked_at.elapsed() < TRIM_CHECK_INTERVAL {
                         continue;
                     }
                     checked_at = Instant::now();
@@ -147,7 +148,7 @@ impl Notices<'_> {
                     let partitions =
                         published.load().topics.values().map(|topic| topic.partitions.len() as u64).sum();
                     trimmer.check(connections, partitions);
-                    if certificates_at.elapsed() >= CERTIFICATES_EVERY {
+                    if certificates_at.elapsed() >= CERTIFICATE_CHECK_INTERVAL {
                         certificates_at = Instant::now();
                         self.reload_certificates(false);
                     }
@@ -173,13 +174,13 @@ impl Notices<'_> {
 
     /// Reloads the certificates that have changed, or all of them if `is_forced` is set.
     fn reload_certificates(&mut self, is_forced: bool) {
-        self.reloaders.look(is_forced);
+        self.reloaders.reload_if_changed(is_forced);
         if let (Some(network), Some(tls)) = (self.network, self.reloaders.links()) {
-            network.renew(tls);
+            network.set_certificate(tls);
         }
     }
 
-    fn note(&mut self, id: &str) -> Result<(), StartError> {
+    fn record_cluster_id(&mut self, id: &str) -> Result<(), StartError> {
         if self.identity.cluster_id.as_deref() != Some(id) {
             self.identity.check_cluster(&self.config.data_dir, id)?;
             self.identity.cluster_id = Some(id.to_owned());
@@ -207,10 +208,11 @@ pub(super) struct ClientPorts {
 impl ClientPorts {
     /// Starts accepting clients.
     pub(super) fn open(self, published: &ArcSwap<Snapshot>) -> Result<Acceptor, StartError> {
-        let Self { ports, sockets, limits, connection_rate: arrivals, stats, freshness } = self;
+        let Self { ports, sockets, limits, connection_rate, stats, freshness } = self;
         let listeners = ports.into_iter().map(ReservedPort::listen).collect::<Result<Vec<_>, _>>()?;
         wait_for_leaders(published, &freshness);
-        Acceptor::start_limited(listeners, sockets, limits, arrivals, stats).map_err(StartError::Acceptor)
+        Acceptor::start_limited(listeners, sockets, limits, connection_rate, stats)
+            .map_err(StartError::Acceptor)
     }
 }
 
@@ -219,14 +221,14 @@ impl ClientPorts {
 /// instead of getting a retriable error.
 fn wait_for_leaders(published: &ArcSwap<Snapshot>, freshness: &Freshness) {
     let started_at = Instant::now();
-    let are_led = |snapshot: &Snapshot| {
+    let all_have_leaders = |snapshot: &Snapshot| {
         let mut partitions = snapshot.topics.values().flat_map(|topic| &topic.partitions);
         snapshot.controller.is_some()
             && partitions.all(|partition| partition.leader.is_some())
-            && freshness.holds(clock::boottime_ms())
+            && freshness.is_fresh(clock::boottime_ms())
     };
     // Corrupt partitions never get a leader, so the wait needs a timeout.
-    while started_at.elapsed() < LEADERS_WAIT && !are_led(&published.load()) {
+    while started_at.elapsed() < LEADERS_WAIT && !all_have_leaders(&published.load()) {
         std::thread::park_timeout(METADATA_POLL_INTERVAL.0);
     }
 }

@@ -80,7 +80,7 @@ pub(super) fn check_wals(
     let (wal, nothing) = (&mut wals[0], RecoveredGroup::default());
     let found = wal.groups.get(&RaftGroupId::METADATA).unwrap_or(&nothing);
     if wal.damage.reason(RaftGroupId::METADATA).is_none()
-        && let Some(evidence) = PartitionLog::beyond_wal(disk, store, &metadata_identity(), found)?
+        && let Some(evidence) = PartitionLog::find_batch_beyond_wal(disk, store, &metadata_identity(), found)?
     {
         wal.mark_incomplete(evidence);
     }
@@ -107,7 +107,7 @@ pub(super) fn check_partitions(
             // The files of a joining replica may still be those of its predecessor, and are then set aside.
             let found = wal.groups.get(&view.group).or((!view.adding.contains(&own)).then_some(&nothing));
             if let Some(found) = found
-                && let Some(evidence) = PartitionLog::beyond_wal(
+                && let Some(evidence) = PartitionLog::find_batch_beyond_wal(
                     disk,
                     store,
                     &partition_identity(topic, index, view.group),

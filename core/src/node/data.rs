@@ -103,7 +103,7 @@ pub fn fit_shards(disk: &dyn Disk, setup: &DataSetup, identity: Identity) -> Res
     let identity = finish_switch(disk, &setup.data_dir, identity)?;
     if identity.shards != setup.shards {
         // The new WALs would no longer show that an old one was incomplete.
-        read_checked(disk, setup, &identity, &seeds(setup, &identity))?;
+        read_checked(disk, setup, &identity, &shard_params(setup, &identity))?;
     }
     Ok(reshard(disk, &setup.data_dir, identity, setup.shards, &setup.wal)?)
 }
@@ -113,11 +113,11 @@ fn read_checked(
     disk: &dyn Disk,
     setup: &DataSetup,
     identity: &Identity,
-    seeds: &[ShardParams],
+    params: &[ShardParams],
 ) -> Result<(Vec<Recovered>, MetadataLog, SnapshotBuilder), StartError> {
     let require_complete = |wals: &[Recovered]| {
         let incomplete =
-            wals.iter().zip(seeds).find_map(|(wal, seed)| Some((wal.incomplete()?, &seed.wal.directory)));
+            wals.iter().zip(params).find_map(|(wal, seed)| Some((wal.incomplete()?, &seed.wal.directory)));
         incomplete.map_or(Ok(()), |(evidence, directory)| {
             Err(IncompleteWal { directory: directory.clone(), evidence: evidence.to_owned() })
         })
@@ -125,12 +125,12 @@ fn read_checked(
     let store = FileStore { data_dir: setup.data_dir.join(PARTITIONS), cache: setup.files.clone() };
     let checks = !is_planted(Bug::MissingWalIsEmpty);
     completeness::check_shard_count(disk, &setup.data_dir, identity)?;
-    let mut wals = in_parallel(seeds.iter(), setup.recovery_threads, |seed| recover(disk, &seed.wal))?;
+    let mut wals = in_parallel(params.iter(), setup.recovery_threads, |seed| recover(disk, &seed.wal))?;
     if checks {
         completeness::check_wals(disk, &store, identity, &mut wals)?;
     }
     require_complete(&wals)?;
-    let log = MetadataLog::open(disk, &seeds[0], &mut wals[0])?;
+    let log = MetadataLog::open(disk, &params[0], &mut wals[0])?;
     check_identity(identity, &log, &wals)?;
     let mut builder = SnapshotBuilder::new(setup.node, identity.shards, setup.configs.clone());
     builder.reset(&log.state);
@@ -187,21 +187,21 @@ pub fn open_shards(
 ) -> Result<Vec<ShardStart>, StartError> {
     let disk = &RetryOnEmfile(disk);
     super::outdated::check(disk, &setup.data_dir)?;
-    let seeds = seeds(setup, identity);
-    let (wals, log, builder) = read_checked(disk, setup, identity, &seeds)?;
-    let mut recovered = in_parallel(seeds.iter().zip(wals), setup.recovery_threads, |(seed, wal)| {
+    let params = shard_params(setup, identity);
+    let (wals, log, builder) = read_checked(disk, setup, identity, &params)?;
+    let mut recovered = in_parallel(params.iter().zip(wals), setup.recovery_threads, |(seed, wal)| {
         restore_cache(disk, &seed.wal, wal)
     })?;
     // Restoring a write cache reads the WAL again, but the metadata log is never cached and is already open.
     recovered[0].groups.remove(&RaftGroupId::METADATA);
     let snapshot = Arc::new(builder.current().clone());
-    tidy(disk, setup, &snapshot, &recovered)?;
-    let random = SmallRng::seed_from_u64(seeds[0].seed);
+    clean_up(disk, setup, &snapshot, &recovered)?;
+    let random = SmallRng::seed_from_u64(params[0].seed);
     let mut host = ControllerHost::new(log.state.clone(), log.applied, builder, own, random);
-    host.greet_first(setup.first_users.clone());
-    host.keep(setup.recency.clone());
+    host.set_initial_users(setup.first_users.clone());
+    host.set_freshness(setup.recency.clone());
     let mut metadata = Some(MetadataPart { log, host });
-    let starts = seeds.into_iter().zip(recovered).map(|(seed, recovered)| ShardStart {
+    let starts = params.into_iter().zip(recovered).map(|(seed, recovered)| ShardStart {
         seed,
         recovered,
         snapshot: snapshot.clone(),
@@ -234,7 +234,7 @@ fn in_parallel<T: Send>(
     Ok(recovered)
 }
 
-fn seeds(setup: &DataSetup, identity: &Identity) -> Vec<ShardParams> {
+fn shard_params(setup: &DataSetup, identity: &Identity) -> Vec<ShardParams> {
     let budgets = Arc::new(Budgets::default());
     let seed = |number: u16| {
         let shard = ShardId(number);
@@ -260,7 +260,7 @@ fn seeds(setup: &DataSetup, identity: &Identity) -> Vec<ShardParams> {
 /// according to the local metadata. The local metadata may be behind the cluster's, but it covers every
 /// directory that this node has created. That is because the node acts on a metadata entry only after its
 /// disk records the entry as committed.
-fn tidy(
+fn clean_up(
     disk: &dyn Disk,
     setup: &DataSetup,
     snapshot: &Snapshot,

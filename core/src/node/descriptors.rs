@@ -22,7 +22,7 @@ const FILES_MAX: usize = 8_192;
 /// Minimum number of client connections that the limit must allow for the node to start.
 const CONNECTIONS_MIN: usize = 64;
 /// Maximum number of inbound peer connections: enough for sixteen nodes of 256 shards.
-const LINKS_MAX: usize = 4_096;
+const PEER_CONNECTIONS_MAX: usize = 4_096;
 
 /// The number of descriptors assigned to each use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -34,7 +34,7 @@ pub(super) struct Descriptors {
     /// Open partition files.
     pub(super) files: usize,
     /// Inbound peer connections.
-    pub(super) links: usize,
+    pub(super) peer_connections: usize,
 }
 
 /// The limit is too low for the node.
@@ -71,18 +71,18 @@ impl Descriptors {
     ///
     /// # Errors
     /// If the limit is too low.
-    pub(super) fn share(limit: u64, shards: u16, has_peers: bool) -> Result<Self, TooFewDescriptors> {
+    pub(super) fn divide(limit: u64, shards: u16, has_peers: bool) -> Result<Self, TooFewDescriptors> {
         let limit = usize::try_from(limit).unwrap_or(usize::MAX);
         let own = NODE + SHARD * usize::from(shards);
-        let links = if has_peers { (limit / 8).min(LINKS_MAX) } else { 0 };
-        let least = own + FILES_MIN + CONNECTIONS_MIN;
-        let Some(rest) = limit.checked_sub(least + 2 * links) else {
-            let needed = if has_peers { (least * 4).div_ceil(3) } else { least };
+        let peer_connections = if has_peers { (limit / 8).min(PEER_CONNECTIONS_MAX) } else { 0 };
+        let minimum = own + FILES_MIN + CONNECTIONS_MIN;
+        let Some(rest) = limit.checked_sub(minimum + 2 * peer_connections) else {
+            let needed = if has_peers { (minimum * 4).div_ceil(3) } else { minimum };
             return Err(TooFewDescriptors { limit, shards, needed });
         };
         let files = (FILES_MIN + rest / 3).min(FILES_MAX);
         let connections = CONNECTIONS_MIN + FILES_MIN + rest - files;
-        Ok(Self { limit, connections, files, links })
+        Ok(Self { limit, connections, files, peer_connections })
     }
 
     /// Logs how many connections and open partition files the limit allows.
@@ -105,15 +105,19 @@ mod tests {
         for limit in [256, 300, 1_024, 4_096, 65_536, 1 << 20] {
             for (shards, has_peers) in [(1, false), (2, false), (2, true), (16, true), (64, false)] {
                 let own = NODE + SHARD * usize::from(shards);
-                match Descriptors::share(limit, shards, has_peers) {
+                match Descriptors::divide(limit, shards, has_peers) {
                     Ok(shared) => {
-                        let Descriptors { connections, files, links, .. } = shared;
-                        assert_eq!(own + connections + files + 2 * links, shared.limit, "{shared:?}");
+                        let Descriptors { connections, files, peer_connections, .. } = shared;
+                        assert_eq!(
+                            own + connections + files + 2 * peer_connections,
+                            shared.limit,
+                            "{shared:?}"
+                        );
                         assert!(connections >= CONNECTIONS_MIN && (FILES_MIN..=FILES_MAX).contains(&files));
                     }
                     Err(error) => {
                         assert!(error.needed > error.limit, "{error}");
-                        let enough = Descriptors::share(error.needed as u64, shards, has_peers);
+                        let enough = Descriptors::divide(error.needed as u64, shards, has_peers);
                         assert!(enough.is_ok(), "{error}");
                     }
                 }
@@ -123,10 +127,10 @@ mod tests {
 
     #[test]
     fn low_limit_suits_a_small_node_and_gives_a_large_node_a_helpful_error() {
-        let shared = Descriptors::share(1_024, 2, false).unwrap();
+        let shared = Descriptors::divide(1_024, 2, false).unwrap();
         assert!(shared.connections > 500 && shared.files > 200, "{shared:?}");
-        assert!(Descriptors::share(256, 2, false).is_ok());
-        let error = Descriptors::share(1_024, 64, false).unwrap_err().to_string();
+        assert!(Descriptors::divide(256, 2, false).is_ok());
+        let error = Descriptors::divide(1_024, 64, false).unwrap_err().to_string();
         assert!(
             error.contains("1024") && error.contains("64 shard(s)") && error.contains("LimitNOFILE"),
             "{error}"
@@ -136,7 +140,7 @@ mod tests {
 
     #[test]
     fn unlimited_descriptors_give_the_maximum_shares() {
-        let shared = Descriptors::share(u64::MAX, 4, true).unwrap();
-        assert_eq!((shared.files, shared.links), (FILES_MAX, LINKS_MAX));
+        let shared = Descriptors::divide(u64::MAX, 4, true).unwrap();
+        assert_eq!((shared.files, shared.peer_connections), (FILES_MAX, PEER_CONNECTIONS_MAX));
     }
 }

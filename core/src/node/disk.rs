@@ -19,8 +19,8 @@ use chronik_wal::partition::FileCache;
 use crate::runtime::DESCRIPTORS_REMEDY;
 
 /// Delay between attempts to get a descriptor, and the number of attempts.
-const WAIT: Duration = Duration::from_millis(20);
-const WAITS: usize = 10;
+const RETRY_DELAY: Duration = Duration::from_millis(20);
+const RETRIES_MAX: usize = 10;
 
 /// The operating system's disk, with retries when file descriptors run out.
 pub(crate) struct DescriptorRetryDisk {
@@ -35,17 +35,17 @@ impl DescriptorRetryDisk {
         Self { files, warning: LogRateLimit::default() }
     }
 
-    fn spare<T>(&self, path: &Path, call: impl Fn() -> io::Result<T>) -> io::Result<T> {
-        for waits in 0..WAITS {
+    fn with_retries<T>(&self, path: &Path, call: impl Fn() -> io::Result<T>) -> io::Result<T> {
+        for attempt in 0..RETRIES_MAX {
             match call() {
                 Err(error) if lacks_descriptor(&error) => {
                     if self.warning.is_due() {
                         tracing::warn!(path = %path.display(), %error, "out of file descriptors; partition files cannot be opened and reads are \
                              rejected: {DESCRIPTORS_REMEDY}");
                     }
-                    self.files.make_room();
-                    if waits > 0 {
-                        thread::sleep(WAIT);
+                    self.files.evict_half();
+                    if attempt > 0 {
+                        thread::sleep(RETRY_DELAY);
                     }
                 }
                 result => return result,
@@ -57,7 +57,7 @@ impl DescriptorRetryDisk {
 
 impl Disk for DescriptorRetryDisk {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn DiskFile>> {
-        self.spare(path, || OsDisk.open(path, mode))
+        self.with_retries(path, || OsDisk.open(path, mode))
     }
 
     fn create_dir_all(&self, path: &Path) -> io::Result<()> {
@@ -65,7 +65,7 @@ impl Disk for DescriptorRetryDisk {
     }
 
     fn list_dir(&self, path: &Path) -> io::Result<Vec<DirEntry>> {
-        self.spare(path, || OsDisk.list_dir(path))
+        self.with_retries(path, || OsDisk.list_dir(path))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
@@ -77,11 +77,11 @@ impl Disk for DescriptorRetryDisk {
     }
 
     fn remove_dir_all(&self, path: &Path) -> io::Result<()> {
-        self.spare(path, || OsDisk.remove_dir_all(path))
+        self.with_retries(path, || OsDisk.remove_dir_all(path))
     }
 
     fn sync_dir(&self, path: &Path) -> io::Result<()> {
-        self.spare(path, || OsDisk.sync_dir(path))
+        self.with_retries(path, || OsDisk.sync_dir(path))
     }
 
     fn exists(&self, path: &Path) -> io::Result<bool> {

@@ -43,11 +43,11 @@ fn device_of(path: &Path) -> Option<PathBuf> {
 
 fn needs_no_flush(device: &Path) -> bool {
     // A disk partition uses the queue of its parent disk.
-    let says = |name: &str, value: &str| {
+    let has_value = |name: &str, value: &str| {
         let read = |queue: &str| fs::read_to_string(device.join(queue).join(name));
         read("queue").or_else(|_| read("../queue")).is_ok_and(|text| text.trim() == value)
     };
-    says("fua", "1") || says("write_cache", "write through")
+    has_value("fua", "1") || has_value("write_cache", "write through")
 }
 
 /// Returns the median time to write a block with `RWF_DSYNC`, and with a separate sync. Uses an unnamed

@@ -26,10 +26,10 @@ pub fn to_stdout(path: &Path, detail: Detail) -> Result<(), String> {
 
 /// Dumps a file, or every segment below a directory.
 fn dump(disk: &dyn Disk, path: &Path, detail: Detail, out: &mut Output<impl Write>) -> Result<(), String> {
-    if disk.exists(path).is_ok_and(|is_there| !is_there) {
+    if disk.exists(path).is_ok_and(|exists| !exists) {
         return Err(format!("{} does not exist", path.display()));
     }
-    let Ok(_) = disk.list_dir(path) else { return one(disk, path, detail, out) };
+    let Ok(_) = disk.list_dir(path) else { return dump_file(disk, path, detail, out) };
     let mut files = Vec::new();
     find(disk, path, &mut files)?;
     if files.is_empty() {
@@ -38,7 +38,7 @@ fn dump(disk: &dyn Disk, path: &Path, detail: Detail, out: &mut Output<impl Writ
     let mut failed = Vec::new();
     for file in files {
         let result = writeln!(out, "{}:", file.display()).map_err(|error| error.to_string());
-        if let Err(reason) = result.and_then(|()| one(disk, &file, detail, out)) {
+        if let Err(reason) = result.and_then(|()| dump_file(disk, &file, detail, out)) {
             if out.is_closed {
                 return Ok(());
             }
@@ -48,7 +48,7 @@ fn dump(disk: &dyn Disk, path: &Path, detail: Detail, out: &mut Output<impl Writ
     if failed.is_empty() { Ok(()) } else { Err(failed.join("\n")) }
 }
 
-fn one(disk: &dyn Disk, path: &Path, detail: Detail, out: &mut dyn Write) -> Result<(), String> {
+fn dump_file(disk: &dyn Disk, path: &Path, detail: Detail, out: &mut dyn Write) -> Result<(), String> {
     if path.parent().is_some_and(|directory| cache_path(directory) == path) {
         return dump_cache(disk, path, detail, out).map_err(|error| format!("{}: {error}", path.display()));
     }

@@ -19,7 +19,7 @@ pub(super) struct ShardMailbox(pub(super) Sender<MailboxItem>);
 impl ShardSender for ShardMailbox {
     fn send(&self, request: Request, reply: mpsc::Sender<Reply>, timeout: Duration) {
         let started_at = Instant::now();
-        let mut item = MailboxItem::Ask(request, reply);
+        let mut item = MailboxItem::Request(request, reply);
         while let Err(Full(rejected)) = self.0.try_send(item) {
             if self.0.is_closed() || started_at.elapsed() > timeout {
                 break;

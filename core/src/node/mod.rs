@@ -50,7 +50,7 @@ use crate::admin::NodeView;
 use crate::config::server::ServerConfig;
 #[doc(hidden)]
 pub use crate::runtime::peers::Notice;
-use crate::security::connection_rate::ArrivalRates;
+use crate::security::connection_rate::ConnectionRates;
 use chronik_core_web::NodeHandle;
 
 /// Runs a node until it receives a stop signal.
@@ -68,8 +68,8 @@ fn serve(config: &ServerConfig, mut opened: Opened) -> Result<(), StartError> {
     let shards = RunningShards::start(config, &mut opened, &shared, &notice_sender)?;
     // ORDER: accept peer connections only after every shard is ready to receive their messages.
     let (peer_port, network) = opened.network.take().unzip();
-    let peer_acceptor =
-        peer_port.map(|port| serve_port(port, shards.peer_sockets.clone(), opened.descriptors.links));
+    let peer_acceptor = peer_port
+        .map(|port| serve_port(port, shards.peer_sockets.clone(), opened.descriptors.peer_connections));
     let peer_acceptor = peer_acceptor.transpose().map_err(StartError::Acceptor)?;
     let reloads = notice_sender.clone();
     // Send errors are ignored, because the receiver lives as long as this process serves clients.
@@ -85,8 +85,8 @@ fn serve(config: &ServerConfig, mut opened: Opened) -> Result<(), StartError> {
     let addresses: Vec<_> =
         view.listeners.iter().map(|(name, address)| format!("{name}://{address}")).collect();
     let client_ports = client_ports(&mut opened, &shared, &shards, view.acceptor.clone());
-    let Opened { admin, console, signposts, locks, disk, metrics, .. } = opened;
-    admin.runs(view);
+    let Opened { admin, console, local_admin_sockets: signposts, locks, disk, metrics, .. } = opened;
+    admin.set_running(view);
     let senders =
         shards.mailboxes.iter().map(|mailbox| Box::new(ShardMailbox(mailbox.clone())) as _).collect();
     let local = Arc::new(Local::new(senders, shared.snapshot.clone(), opened.memory.mirror_bytes()));
@@ -108,10 +108,10 @@ fn serve(config: &ServerConfig, mut opened: Opened) -> Result<(), StartError> {
                 return Ok(stop_signal);
             }
             acceptor = Some(client_ports.open(&shared.snapshot)?);
-            admin.opens();
+            admin.set_open();
             tracing::info!(node = config.node_id.0, shards = metrics.len(), listeners = ?addresses, "ready");
             if let (Some(console), Some(node)) = (&console, console_handle(config, &shared, &shards)) {
-                console.opens(node);
+                console.attach_node(node);
             }
             notices.until_stop(&shared.snapshot, &metrics, &shared.history)
         });
@@ -120,7 +120,7 @@ fn serve(config: &ServerConfig, mut opened: Opened) -> Result<(), StartError> {
         "stopping: accepting no new connections and completing in-flight requests"
     );
     shared.mirrors.stop();
-    admin.stops();
+    admin.set_stopping();
     drop((acceptor, console));
     shards.stop(&*disk);
     // ORDER: close the peer port last, because other nodes take a refused connection to mean that this
@@ -171,7 +171,7 @@ fn client_ports(
             by_memory: opened.memory.connections(),
             ..ConnectionLimits::default()
         },
-        connection_rate: Box::new(ArrivalRates::new(shared.snapshot.clone(), opened.security.clone())),
+        connection_rate: Box::new(ConnectionRates::new(shared.snapshot.clone(), opened.security.clone())),
         stats,
         freshness: opened.security.recency.clone(),
     }

@@ -17,7 +17,7 @@ pub(super) fn create_directories(config: &ServerConfig) -> Vec<String> {
     for directory in std::iter::once(&config.data_dir).chain(&config.wal_dir) {
         // If this fails, the later attempt to lock the directory reports the reason.
         let _ = DirBuilder::new().recursive(true).mode(0o700).create(directory);
-        if directory.metadata().is_ok_and(|about| about.mode() & 0o001 != 0) {
+        if directory.metadata().is_ok_and(|metadata| metadata.mode() & 0o001 != 0) {
             let path = directory.display();
             warnings.push(format!(
                 "every user of this machine can read the password hashes: run chmod 700 {path}"

@@ -12,7 +12,7 @@ use arc_swap::ArcSwap;
 use chronik_core_mirror::Mirrors;
 use chronik_core_web::activity::History;
 use chronik_net::acceptor::Accepted;
-use chronik_net::connection::{ConnectionConfig, Connections, Moved, ResponseBudget, Ways};
+use chronik_net::connection::{ConnectionConfig, Connections, Moved, ResponseBudget, ShardChannels};
 use chronik_net::rt::event::Event as Wake;
 use chronik_net::rt::executor::{sleep, spawn};
 use chronik_net::rt::mailbox::{Sender, Unbound};
@@ -63,7 +63,7 @@ pub struct ShardTask {
     /// Receiver for connections that move here from other shards; `None` on a node with one shard.
     pub moved: Option<Unbound<Moved<Connection>>>,
     /// Senders for moving connections, indexed by shard; empty on a node with one shard.
-    pub ways: Ways<Connection>,
+    pub ways: ShardChannels<Connection>,
     /// The metrics of all shards, indexed by shard.
     pub of_all: Vec<Arc<ShardMetrics>>,
     /// The share sessions of the node.
@@ -154,7 +154,7 @@ impl ShardTask {
 
         let (network, peer_sockets) = network.unzip();
         let peers = Peers::start(router.clone(), network, notices, &first_snapshot);
-        peers.move_links_by(&senders);
+        peers.enable_connection_moves(&senders);
         let takes_passwords = security.gates.values().any(|gate| gate.mechanisms.contains(&Mechanism::Plain));
         let password_thread = match takes_passwords || security.token_secret.is_some() {
             true => Some(PasswordThread::start(security.clone(), seed.shard.0).map_err(text)?),
@@ -181,7 +181,8 @@ impl ShardTask {
         });
         peers.serve_relayed(crate::handlers::relay::server(&context));
         let bounds = connection_config(config, seed.shard_count, &memory);
-        let connections = Connections::budgeted(Rc::new(BrokerService(context)), bounds, channels, responses);
+        let connections =
+            Connections::with_response_budget(Rc::new(BrokerService(context)), bounds, channels, responses);
         let stop = Rc::new(Wake::new());
         if let Some(sockets) = peer_sockets {
             let sockets = sockets.bind().map_err(text)?;

@@ -17,12 +17,12 @@ use chronik_net::peer::security::{LinkMode, LinkSecurity};
 use chronik_net::rt::clock;
 use chronik_net::rt::executor::{Runtime, SHARDS_MAX, ShardsError, usable_cpu_count};
 use chronik_net::rt::preflight::{self, PreflightError};
-use chronik_net_client::local_admin::Signposts;
+use chronik_net_client::local_admin::AdminAdvertisements;
 use chronik_security::tls::is_for_host;
 use chronik_text::file::{self, Latin1};
 use chronik_wal::disk::{Disk, OsDisk};
 use chronik_wal::identity::{
-    Identity, IdentityError, identity_path, new_directory_id, refuse_kafka_directory,
+    Identity, IdentityError, identity_path, new_directory_id, reject_kafka_directory,
 };
 use chronik_wal::lock::{DirectoryLock, LockError};
 use chronik_wal::partition::{FileCache, FilesError, PoolLimits};
@@ -85,7 +85,7 @@ pub enum StartError {
     #[error(transparent)]
     Identity(#[from] IdentityError),
     #[error(transparent)]
-    WalPlace(#[from] WalLocationError),
+    WalLocation(#[from] WalLocationError),
     #[error(transparent)]
     Outdated(#[from] Outdated),
     #[error(transparent)]
@@ -115,7 +115,7 @@ pub enum StartError {
     #[error("{0}")]
     Mirror(String),
     #[error("{path}: {why}")]
-    FirstUsers { path: PathBuf, why: String },
+    InitialUsers { path: PathBuf, why: String },
     #[error("cannot read the node's data: {0}")]
     Open(#[from] OpenError),
     #[error("cannot use the data directory: {0}")]
@@ -164,7 +164,7 @@ pub struct Opened {
     pub console: Option<Console>,
     /// Unix sockets whose names let the `cluster` commands find this node's admin address from its Kafka
     /// address.
-    pub signposts: Signposts,
+    pub local_admin_sockets: AdminAdvertisements,
     /// The I/O runtime of the shards.
     pub runtime: Runtime,
     /// The disk.
@@ -196,7 +196,7 @@ pub fn open(config: &ServerConfig) -> Result<Opened, StartError> {
     let (reloaders, mut security) = CertificateReloaders::open(&config.security)?;
     let freshness = Arc::new(Freshness::new(config.security.authorization.is_some()));
     security.recency = freshness.clone();
-    security.audit.counts.name_listeners(config.listeners.keys());
+    security.audit.counts.register_listeners(config.listeners.keys());
     let security = Arc::new(security);
     let store_threads = usable_cpu_count().div_ceil(CORES_PER_STORE_THREAD);
     let store = config
@@ -210,7 +210,7 @@ pub fn open(config: &ServerConfig) -> Result<Opened, StartError> {
         .wal_dir
         .iter()
         .chain([&config.data_dir])
-        .try_for_each(|path| refuse_kafka_directory(&OsDisk, path))?;
+        .try_for_each(|path| reject_kafka_directory(&OsDisk, path))?;
     let open_directories = super::permissions::create_directories(config);
     let mut locks = vec![DirectoryLock::acquire(&config.data_dir)?];
     preflight::check_data_directory(&config.data_dir)?;
@@ -229,7 +229,8 @@ pub fn open(config: &ServerConfig) -> Result<Opened, StartError> {
     let console = open_console(config, console_protection)?;
     log_startup(config, &listeners, raft.as_ref(), admin.address());
     config.security.warnings.iter().chain(&open_directories).for_each(|warning| tracing::warn!("{warning}"));
-    let signposts = Signposts::put_up(listeners.iter().map(ReservedPort::address), admin.address());
+    let local_admin_sockets =
+        AdminAdvertisements::publish(listeners.iter().map(ReservedPort::address), admin.address());
     let identity = open_identity(config, &OsDisk)?;
     let wal_root = identity.wal_root(&config.data_dir);
     if identity.wal_dir.is_some() && config.wal_dir.is_none() {
@@ -240,7 +241,7 @@ pub fn open(config: &ServerConfig) -> Result<Opened, StartError> {
         .map_err(|source| PreflightError::NotWritable { path: wal_root.to_owned(), source })?;
     let shards = config.shards.unwrap_or(identity.shards);
     let descriptors =
-        Descriptors::share(open_files, shards, config.raft.is_some())?.with_http(console.is_some());
+        Descriptors::divide(open_files, shards, config.raft.is_some())?.with_http(console.is_some());
     let descriptors = if store.is_some() { descriptors.with_store() } else { descriptors };
     descriptors.log();
     let memory = MemoryBudget::choose(config.memory, shards);
@@ -250,8 +251,12 @@ pub fn open(config: &ServerConfig) -> Result<Opened, StartError> {
     let inner = Arc::new(DescriptorRetryDisk::new(files.clone()));
     let disk: Arc<dyn Disk> =
         Arc::new(ScheduledDisk::new(inner, scheduler.clone(), wal_root, &config.data_dir));
-    let first_users = first_users(&config.security)?;
-    let setup = DataSetup { first_users, recency: freshness, ..setup(config, &identity, files, &memory) };
+    let initial_users = read_initial_users(&config.security)?;
+    let setup = DataSetup {
+        first_users: initial_users,
+        recency: freshness,
+        ..setup(config, &identity, files, &memory)
+    };
     let identity = data::fit_shards(&*disk, &setup, identity)?;
     let own = own_registration(config, &identity, &listeners, raft.as_ref());
     let (advertised, incarnation) = (own.raft.clone(), own.incarnation);
@@ -260,7 +265,7 @@ pub fn open(config: &ServerConfig) -> Result<Opened, StartError> {
     let identity = mark_store_use(config, identity, &snapshot, &*disk)?;
     let metrics = shards.iter().map(|start| start.seed.metrics.clone()).collect();
     let network = raft.map(|listener| {
-        let security = link_security(config.security.links.mode, &reloaders)
+        let security = peer_security(config.security.links.mode, &reloaders)
             .with_joining(&config.security.links.joining);
         (listener, peer_network(config, &identity, incarnation, &snapshot, advertised.as_ref(), security))
     });
@@ -276,7 +281,7 @@ pub fn open(config: &ServerConfig) -> Result<Opened, StartError> {
         network,
         admin,
         console,
-        signposts,
+        local_admin_sockets,
         disk,
         scheduler,
         store,
@@ -310,11 +315,11 @@ fn mark_store_use(
 }
 
 /// Reads the initial users of a new cluster.
-fn first_users(config: &SecurityConfig) -> Result<Vec<PasswordChange>, StartError> {
+fn read_initial_users(config: &SecurityConfig) -> Result<Vec<PasswordChange>, StartError> {
     let Some(path) = &config.first_users else { return Ok(Vec::new()) };
     let text = file::read(path, Latin1::InComments).map_err(|error| error.to_string());
     let users = text.and_then(|text| initial_users::parse(&text));
-    users.map_err(|reason| StartError::FirstUsers { path: path.clone(), why: reason })
+    users.map_err(|reason| StartError::InitialUsers { path: path.clone(), why: reason })
 }
 
 /// Returns the configured I/O runtime, or the best one that the machine supports.
@@ -434,7 +439,7 @@ fn peer_network(
     advertised: Option<&Endpoint>,
     security: LinkSecurity,
 ) -> Arc<PeerNetwork> {
-    let ours = chronik_net::peer::Identity {
+    let own_identity = chronik_net::peer::Identity {
         node: config.node_id.0,
         directory: Uuid::from_bytes(identity.directory),
         incarnation: rand::random(),
@@ -443,10 +448,10 @@ fn peer_network(
         address: advertised.map(|endpoint| peers::address(endpoint).into()),
     };
     let configured = config.peers.iter().map(|(node, peer)| (*node, peer.raft.clone())).collect();
-    PeerNetwork::new(incarnation, &ours, configured, snapshot, security, config.timing)
+    PeerNetwork::new(incarnation, &own_identity, configured, snapshot, security, config.timing)
 }
 
-fn link_security(mode: LinksMode, reloaders: &CertificateReloaders) -> LinkSecurity {
+fn peer_security(mode: LinksMode, reloaders: &CertificateReloaders) -> LinkSecurity {
     let mode = match mode {
         LinksMode::Plain => LinkMode::Plain,
         LinksMode::Accept => LinkMode::Accept,

@@ -31,7 +31,7 @@ pub enum WalLocationError {
          the node",
         .from.display(), .to.display()
     )]
-    Twice {
+    Duplicate {
         /// The authoritative WAL.
         from: PathBuf,
         /// The WAL in the configured location.
@@ -43,7 +43,7 @@ pub enum WalLocationError {
          disk of data_dir is mounted. If the node is new, give it a wal_dir of its own, or move that log aside",
         .0.display()
     )]
-    Taken(PathBuf),
+    InUse(PathBuf),
     /// The WAL is not in its expected location.
     #[error(
         "the write-ahead log of this node is missing: {} does not exist; is its disk mounted?", .0.display()
@@ -88,7 +88,7 @@ pub(super) fn locate(
     match (has_log(disk, &known)?, has_log(disk, &wanted)?) {
         (true, false) => return Err(WalLocationError::NotMoved { from: known.join("wal"), to: wanted }),
         (true, true) => {
-            return Err(WalLocationError::Twice { from: known.join("wal"), to: wanted.join("wal") });
+            return Err(WalLocationError::Duplicate { from: known.join("wal"), to: wanted.join("wal") });
         }
         // ORDER: create the directory before recording its location, so that an interrupted first start does
         // not look like a lost WAL to the next start.
@@ -119,7 +119,7 @@ fn begin(disk: &dyn Disk, root: &Path) -> Result<(), WalLocationError> {
     create_dirs_durably(disk, &directory).map_err(io_error(root))?;
     match disk.list_dir(&directory).map_err(io_error(root))?.is_empty() {
         true => Ok(()),
-        false => Err(WalLocationError::Taken(root.to_owned())),
+        false => Err(WalLocationError::InUse(root.to_owned())),
     }
 }
 
@@ -165,11 +165,11 @@ mod tests {
         let mut identity = Identity::new(NodeId(1), [7; 16], 1);
         identity.wal_dir = (known != DATA).then(|| known.into());
         identity.store(&disk, Path::new(DATA)).unwrap();
-        let settled = locate(&disk, Path::new(DATA), identity, is_new, wanted.map(Path::new));
-        let settled = settled.map_err(|error| error.to_string())?;
+        let located = locate(&disk, Path::new(DATA), identity, is_new, wanted.map(Path::new));
+        let located = located.map_err(|error| error.to_string())?;
         let stored = Identity::load(&disk, Path::new(DATA), NodeId(1)).unwrap();
-        assert_eq!(stored.as_ref(), Some(&settled), "the location in use is recorded");
-        Ok(settled.wal_root(Path::new(DATA)).display().to_string())
+        assert_eq!(stored.as_ref(), Some(&located), "the location in use is recorded");
+        Ok(located.wal_root(Path::new(DATA)).display().to_string())
     }
 
     #[test]

@@ -14,13 +14,13 @@ use std::path::{Path, PathBuf};
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
 
-const CHECK_EVERY: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Number of consecutive checks that must find a thread in the same wait.
 const BLOCKED_CHECKS: u32 = 5;
 
 /// Interval at which clients that have connected again are disconnected.
-const DISCONNECT_EVERY: Duration = Duration::from_millis(200);
+const DISCONNECT_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Ends the thread when it is dropped.
 pub(super) struct Watchdog {
@@ -63,7 +63,7 @@ impl Watchdog {
         let (running, stopped) = mpsc::channel();
         let watch = move || {
             let mut was_blocked = false;
-            while stopped.recv_timeout(if was_blocked { DISCONNECT_EVERY } else { CHECK_EVERY })
+            while stopped.recv_timeout(if was_blocked { DISCONNECT_INTERVAL } else { CHECK_INTERVAL })
                 == Err(RecvTimeoutError::Timeout)
             {
                 let is_blocked =

@@ -43,7 +43,7 @@ impl JobThread {
         let pool = HelperPool::start(name, 1, waiting_max, &sender)?;
         let thread =
             Rc::new(Self { pool, waiting: RefCell::default(), waiting_of_address_max, last: Cell::new(0) });
-        spawn(thread.clone().hand_out(inbox));
+        spawn(thread.clone().dispatch_results(inbox));
         Ok(thread)
     }
 
@@ -69,7 +69,7 @@ impl JobThread {
         receiver.await?.downcast().ok().map(|outcome| *outcome)
     }
 
-    async fn hand_out(self: Rc<Self>, mut inbox: Receiver<Finished>) {
+    async fn dispatch_results(self: Rc<Self>, mut inbox: Receiver<Finished>) {
         loop {
             let (number, result) = inbox.recv().await;
             let sender = self.waiting.borrow_mut().remove(&number);

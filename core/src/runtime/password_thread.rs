@@ -9,7 +9,7 @@ use std::net::IpAddr;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use chronik_security::sasl::{Login, PasswordCheck, Refusal};
+use chronik_security::sasl::{AuthenticationError, Login, PasswordCheck};
 
 use crate::runtime::job_thread::JobThread;
 use crate::security::NodeSecurity;
@@ -38,8 +38,12 @@ impl PasswordThread {
     }
 
     /// Checks a password. Returns `None` if too many checks are queued.
-    pub async fn check(&self, from: IpAddr, check: PasswordCheck) -> Option<Result<Login, Refusal>> {
-        if let Some(login) = check.remembered(&self.security.passwords) {
+    pub async fn check(
+        &self,
+        from: IpAddr,
+        check: PasswordCheck,
+    ) -> Option<Result<Login, AuthenticationError>> {
+        if let Some(login) = check.cached(&self.security.passwords) {
             return Some(Ok(login));
         }
         let security = self.security.clone();

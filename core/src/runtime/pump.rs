@@ -23,7 +23,7 @@ use chronik_net::rt::helper::HelperPool;
 use chronik_net::rt::mailbox::{Full, Receiver, Sender};
 use chronik_net::rt::{clock, wakeup_timer};
 use chronik_wal::disk::Disk;
-use chronik_wal::shard_wal::TurnWrite;
+use chronik_wal::shard_wal::WalWrite;
 use chronik_wal::tiered::{StoreError, StoreResponse};
 use chronik_wal::types::NodeId;
 use chronik_wal_remote::Store;
@@ -31,13 +31,13 @@ use chronik_wal_remote::Store;
 use super::helpers::JobQueues;
 use super::io_scheduler::SharedLoad;
 use super::router::{Inbound, Router};
-use super::step_budget::Pace;
+use super::step_budget::StepBudget;
 use super::wal_task;
 use crate::metadata::snapshot::Snapshot;
 use crate::metrics::pauses::{Cause, PAUSE_MS};
 use crate::runtime::peers::Peers;
 use crate::shard::message::{Message, Reply, Request};
-use crate::shard::report::Inquiry;
+use crate::shard::report::ReportRequest;
 use crate::shard::{Event, JobDone, JobId, Now, Outputs, Shard};
 
 /// Maximum number of messages handled before a step. The rest wait for the next step, which keeps steps
@@ -76,15 +76,15 @@ pub enum MailboxItem {
     /// The result of a request to the object store, from one of its threads.
     StoreDone(JobId, Result<StoreResponse, StoreError>),
     /// A request from the admin endpoint for a shard report.
-    Inspect(Inquiry),
+    Inspect(ReportRequest),
     /// A request from the admin endpoint, handled like one from a connection. Sending the reply never blocks.
-    Ask(Request, mpsc::Sender<Reply>),
+    Request(Request, mpsc::Sender<Reply>),
     /// A Kafka request from the console.
     Relay(Box<RelayCall>),
     /// A node has connected to this one, so it is reachable now. Carries the node's address if it sent one.
     Heard(NodeId, Option<Arc<str>>),
     /// An incoming peer connection that this shard must serve.
-    Link(Box<MovedLink>),
+    MovedPeerConnection(Box<MovedLink>),
     /// Shut down: accept no new connections, complete the requests in flight, then flush everything to disk.
     Stop,
 }
@@ -125,10 +125,10 @@ pub struct Pump {
     pub store: Option<(Arc<Store>, Sender<MailboxItem>)>,
     is_handover_counted: bool,
     is_stop_counted: bool,
-    pace: Pace,
+    step_budget: StepBudget,
     /// Time of the last load measurement (monotonic ms), and the thread's CPU time at that point.
     load_from: (u64, u64),
-    wal_writes: Rc<LocalQueue<TurnWrite>>,
+    wal_writes: Rc<LocalQueue<WalWrite>>,
     pub(crate) queues: JobQueues,
     /// The shard's counters for the I/O scheduler.
     pub(crate) load: SharedLoad,
@@ -168,7 +168,7 @@ impl Pump {
             store: None,
             is_handover_counted: false,
             is_stop_counted: false,
-            pace: Pace::default(),
+            step_budget: StepBudget::default(),
             load_from: (now().mono_ms, clock::thread_cpu_ns()),
             wal_writes: Rc::new(LocalQueue::new(1)),
             queues: JobQueues::default(),
@@ -194,20 +194,20 @@ impl Pump {
         loop {
             // Read the clocks once at the start of a step and once at its end: on some machines each read is
             // a system call.
-            let present = now();
-            if present.mono_ms > read_at_ms + CPU_READING_MS {
-                (read_at_ms, ran_before_ns) = (present.mono_ms, clock::thread_cpu_ns());
+            let step_start = now();
+            if step_start.mono_ms > read_at_ms + CPU_READING_MS {
+                (read_at_ms, ran_before_ns) = (step_start.mono_ms, clock::thread_cpu_ns());
             }
             let visits_before = self.shard.borrow().driver().counters().visits;
-            let handled = self.handle_inbox(present);
+            let handled = self.handle_inbox(step_start);
             self.router.caught_up();
             self.peers.resume();
-            let more = self.shard.borrow_mut().step(present);
+            let more = self.shard.borrow_mut().step(step_start);
             self.shard.borrow_mut().report_inbox(handled, self.router.queued());
             let outputs = self.shard.borrow_mut().take_outputs();
             self.execute(outputs);
-            self.record_step_duration(present, ran_before_ns, visits_before);
-            self.measure_load(present);
+            self.record_step_duration(step_start, ran_before_ns, visits_before);
+            self.measure_load(step_start);
             let flushed = self.router.flush();
             if self.is_done() {
                 break;
@@ -223,17 +223,17 @@ impl Pump {
     }
 
     /// Handles the items for one step. Returns how many it took from the queue.
-    fn handle_inbox(&self, present: Now) -> usize {
-        std::iter::from_fn(|| self.router.next_urgent()).for_each(|inbound| self.handle(inbound, present));
+    fn handle_inbox(&self, step_start: Now) -> usize {
+        std::iter::from_fn(|| self.router.next_urgent()).for_each(|inbound| self.handle(inbound, step_start));
         let (mut handled, mut untimed) = (0, 0);
         while handled < MESSAGES_PER_STEP
             && let Some(inbound) = self.router.next()
         {
             handled += 1;
             untimed += inbound.message_count();
-            self.handle(inbound, present);
+            self.handle(inbound, step_start);
             if untimed >= MESSAGES_AT_A_TIME {
-                if now().mono_ms > present.mono_ms + INTAKE_MS {
+                if now().mono_ms > step_start.mono_ms + INTAKE_MS {
                     break;
                 }
                 untimed = 0;
@@ -242,15 +242,15 @@ impl Pump {
         handled
     }
 
-    fn handle(&self, inbound: Inbound, present: Now) {
+    fn handle(&self, inbound: Inbound, step_start: Now) {
         match inbound {
             Inbound::Event(event) => {
                 if let Event::Metadata(snapshot, _) = &event {
                     self.peers.metadata(snapshot);
                 }
-                self.shard.borrow_mut().handle(event, present);
+                self.shard.borrow_mut().handle(event, step_start);
             }
-            Inbound::Inspect(inquiry) => self.inspect(&inquiry),
+            Inbound::Inspect(inspect_request) => self.inspect(&inspect_request),
         }
     }
 
@@ -260,24 +260,24 @@ impl Pump {
         let took_ms = clock::boottime_ms().saturating_sub(started_at.mono_ms);
         if took_ms > PAUSE_MS {
             let ran_ms = (clock::thread_cpu_ns() - ran_before_ns) / 1_000_000;
-            self.shard.borrow().metrics().pauses.note(Cause::of_turn(took_ms, ran_ms), took_ms);
+            self.shard.borrow().metrics().pauses.record(Cause::of_step(took_ms, ran_ms), took_ms);
         }
         let visits = self.shard.borrow().driver().counters().visits - visits_before;
         let visits = usize::try_from(visits).unwrap_or(usize::MAX);
         if visits >= MESSAGES_AT_A_TIME / 2 {
-            self.shard.borrow_mut().set_visits_max(self.pace.after(visits, took_ms));
+            self.shard.borrow_mut().set_visits_max(self.step_budget.after(visits, took_ms));
         }
     }
 
     /// Measures this shard's load and publishes it for the other shards.
-    fn measure_load(&mut self, present: Now) {
+    fn measure_load(&mut self, step_start: Now) {
         let (from_ms, from_ns) = self.load_from;
-        let took_ms = present.mono_ms.saturating_sub(from_ms);
+        let took_ms = step_start.mono_ms.saturating_sub(from_ms);
         if took_ms >= LOAD_MS {
             let cpu_ns = clock::thread_cpu_ns();
             let permille = (cpu_ns - from_ns) / 1_000 / took_ms;
             self.shard.borrow().metrics().load_permille.set(permille.min(1_000));
-            self.load_from = (present.mono_ms, cpu_ns);
+            self.load_from = (step_start.mono_ms, cpu_ns);
         }
     }
 
@@ -374,19 +374,19 @@ impl Pump {
     }
 
     /// Sends a shard report to the admin endpoint, after updating the metrics that only this thread can read.
-    fn inspect(&self, inquiry: &Inquiry) {
+    fn inspect(&self, inspect_request: &ReportRequest) {
         let shard = self.shard.borrow();
         let metrics = shard.metrics();
         metrics.busy_us.set(clock::thread_cpu_ns() / 1_000);
         metrics.mail_out.set(self.router.posted_count());
         metrics.background_wait_us.set(self.load.waited_us());
-        let safety = wakeup_timer::stats();
-        metrics.safety_wakes.set(safety.rescues);
-        metrics.safety_late_us.set(safety.worst_tick_late_ns / 1_000);
-        let mut report = shard.report(&inquiry.scope);
+        let wakeup_stats = wakeup_timer::stats();
+        metrics.safety_wakes.set(wakeup_stats.rescues);
+        metrics.safety_late_us.set(wakeup_stats.worst_tick_late_ns / 1_000);
+        let mut report = shard.report(&inspect_request.scope);
         (report.links, report.incoming) = self.peers.report();
         // The admin endpoint may have timed out.
-        let _ = inquiry.answer.send(report);
+        let _ = inspect_request.answer.send(report);
     }
 }
 
@@ -401,16 +401,16 @@ pub async fn run_mailbox(
         while let Some(items) = mailbox.try_recv() {
             router.wait_for_capacity().await;
             match items {
-                MailboxItem::Message(message) => router.take_in(message),
+                MailboxItem::Message(message) => router.deliver(message),
                 MailboxItem::Messages(messages) => {
-                    messages.into_iter().for_each(|message| router.take_in(message))
+                    messages.into_iter().for_each(|message| router.deliver(message))
                 }
                 MailboxItem::Done(id, done) => router.receive(Inbound::Event(Event::JobDone(id, done))),
                 MailboxItem::StoreDone(id, result) => {
                     router.receive(Inbound::Event(Event::StoreDone(id, result)))
                 }
-                MailboxItem::Inspect(inquiry) => router.receive(Inbound::Inspect(inquiry)),
-                MailboxItem::Ask(request, response) => {
+                MailboxItem::Inspect(inspect_request) => router.receive(Inbound::Inspect(inspect_request)),
+                MailboxItem::Request(request, response) => {
                     // The admin endpoint may have timed out.
                     router.request_with_callback(
                         router.shard(),
@@ -419,8 +419,8 @@ pub async fn run_mailbox(
                     );
                 }
                 MailboxItem::Relay(call) => peers.relay(*call),
-                MailboxItem::Heard(node, address) => peers.heard(node, address),
-                MailboxItem::Link(link) => peers.take_in(*link),
+                MailboxItem::Heard(node, address) => peers.on_peer_connected(node, address),
+                MailboxItem::MovedPeerConnection(link) => peers.serve_moved(*link),
                 MailboxItem::Stop => {
                     router.receive(Inbound::Event(Event::Stop));
                     on_stop.notify();

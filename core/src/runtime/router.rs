@@ -28,7 +28,7 @@ use super::pump::MailboxItem;
 use crate::metadata::snapshot::Snapshot;
 use crate::shard::Event;
 use crate::shard::message::{Call, Message, PeerMessage, Reply, Request};
-use crate::shard::report::Inquiry;
+use crate::shard::report::ReportRequest;
 
 /// Input from other nodes is paused when this many messages are queued for a shard's pump. The queue then
 /// holds enough work for several steps.
@@ -43,7 +43,7 @@ pub(crate) enum Inbound {
     /// An event for the shard itself.
     Event(Event),
     /// The admin endpoint requests a shard report.
-    Inspect(Inquiry),
+    Inspect(ReportRequest),
 }
 
 impl Inbound {
@@ -58,19 +58,19 @@ impl Inbound {
 }
 
 /// A callback that receives a reply.
-pub type Then = Box<dyn FnOnce(Reply)>;
+pub type ReplyCallback = Box<dyn FnOnce(Reply)>;
 
 /// The callers that wait for a reply. A reused slot gets a new id, so a late reply finds no caller.
 #[derive(Default)]
-struct Waiting {
-    slots: Vec<(u32, Option<Then>)>,
+struct PendingReplies {
+    slots: Vec<(u32, Option<ReplyCallback>)>,
     free: Vec<u32>,
     count: usize,
 }
 
-impl Waiting {
-    /// Stores `then` and returns its id, which is never 0.
-    fn put(&mut self, then: Then) -> u64 {
+impl PendingReplies {
+    /// Stores `callback` and returns its id, which is never 0.
+    fn put(&mut self, callback: ReplyCallback) -> u64 {
         let index = self.free.pop().unwrap_or_else(|| {
             self.slots.push((0, None));
             // The cast is lossless: `u32::MAX` pending requests would not fit in memory.
@@ -78,21 +78,21 @@ impl Waiting {
         });
         let (generation, kept) = &mut self.slots[index as usize];
         *generation = generation.wrapping_add(1).max(1);
-        *kept = Some(then);
+        *kept = Some(callback);
         self.count += 1;
         u64::from(*generation) << 32 | u64::from(index)
     }
 
-    fn take(&mut self, id: u64) -> Option<Then> {
+    fn take(&mut self, id: u64) -> Option<ReplyCallback> {
         let index = (id & u64::from(u32::MAX)) as u32;
         let (generation, kept) = self.slots.get_mut(index as usize)?;
         if u64::from(*generation) != id >> 32 {
             return None;
         }
-        let then = kept.take()?;
+        let callback = kept.take()?;
         self.free.push(index);
         self.count -= 1;
-        Some(then)
+        Some(callback)
     }
 }
 
@@ -155,7 +155,7 @@ pub struct Router {
     channels: RefCell<Vec<ShardChannel>>,
     /// Signalled when a message is queued for another shard.
     gathered: Wake,
-    waiting: RefCell<Waiting>,
+    waiting: RefCell<PendingReplies>,
 }
 
 impl Router {
@@ -218,8 +218,8 @@ impl Router {
 
     /// Like [`Router::request`], but passes the reply to a callback. No task has to wait, which makes Produce
     /// cheaper.
-    pub fn request_with_callback(&self, shard: ShardId, request: Request, then: Then) -> Call {
-        let id = self.waiting.borrow_mut().put(then);
+    pub fn request_with_callback(&self, shard: ShardId, request: Request, callback: ReplyCallback) -> Call {
+        let id = self.waiting.borrow_mut().put(callback);
         let call = Call { origin: self.shard, id };
         self.send(shard, Message::Event(Event::Request { call, request }));
         call
@@ -234,7 +234,7 @@ impl Router {
     /// Queues a message for a shard.
     pub(crate) fn send(&self, shard: ShardId, message: Message) {
         if shard == self.shard {
-            return self.take_in(message);
+            return self.deliver(message);
         }
         let mut channels = self.channels.borrow_mut();
         let Some(channel) = channels.get_mut(usize::from(shard.0)) else { return };
@@ -247,7 +247,7 @@ impl Router {
     }
 
     /// Delivers a message addressed to this shard.
-    pub(crate) fn take_in(&self, message: Message) {
+    pub(crate) fn deliver(&self, message: Message) {
         match message {
             Message::Event(event) => self.receive(Inbound::Event(event)),
             Message::Reply { id, reply } => self.deliver_reply(id, reply),
@@ -290,8 +290,8 @@ impl Router {
     /// Delivers a reply to its caller.
     pub(crate) fn deliver_reply(&self, id: u64, reply: Reply) {
         let requester = self.waiting.borrow_mut().take(id);
-        if let Some(then) = requester {
-            then(reply);
+        if let Some(callback) = requester {
+            callback(reply);
         }
     }
 
@@ -409,12 +409,12 @@ mod tests {
         assert!(router.gathered.take() && router.flush());
         assert_eq!(received(1), [(0..20).collect::<Vec<u64>>()]);
         assert_eq!(received(2), [[20]]);
-        let most = MESSAGES_PER_BATCH as u64;
-        send(1, 0..most + 1);
+        let batch_max = MESSAGES_PER_BATCH as u64;
+        send(1, 0..batch_max + 1);
         assert!(router.flush());
         assert_eq!(
             received(1),
-            [(0..most).collect(), vec![most]],
+            [(0..batch_max).collect(), vec![batch_max]],
             "batches are limited in size and keep their order"
         );
         assert!(received(0).is_empty());
@@ -439,18 +439,18 @@ mod tests {
 
     #[test]
     fn reply_reaches_its_caller_once_and_a_late_reply_is_dropped() {
-        let mut waiting = Waiting::default();
+        let mut waiting = PendingReplies::default();
         let received = Rc::new(RefCell::new(Vec::new()));
-        let then = |name: &'static str| -> Then {
+        let callback = |name: &'static str| -> ReplyCallback {
             let received = received.clone();
             Box::new(move |_| received.borrow_mut().push(name))
         };
-        let first = waiting.put(then("first"));
-        let second = waiting.put(then("second"));
+        let first = waiting.put(callback("first"));
+        let second = waiting.put(callback("second"));
         assert!(first != 0 && first != second);
         waiting.take(first).expect("the caller is waiting")(Reply::Unavailable);
         assert!(waiting.take(first).is_none(), "a caller gets only one reply");
-        let third = waiting.put(then("third"));
+        let third = waiting.put(callback("third"));
         assert_ne!(third, first, "a reused slot gets a new id");
         assert!(waiting.take(first).is_none());
         assert_eq!(waiting.count, 2);

@@ -17,17 +17,17 @@ const VISITS_MIN: usize = 32;
 
 /// The current limit on Raft group visits per step for one shard.
 #[derive(Debug)]
-pub struct Pace {
+pub struct StepBudget {
     visits_max: usize,
 }
 
-impl Default for Pace {
+impl Default for StepBudget {
     fn default() -> Self {
         Self { visits_max: VISITS_MAX }
     }
 }
 
-impl Pace {
+impl StepBudget {
     /// Returns how many Raft groups the next step may visit, given the last step's visits and duration.
     pub fn after(&mut self, visits: usize, took_ms: u64) -> usize {
         if took_ms > STEP_MS && visits >= VISITS_MIN {
@@ -45,32 +45,32 @@ mod tests {
 
     #[test]
     fn long_steps_lower_the_limit_until_steps_are_short_enough() {
-        let mut pace = Pace::default();
+        let mut budget = StepBudget::default();
         let mut visits = 600;
         // A visit takes 0.2 ms.
         for _ in 0..10 {
-            visits = pace.after(visits, visits as u64 / 5);
+            visits = budget.after(visits, visits as u64 / 5);
         }
         assert_eq!(visits, 75);
     }
 
     #[test]
     fn short_full_steps_raise_the_limit() {
-        let mut pace = Pace { visits_max: VISITS_MIN };
+        let mut budget = StepBudget { visits_max: VISITS_MIN };
         assert_eq!(
-            pace.after(10, 0),
+            budget.after(10, 0),
             VISITS_MIN,
             "a step that stays below the visit limit must not raise the limit"
         );
-        assert_eq!(pace.after(VISITS_MIN, 1), 2 * VISITS_MIN);
+        assert_eq!(budget.after(VISITS_MIN, 1), 2 * VISITS_MIN);
         (0..10).for_each(|_| {
-            pace.after(VISITS_MAX, 1);
+            budget.after(VISITS_MAX, 1);
         });
-        assert_eq!(pace.visits_max, VISITS_MAX);
+        assert_eq!(budget.visits_max, VISITS_MAX);
     }
 
     #[test]
     fn long_step_with_few_visits_keeps_the_limit() {
-        assert_eq!(Pace::default().after(3, 1_000), VISITS_MAX);
+        assert_eq!(StepBudget::default().after(3, 1_000), VISITS_MAX);
     }
 }

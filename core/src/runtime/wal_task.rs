@@ -1,7 +1,7 @@
 //! The task that performs a shard's WAL writes.
 //!
 //! The task runs on the shard's thread, and the pump gives it one write at a time. On glommio the I/O is done
-//! by [`TurnWriter`], whose documentation compares the write methods. On other runtimes it is done by
+//! by [`UringWalWriter`], whose documentation compares the write methods. On other runtimes it is done by
 //! [`WalWriter`].
 
 use std::rc::Rc;
@@ -12,10 +12,10 @@ use chronik_net::rt::clock;
 use chronik_net::rt::event::LocalQueue;
 use chronik_net::rt::executor::{Runtime, Task, sleep, spawn_task, yield_now};
 use chronik_net::rt::rate_limit::LogRateLimit;
-use chronik_wal::disk::TurnDevice;
-use chronik_wal::disk::uring::TurnWriter;
+use chronik_wal::disk::WalDevice;
+use chronik_wal::disk::uring::UringWalWriter;
 use chronik_wal::partition::FileCache;
-use chronik_wal::shard_wal::TurnWrite;
+use chronik_wal::shard_wal::WalWrite;
 
 use super::io_scheduler::SharedLoad;
 use super::router::{Inbound, Router};
@@ -30,7 +30,7 @@ const WRITE_RETRY: Duration = Duration::from_millis(50);
 
 /// Starts the task on the calling shard.
 pub(crate) fn start(
-    wal_writes: Rc<LocalQueue<TurnWrite>>,
+    wal_writes: Rc<LocalQueue<WalWrite>>,
     router: Rc<Router>,
     metrics: Arc<ShardMetrics>,
     load: SharedLoad,
@@ -38,17 +38,22 @@ pub(crate) fn start(
     uses_dsync: bool,
 ) -> Task {
     match Runtime::current() {
-        Runtime::Glommio => {
-            spawn_task(run_wal_writes(TurnWriter::new(yield_now), wal_writes, router, metrics, load, files))
-        }
+        Runtime::Glommio => spawn_task(run_wal_writes(
+            UringWalWriter::new(yield_now),
+            wal_writes,
+            router,
+            metrics,
+            load,
+            files,
+        )),
         _ => spawn_task(run_wal_writes(WalWriter::new(uses_dsync), wal_writes, router, metrics, load, files)),
     }
 }
 
 /// Performs the shard's WAL writes in order. Never cancelled while a write is in flight.
 async fn run_wal_writes(
-    mut device: impl TurnDevice,
-    wal_writes: Rc<LocalQueue<TurnWrite>>,
+    mut device: impl WalDevice,
+    wal_writes: Rc<LocalQueue<WalWrite>>,
     router: Rc<Router>,
     metrics: Arc<ShardMetrics>,
     load: SharedLoad,
@@ -67,10 +72,10 @@ async fn run_wal_writes(
                 let took_us = (clock::monotonic_ns() - started_ns) / 1_000;
                 load.wal_written(wal_write.written_len(), took_us);
                 metrics.wal_sync.record(took_us);
-                metrics.pauses.note(Cause::Disk, took_us / 1_000);
+                metrics.pauses.record(Cause::Disk, took_us / 1_000);
                 router.receive(Inbound::Event(Event::TurnDurable(number)));
             }
-            Err(error) if error.is_passing() => {
+            Err(error) if error.is_transient() => {
                 let is_full = error.is_full_disk();
                 if warning.is_due() {
                     let remedy = if is_full { "free some space" } else { DESCRIPTORS_REMEDY };
@@ -78,7 +83,7 @@ async fn run_wal_writes(
                 }
                 router.receive(Inbound::Event(Event::TurnRefused));
                 if !is_full {
-                    files.make_room();
+                    files.evict_half();
                 }
                 sleep(WRITE_RETRY).await;
                 again = Some(wal_write);

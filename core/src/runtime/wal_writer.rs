@@ -9,11 +9,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use chronik_net::rt::disk::{Begun, DirectFile, NotDurable};
+use chronik_net::rt::disk::{DirectFile, NotDurable, PendingIo};
 use chronik_net::rt::executor::{sleep, spawn, yield_now};
-use chronik_wal::direct_write::{PlacedFile, PlacedWrite};
-use chronik_wal::disk::{AlignedBuffer, TurnDevice, still_named};
-use chronik_wal::shard_wal::{OPENING, TurnWrite, WRITE, WalError, copy_in_steps};
+use chronik_wal::direct_write::{DirectWrite, DirectWriteFile};
+use chronik_wal::disk::{AlignedBuffer, WalDevice, check_still_linked};
+use chronik_wal::shard_wal::{OPENING, WRITE, WalError, WalWrite, copy_in_steps};
 use chronik_wal::types::WalWriteNumber;
 
 /// Initial size of the WAL write buffer, in bytes. The buffer grows for larger writes.
@@ -24,10 +24,10 @@ const BUFFER_BYTES: usize = 64 << 10;
 const BUFFER_BYTES_MAX: usize = 8 << 20;
 
 /// Time after which an enlarged buffer is freed if no WAL write has needed the extra capacity.
-const LONG_BUFFER_KEPT: Duration = Duration::from_secs(1);
+const LARGE_BUFFER_IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Time for which a partition file stays open after its last direct write.
-const DIRECT_FILE_KEPT: Duration = Duration::from_secs(1);
+const DIRECT_FILE_IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Maximum number of partition files open for direct writes.
 const DIRECT_FILES_MAX: usize = 256;
@@ -47,7 +47,7 @@ pub(super) struct WalWriter {
 
 /// A partition file that is open for direct writes.
 struct OpenFile {
-    file: Arc<PlacedFile>,
+    file: Arc<DirectWriteFile>,
     direct: DirectFile,
     /// Whether the file was used since the last check.
     is_used: bool,
@@ -64,62 +64,62 @@ struct WriteBuffer {
 }
 
 /// An aligned buffer that is being written.
-struct Lent(Arc<AlignedBuffer>);
+struct InFlightBuffer(Arc<AlignedBuffer>);
 
-impl AsRef<[u8]> for Lent {
+impl AsRef<[u8]> for InFlightBuffer {
     fn as_ref(&self) -> &[u8] {
         self.0.as_bytes()
     }
 }
 
-impl TurnDevice for WalWriter {
-    async fn write_turn(&mut self, wal_write: &TurnWrite) -> Result<WalWriteNumber, WalError> {
+impl WalDevice for WalWriter {
+    async fn write_turn(&mut self, wal_write: &WalWrite) -> Result<WalWriteNumber, WalError> {
         let path = &wal_write.path;
         let file = self
             .file(wal_write.slot, path)
             .await
-            .and_then(still_named)
+            .and_then(check_still_linked)
             .map_err(WalError::io(OPENING, path))?;
         // ORDER: open all files before the first write, so that running out of file descriptors leaves the
         // disk unchanged.
         let runs = runs(&wal_write.placed);
-        let mut placed_into = Vec::with_capacity(runs.len());
+        let mut direct_files = Vec::with_capacity(runs.len());
         for run in &runs {
-            let file = self.direct_file(&run[0].file).await.and_then(still_named);
-            placed_into.push(file.map_err(WalError::io(OPENING, &run[0].file.path))?);
+            let file = self.direct_file(&run[0].file).await.and_then(check_still_linked);
+            direct_files.push(file.map_err(WalError::io(OPENING, &run[0].file.path))?);
         }
         let bytes = self.encode(wal_write, &runs).await.map_err(WalError::io(WRITE, path))?;
         let frames = bytes.slice(..wal_write.padded_len);
         if wal_write.placed.is_empty() {
             let write = if self.uses_dsync { DirectFile::write_dsync } else { DirectFile::write_durably };
             let written = write(&file, frames, wal_write.position).end().await;
-            return written.map(|()| wal_write.turn).map_err(of_file(path));
+            return written.map(|()| wal_write.turn).map_err(error_for_file(path));
         }
         let mut submitted = vec![(path.as_path(), file.write(frames, wal_write.position))];
         let mut at = wal_write.padded_len;
-        for (run, file) in runs.iter().zip(&placed_into) {
+        for (run, file) in runs.iter().zip(&direct_files) {
             let end = at + run.iter().map(|write| write.data.len()).sum::<usize>();
             submitted.push((&run[0].file.path, file.write(bytes.slice(at..end), run[0].position)));
             at = end;
         }
         // ORDER: all writes have completed when this returns, even on failure, because the same WAL write may
         // be retried.
-        end_all(submitted).await?;
+        wait_for_all(submitted).await?;
         let mut syncs = vec![(path.as_path(), file.sync())];
-        for (number, (run, file)) in runs.iter().zip(&placed_into).enumerate() {
+        for (number, (run, file)) in runs.iter().zip(&direct_files).enumerate() {
             if runs[..number].iter().all(|before| !Arc::ptr_eq(&before[0].file, &run[0].file)) {
                 syncs.push((&run[0].file.path, file.sync()));
             }
         }
-        end_all(syncs).await.map(|()| wal_write.turn)
+        wait_for_all(syncs).await.map(|()| wal_write.turn)
     }
 }
 
 /// Groups the writes into runs of adjacent blocks of one file. Each run takes one write.
-fn runs(writes: &[PlacedWrite]) -> Vec<Vec<&PlacedWrite>> {
-    let mut runs: Vec<Vec<&PlacedWrite>> = Vec::new();
+fn runs(writes: &[DirectWrite]) -> Vec<Vec<&DirectWrite>> {
+    let mut runs: Vec<Vec<&DirectWrite>> = Vec::new();
     for write in writes {
-        let ends_here = |last: &&PlacedWrite| {
+        let ends_here = |last: &&DirectWrite| {
             Arc::ptr_eq(&last.file, &write.file) && last.position + last.data.len() as u64 == write.position
         };
         match runs.iter_mut().rfind(|run| run.last().is_some_and(ends_here)) {
@@ -131,16 +131,16 @@ fn runs(writes: &[PlacedWrite]) -> Vec<Vec<&PlacedWrite>> {
 }
 
 /// Waits for all operations and returns the first error.
-async fn end_all(submitted: Vec<(&Path, Begun)>) -> Result<(), WalError> {
+async fn wait_for_all(submitted: Vec<(&Path, PendingIo)>) -> Result<(), WalError> {
     let mut outcome = Ok(());
     for (path, submitted) in submitted {
-        let ended = submitted.end().await.map_err(of_file(path));
+        let ended = submitted.end().await.map_err(error_for_file(path));
         outcome = outcome.and(ended);
     }
     outcome
 }
 
-fn of_file(path: &Path) -> impl FnOnce(NotDurable) -> WalError {
+fn error_for_file(path: &Path) -> impl FnOnce(NotDurable) -> WalError {
     move |error| match error {
         NotDurable::Write(error) => WalError::io(WRITE, path)(error),
         NotDurable::Sync(error) => WalError::io("sync", path)(error),
@@ -165,7 +165,7 @@ impl WalWriter {
         }
     }
 
-    async fn direct_file(&self, file: &Arc<PlacedFile>) -> io::Result<DirectFile> {
+    async fn direct_file(&self, file: &Arc<DirectWriteFile>) -> io::Result<DirectFile> {
         // Compare by identity, not by path: the path may refer to another file by now.
         let known = |open: &&mut OpenFile| Arc::ptr_eq(&open.file, file);
         if let Some(open) = self.direct_files.borrow_mut().iter_mut().find(known) {
@@ -185,22 +185,22 @@ impl WalWriter {
 
     /// Copies the WAL frames, followed by the direct writes, into aligned memory. This is the only copy of
     /// the record bytes.
-    async fn encode(&self, wal_write: &TurnWrite, runs: &[Vec<&PlacedWrite>]) -> io::Result<Bytes> {
+    async fn encode(&self, wal_write: &WalWrite, runs: &[Vec<&DirectWrite>]) -> io::Result<Bytes> {
         let len = wal_write.written_len();
         if len > BUFFER_BYTES_MAX {
             return Ok(fill(&mut Arc::new(AlignedBuffer::new(len)?), wal_write, runs).await);
         }
-        let at_hand = self.buffer.borrow_mut().bytes.take_if(|buffer| buffer.as_bytes().len() >= len);
-        let mut buffer = match at_hand {
+        let reusable = self.buffer.borrow_mut().bytes.take_if(|buffer| buffer.as_bytes().len() >= len);
+        let mut buffer = match reusable {
             Some(buffer) => buffer,
             None => Arc::new(AlignedBuffer::new(len.next_power_of_two().max(BUFFER_BYTES))?),
         };
         let bytes = fill(&mut buffer, wal_write, runs).await;
         let mut common = self.buffer.borrow_mut();
         common.bytes = Some(buffer);
-        let is_looked_after = len <= BUFFER_BYTES || common.is_needed.replace(true).is_some();
+        let is_cleanup_scheduled = len <= BUFFER_BYTES || common.is_needed.replace(true).is_some();
         drop(common);
-        if !is_looked_after {
+        if !is_cleanup_scheduled {
             spawn(free_when_unused(self.buffer.clone()));
         }
         Ok(bytes)
@@ -208,7 +208,7 @@ impl WalWriter {
 }
 
 /// Encodes a WAL write into a buffer that no earlier write still references.
-async fn fill(buffer: &mut Arc<AlignedBuffer>, wal_write: &TurnWrite, runs: &[Vec<&PlacedWrite>]) -> Bytes {
+async fn fill(buffer: &mut Arc<AlignedBuffer>, wal_write: &WalWrite, runs: &[Vec<&DirectWrite>]) -> Bytes {
     let unshared = Arc::get_mut(buffer).expect("the previous WAL write has completed");
     let (frames, mut rest) = unshared.as_mut_bytes().split_at_mut(wal_write.padded_len);
     wal_write.encode_into(frames, &yield_now).await;
@@ -217,13 +217,13 @@ async fn fill(buffer: &mut Arc<AlignedBuffer>, wal_write: &TurnWrite, runs: &[Ve
         copy_in_steps(blocks, &write.data, &yield_now).await;
         rest = after;
     }
-    Bytes::from_owner(Lent(buffer.clone())).slice(..wal_write.written_len())
+    Bytes::from_owner(InFlightBuffer(buffer.clone())).slice(..wal_write.written_len())
 }
 
 /// Frees an enlarged buffer once WAL writes are small again.
 async fn free_when_unused(buffer: Rc<RefCell<WriteBuffer>>) {
     loop {
-        sleep(LONG_BUFFER_KEPT).await;
+        sleep(LARGE_BUFFER_IDLE_TIMEOUT).await;
         let mut buffer = buffer.borrow_mut();
         if !buffer.is_needed.replace(false).unwrap_or_default() {
             // A write in flight keeps the buffer alive until it completes.
@@ -237,7 +237,7 @@ async fn free_when_unused(buffer: Rc<RefCell<WriteBuffer>>) {
 /// while it is open.
 async fn close_when_unused(direct: Rc<RefCell<Vec<OpenFile>>>) {
     loop {
-        sleep(DIRECT_FILE_KEPT).await;
+        sleep(DIRECT_FILE_IDLE_TIMEOUT).await;
         let mut direct = direct.borrow_mut();
         direct.retain_mut(|open| std::mem::take(&mut open.is_used));
         if direct.is_empty() {
@@ -274,7 +274,7 @@ mod tests {
             if let Some(job) = wal.next_job(0) {
                 wal.job_done(job.run(&OsDisk), 0).unwrap();
             }
-            while let Some(wal_write) = wal.start_turn() {
+            while let Some(wal_write) = wal.start_write() {
                 if wal_write.written_len() > BUFFER_BYTES_MAX {
                     let (mut encoding, mut pauses) = (pin!(file.encode(&wal_write, &[])), 0);
                     while poll_once(&mut encoding).await.is_none() {
@@ -286,7 +286,7 @@ mod tests {
                     );
                 }
                 let done = file.write_turn(&wal_write).await.unwrap();
-                wal.turn_done(done);
+                wal.on_write_done(done);
             }
         }
     }
@@ -314,11 +314,11 @@ mod tests {
 
     #[test]
     fn adjacent_blocks_of_one_file_form_one_run() {
-        let file = || Arc::new(PlacedFile { directory: String::new(), path: Path::new("log").into() });
+        let file = || Arc::new(DirectWriteFile { directory: String::new(), path: Path::new("log").into() });
         let (one, other) = (file(), file());
         let writes = [(&one, 0), (&other, 4), (&one, 4), (&one, 12), (&other, 8)]
-            .map(|(file, position)| PlacedWrite { file: file.clone(), position, data: vec![0; 4].into() });
-        let positions = |run: &Vec<&PlacedWrite>| run.iter().map(|write| write.position).collect::<Vec<_>>();
+            .map(|(file, position)| DirectWrite { file: file.clone(), position, data: vec![0; 4].into() });
+        let positions = |run: &Vec<&DirectWrite>| run.iter().map(|write| write.position).collect::<Vec<_>>();
         assert_eq!(
             runs(&writes).iter().map(positions).collect::<Vec<_>>(),
             [vec![0, 4], vec![4, 8], vec![12]]
@@ -345,7 +345,7 @@ mod tests {
                 let expected = if index == 1 { BUFFER_BYTES } else { 4 << 20 };
                 assert_eq!(common(&file), Some(expected), "buffer size after entry {index}");
             }
-            sleep(LONG_BUFFER_KEPT * 5 / 2).await;
+            sleep(LARGE_BUFFER_IDLE_TIMEOUT * 5 / 2).await;
             assert_eq!(common(&file), None, "the enlarged buffer is freed once WAL writes are small again");
             wal.close();
             write_all(&mut wal, &mut file).await;

@@ -94,8 +94,12 @@ impl Server {
         let mut server = Self { child, port: 0, log };
         let started_at = Instant::now();
         while !server.log().contains("ready") {
-            let ended = server.child.try_wait().unwrap();
-            assert!(ended.is_none() && started_at.elapsed() < TIMEOUT, "{ended:?} {}", server.log());
+            let exit_status = server.child.try_wait().unwrap();
+            assert!(
+                exit_status.is_none() && started_at.elapsed() < TIMEOUT,
+                "{exit_status:?} {}",
+                server.log()
+            );
             std::thread::sleep(Duration::from_millis(5));
         }
         let log = server.log();

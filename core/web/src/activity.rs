@@ -154,7 +154,7 @@ mod tests {
         let mut sampler = Sampler::new(&history, &shards, start);
         for shard in &shards {
             shard.bytes_in.add(3_000);
-            shard.answered(ApiKey::Produce.key(), 0, 60);
+            shard.record_request(ApiKey::Produce.key(), 0, 60);
         }
         shards[1].load_permille.set(456);
         sampler.sample(start + Duration::from_secs(2));

@@ -8,15 +8,15 @@ use std::fmt::Write as _;
 use chronik_core_shard_metrics::LATENCY_BOUNDS_US;
 use maud::{Markup, html};
 
-use super::format::known;
+use super::format::or_unknown;
 use crate::activity::{Latencies, SAMPLES_MAX, Sample};
 
 /// Number of cells in a row of the heat map. This is also the number of samples that the charts span at first.
 const CELLS: usize = 60;
 /// The load, in percent, from which each colour of the heat map is used.
-const HEAT_FROM: [usize; 6] = [0, 5, 25, 50, 75, 90];
+const HEAT_THRESHOLDS: [usize; 6] = [0, 5, 25, 50, 75, 90];
 /// Number of shards above which the rows of the heat map are thin.
-const ROOMY_ROWS_MAX: usize = 16;
+const FULL_HEIGHT_ROWS_MAX: usize = 16;
 
 /// One line of a chart. Its values are newest first, and `None` leaves a gap.
 pub(super) struct Series {
@@ -30,17 +30,22 @@ fn span(samples: usize) -> usize {
 }
 
 /// Returns a chart of two series with a common axis.
-pub(super) fn lines(title: &str, series: &[Series; 2], format: fn(f64) -> String, least_top: f64) -> Markup {
+pub(super) fn lines(
+    title: &str,
+    series: &[Series; 2],
+    format: fn(f64) -> String,
+    axis_top_min: f64,
+) -> Markup {
     let peak =
         series.iter().flat_map(|one| one.values.iter().flatten()).fold(0.0, |peak, value| value.max(peak));
-    let top = round_up(peak.max(least_top));
+    let top = round_up(peak.max(axis_top_min));
     let (classes, span) = (["first", "second"], span(series[0].values.len()));
     html! {
         section.card.chart {
             h2 { (title) }
             div.legend {
                 @for (one, class) in series.iter().zip(classes) {
-                    span class=(class) { (one.name) " " b { (known(one.values.first().copied().flatten(), format)) } }
+                    span class=(class) { (one.name) " " b { (or_unknown(one.values.first().copied().flatten(), format)) } }
                 }
             }
             div.plot {
@@ -117,10 +122,10 @@ pub(super) fn heat_map(nodes: &[(i32, &[Sample])]) -> Markup {
             div.card-heading {
                 h2 { "Load of each shard" }
                 div.scale aria-hidden="true" {
-                    "idle" @for level in 0..HEAT_FROM.len() { i class={ "h" (level) } {} } "one full core"
+                    "idle" @for level in 0..HEAT_THRESHOLDS.len() { i class={ "h" (level) } {} } "one full core"
                 }
             }
-            div.heat.thin[rows > ROOMY_ROWS_MAX] {
+            div.heat.thin[rows > FULL_HEIGHT_ROWS_MAX] {
                 @for (node, samples) in nodes {
                     @for (shard, load) in current(samples).into_iter().enumerate() {
                         span { "Node " (node) " · shard " (shard) }
@@ -139,12 +144,12 @@ pub(super) fn heat_map(nodes: &[(i32, &[Sample])]) -> Markup {
 }
 
 /// Returns the cells of one shard, as one path per colour.
-fn cells(samples: &[Sample], shard: usize, span: usize) -> [String; HEAT_FROM.len()] {
-    let mut paths = [const { String::new() }; HEAT_FROM.len()];
+fn cells(samples: &[Sample], shard: usize, span: usize) -> [String; HEAT_THRESHOLDS.len()] {
+    let mut paths = [const { String::new() }; HEAT_THRESHOLDS.len()];
     for (x, cell) in (0..CELLS).rev().zip(samples.rchunks(span / CELLS)) {
         let sum: usize =
             cell.iter().filter_map(|sample| sample.loads.get(shard)).map(|load| usize::from(*load)).sum();
-        let level = HEAT_FROM.partition_point(|from| *from <= sum / cell.len()) - 1;
+        let level = HEAT_THRESHOLDS.partition_point(|from| *from <= sum / cell.len()) - 1;
         let _ = write!(paths[level], "M{x} 0h.9v1h-.9z");
     }
     paths

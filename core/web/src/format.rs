@@ -18,18 +18,18 @@ pub(super) fn count(number: impl Display) -> String {
 }
 
 /// Returns a count with its noun, such as `1 partition` or `1,200 partitions`.
-pub(super) fn counted(number: usize, noun: &str) -> String {
+pub(super) fn count_with_noun(number: usize, noun: &str) -> String {
     format!("{} {noun}{}", count(number), if number == 1 { "" } else { "s" })
 }
 
 /// Formats a value that may be unknown.
-pub(super) fn known<T>(value: Option<T>, format: impl FnOnce(T) -> String) -> String {
+pub(super) fn or_unknown<T>(value: Option<T>, format: impl FnOnce(T) -> String) -> String {
     value.map_or_else(|| UNKNOWN.to_owned(), format)
 }
 
 /// Returns a size in binary units.
 pub(super) fn size(bytes: impl TryInto<u64>) -> String {
-    known(bytes.try_into().ok(), human_size)
+    or_unknown(bytes.try_into().ok(), human_size)
 }
 
 /// Returns a number with up to three significant digits, in the largest of the units that keeps it at 1 or more.

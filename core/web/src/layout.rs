@@ -39,9 +39,9 @@ pub(super) struct Page {
 }
 
 impl Page {
-    /// Creates a page. `beside` is shown next to the heading, and `below` under it.
-    pub(super) fn new(title: &str, beside: &Markup, below: &Markup, body: Markup) -> Self {
-        let head = html! { header.heading { h1 { (title) } div.actions { (beside) } } (below) };
+    /// Creates a page. `actions` is shown next to the heading, and `subheader` under it.
+    pub(super) fn new(title: &str, actions: &Markup, subheader: &Markup, body: Markup) -> Self {
+        let head = html! { header.heading { h1 { (title) } div.actions { (actions) } } (subheader) };
         Self { title: title.to_owned(), head, body }
     }
 
@@ -69,7 +69,7 @@ pub(super) struct Frame<'a> {
 }
 
 impl Frame<'_> {
-    pub(super) fn around(&self, page: &Page) -> Markup {
+    pub(super) fn render(&self, page: &Page) -> Markup {
         let body = html! {
             div.app {
                 aside.side {
@@ -96,7 +96,7 @@ impl Frame<'_> {
                 main {
                     (page.head)
                     div #warnings {
-                        @if let Some(failure) = self.failure { p.banner.bad role="alert" { (failure.text) } }
+                        @if let Some(failure) = self.failure { p.banner.invalid_value role="alert" { (failure.text) } }
                         @for warning in self.warnings { p.banner.warn { (warning) } }
                     }
                     (page.body)
@@ -108,7 +108,7 @@ impl Frame<'_> {
 }
 
 /// Returns a page without navigation, for a visitor who is not known yet.
-pub(super) fn bare(title: &str, content: &Markup) -> Markup {
+pub(super) fn bare_page(title: &str, content: &Markup) -> Markup {
     document(title, &html! { main.bare { div.brand { (brand()) } section.card { (content) } } })
 }
 
@@ -158,8 +158,8 @@ pub(super) fn stat_row(stats: &[(&str, &dyn maud::Render)]) -> Markup {
 }
 
 /// Returns the placeholder of a list without rows.
-pub(super) fn empty(title: &str, advice: &Markup) -> Markup {
-    html! { section.card.empty { h2 { (title) } p { (advice) } } }
+pub(super) fn empty(title: &str, hint: &Markup) -> Markup {
+    html! { section.card.empty { h2 { (title) } p { (hint) } } }
 }
 
 /// The meaning of a badge's colour.
@@ -177,7 +177,7 @@ pub(super) fn badge(tone: Tone, text: impl Display) -> Markup {
 }
 
 /// Returns the confirmation of a change.
-pub(super) fn done(text: &str) -> Markup {
+pub(super) fn success_notice(text: &str) -> Markup {
     html! { p.banner.good role="status" { (text) } }
 }
 
@@ -203,7 +203,7 @@ pub(super) fn menu(params: &Params, name: &str, options: &[(&str, &str)]) -> Mar
 pub(super) fn filter(params: &Params, label: &str, more: &Markup) -> Markup {
     html! {
         form.toolbar role="search" {
-            input.grow type="search" name="q" value=(params.get("q")) placeholder=(label) aria-label=(label);
+            input.create_partitions type="search" name="q" value=(params.get("q")) placeholder=(label) aria-label=(label);
             (more)
             button { "Filter" }
         }

@@ -83,7 +83,7 @@ pub struct Console {
 }
 
 impl Console {
-    /// Starts serving on a bound port. Until [`Console::opens`] is called, every page says that the node is starting.
+    /// Starts serving on a bound port. Until [`Console::attach_node`] is called, every page says that the node is starting.
     ///
     /// # Errors
     /// If the thread or its event loop cannot be created.
@@ -109,7 +109,7 @@ impl Console {
     }
 
     /// Starts showing the cluster, and logs the console's address.
-    pub fn opens(&self, node: NodeHandle) {
+    pub fn attach_node(&self, node: NodeHandle) {
         self.state.node.get_or_init(|| Arc::new(node));
         tracing::info!("open the console at {}", self.url);
     }
@@ -140,7 +140,7 @@ impl Site for State {
     }
 
     fn reject(&self, status: u16, reason: &str) -> Response {
-        guard::html(status, layout::bare("Error", &layout::problem(&Problem::new(status, reason))))
+        guard::html(status, layout::bare_page("Error", &layout::problem(&Problem::new(status, reason))))
     }
 }
 
@@ -164,12 +164,12 @@ impl State {
                 return Ok(self.log_out(request, &user, node));
             }
         }
-        Ok(self.show(request, client, node, &user, params))
+        Ok(self.handle_page(request, client, node, &user, params))
     }
 
     /// Carries out the action of a POST, or renders a page. If an action fails, its page is shown again with the
     /// reason and with the values that the user has entered.
-    fn show(
+    fn handle_page(
         &self,
         request: &Request,
         client: &ClientInfo,
@@ -181,12 +181,12 @@ impl State {
         let mut page_request = PageRequest::new(self, node, user, client.address, params, route.topic);
         let mut failure = None;
         if request.method() == Method::POST {
-            let done = match route.action {
+            let action_result = match route.action {
                 None => Err(Problem::new(405, "This page has no form.")),
                 Some(_) if self.config.is_read_only => Err(Problem::new(403, layout::READ_ONLY)),
                 Some(action) => page_request.change(action),
             };
-            match done {
+            match action_result {
                 Ok(location) => return guard::redirect(&location),
                 Err(problem) => failure = Some(problem),
             }
@@ -205,6 +205,6 @@ impl State {
             warnings: &page_request.warnings,
             failure: failure.as_ref(),
         };
-        guard::html(failure.as_ref().map_or(200, |problem| problem.status), frame.around(&page))
+        guard::html(failure.as_ref().map_or(200, |problem| problem.status), frame.render(&page))
     }
 }

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use chronik_net_client::access::Access;
 use chronik_net_client::brokers::Brokers;
-use chronik_net_client::error::said;
+use chronik_net_client::error::error_text;
 use chronik_net_codec::{ErrorCode, StrBytes};
 use maud::{Markup, html};
 
@@ -18,9 +18,9 @@ use super::tunnel::NodeTunnel;
 use super::{NodeHandle, State};
 
 /// Time within which the requests of a page must complete.
-pub(super) const PAGE_TIME: Duration = Duration::from_secs(8);
+pub(super) const PAGE_TIME_LIMIT: Duration = Duration::from_secs(8);
 /// Time within which a change must complete.
-const CHANGE_TIME: Duration = Duration::from_secs(20);
+const CHANGE_TIME_LIMIT: Duration = Duration::from_secs(20);
 /// The timeout that a change's request carries, which ends first so that the broker's error is shown.
 pub(super) const CHANGE_TIMEOUT_MS: i32 = 15_000;
 
@@ -46,7 +46,7 @@ impl Problem {
             Some(error) if error.retriable() => 503,
             _ => 400,
         };
-        Err(Self::new(status, said(code, message)))
+        Err(Self::new(status, error_text(code, message)))
     }
 }
 
@@ -96,8 +96,8 @@ impl<'a> PageRequest<'a> {
             user: user.identity.principal.name().to_owned(),
             from,
             throttles: state.throttles.clone(),
-            deadline: Mutex::new(Instant::now() + PAGE_TIME),
-            silent: Mutex::default(),
+            deadline: Mutex::new(Instant::now() + PAGE_TIME_LIMIT),
+            unresponsive_nodes: Mutex::default(),
         });
         Self {
             params,
@@ -114,10 +114,10 @@ impl<'a> PageRequest<'a> {
 
     /// Carries out a change, and leaves time to show a page afterwards.
     pub(super) fn change(&mut self, action: Action) -> Result<String, Problem> {
-        self.tunnel.allow(CHANGE_TIME);
-        let done = action(self);
-        self.tunnel.allow(PAGE_TIME);
-        done
+        self.tunnel.set_timeout(CHANGE_TIME_LIMIT);
+        let result = action(self);
+        self.tunnel.set_timeout(PAGE_TIME_LIMIT);
+        result
     }
 
     /// Returns a form that posts its fields to `action`, or to the current page if that is empty. A read-only

@@ -36,17 +36,15 @@ impl Params {
     }
 
     /// Parses a whole number within a range. An empty parameter gives `None`.
-    pub(super) fn number<N>(&self, name: &str, least: N, most: N) -> Result<Option<N>, Problem>
+    pub(super) fn number<N>(&self, name: &str, min: N, max: N) -> Result<Option<N>, Problem>
     where
         N: FromStr + PartialOrd + Display,
     {
         match self.get(name).trim() {
             "" => Ok(None),
             text => match text.parse() {
-                Ok(number) if least <= number && number <= most => Ok(Some(number)),
-                _ => {
-                    Err(Problem::new(400, format!("'{name}' must be a whole number from {least} to {most}.")))
-                }
+                Ok(number) if min <= number && number <= max => Ok(Some(number)),
+                _ => Err(Problem::new(400, format!("'{name}' must be a whole number from {min} to {max}."))),
             },
         }
     }

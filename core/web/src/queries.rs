@@ -60,7 +60,7 @@ impl PageRequest<'_> {
         api: ApiKey,
         request: &A,
     ) -> Result<B, Problem> {
-        Ok(self.brokers.client.ask(api, request)?)
+        Ok(self.brokers.client.send(api, request)?)
     }
 
     /// Sends a request to one node. If the node does not respond, the page gets a warning.
@@ -70,7 +70,7 @@ impl PageRequest<'_> {
         api: ApiKey,
         request: &A,
     ) -> Option<B> {
-        self.brokers.ask(node, api, request).map_err(|error| self.warn_missing(&error.to_string())).ok()
+        self.brokers.send(node, api, request).map_err(|error| self.warn_missing(&error.to_string())).ok()
     }
 
     pub(super) fn warn_missing(&mut self, reason: &str) {
@@ -110,7 +110,7 @@ impl PageRequest<'_> {
     }
 
     /// Returns the topic in the page's path.
-    pub(super) fn own_topic(&mut self) -> Result<Topic, Problem> {
+    pub(super) fn current_topic(&mut self) -> Result<Topic, Problem> {
         let name = self.topic;
         let topic = self.topics(Some(&[name]))?.pop().unwrap_or_default();
         match ErrorCode::from_code(topic.error_code) {

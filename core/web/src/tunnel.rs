@@ -25,7 +25,7 @@ use super::relay::{RelayCall, Relayed};
 const RESPONSE_BYTES_MAX: u32 = 16 << 20;
 
 /// Time within which another node must respond to the first request of a page, which is always ApiVersions.
-const FIRST_RESPONSE: Duration = Duration::from_secs(2);
+const FIRST_RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The time until which each throttled user must wait.
 pub(super) type Throttles = Mutex<BTreeMap<String, Instant>>;
@@ -37,12 +37,12 @@ pub(super) struct NodeTunnel {
     pub(super) from: IpAddr,
     pub(super) throttles: Arc<Throttles>,
     pub(super) deadline: Mutex<Instant>,
-    pub(super) silent: Mutex<BTreeSet<i32>>,
+    pub(super) unresponsive_nodes: Mutex<BTreeSet<i32>>,
 }
 
 impl NodeTunnel {
     /// Sets the deadline to `time` from now.
-    pub(super) fn allow(&self, time: Duration) {
+    pub(super) fn set_timeout(&self, time: Duration) {
         *lock(&self.deadline) = Instant::now() + time;
     }
 
@@ -62,12 +62,12 @@ impl NodeTunnel {
             let is_final = node == own || self.time_left().is_zero();
             io::Error::new(if is_final { ErrorKind::PermissionDenied } else { ErrorKind::Other }, reason)
         };
-        let late = || failed("no response in time");
+        let timeout_error = || failed("no response in time");
         let frame = Bytes::copy_from_slice(frame.get(size_of::<i32>()..).unwrap_or_default());
         let is_first = node != own && frame.starts_with(&ApiKey::ApiVersions.key().to_be_bytes());
-        let timeout = self.time_left().min(if is_first { FIRST_RESPONSE } else { Duration::MAX });
-        if timeout.is_zero() || lock(&self.silent).contains(&node) {
-            return Err(late());
+        let timeout = self.time_left().min(if is_first { FIRST_RESPONSE_TIMEOUT } else { Duration::MAX });
+        if timeout.is_zero() || lock(&self.unresponsive_nodes).contains(&node) {
+            return Err(timeout_error());
         }
         let request = Relayed {
             user: self.user.clone(),
@@ -81,8 +81,8 @@ impl NodeTunnel {
             return Err(failed("this node is overloaded or stopping"));
         }
         let result = result.recv_timeout(timeout).map_err(|_| {
-            lock(&self.silent).insert(node);
-            late()
+            lock(&self.unresponsive_nodes).insert(node);
+            timeout_error()
         })?;
         let response = result.map_err(|reason| failed(&reason))?;
         if response.mute_ms > 0 {
@@ -91,8 +91,8 @@ impl NodeTunnel {
         }
         let mut body = Bytes::from(response.slices.concat());
         let length = body.try_get_u32().map_err(|_| failed("the response is empty"))?;
-        let is_whole = length as usize == body.len();
-        Ok((body, is_whole))
+        let is_complete = length as usize == body.len();
+        Ok((body, is_complete))
     }
 
     fn wait_for_quota(&self) -> io::Result<()> {

@@ -51,14 +51,16 @@ impl Access {
 
     fn from_text(bootstrap: Option<&str>, file: Option<PathBuf>, text: &str) -> Result<Self, Error> {
         let location = file.as_deref().unwrap_or(Path::new("")).display();
-        let wrong = |error: &dyn std::fmt::Display| Error::Refused(format!("{location}: {error}"));
-        let (security, tokens) = ClientSecurity::with_token_source(text).map_err(|error| wrong(&error))?;
-        let stated = property(text, "bootstrap.servers").map_err(|error| wrong(&error))?;
+        let config_error = |error: &dyn std::fmt::Display| Error::Refused(format!("{location}: {error}"));
+        let (security, tokens) =
+            ClientSecurity::with_token_source(text).map_err(|error| config_error(&error))?;
+        let configured_bootstrap =
+            property(text, "bootstrap.servers").map_err(|error| config_error(&error))?;
         let tls = match security.protocol.has_tls() {
-            true => Some(client_of(&security).map_err(|error| wrong(&error))?),
+            true => Some(client_of(&security).map_err(|error| config_error(&error))?),
             false => None,
         };
-        let bootstrap = bootstrap.map(str::to_owned).or(stated);
+        let bootstrap = bootstrap.map(str::to_owned).or(configured_bootstrap);
         Ok(Self {
             bootstrap: bootstrap.unwrap_or_else(|| DEFAULT_BOOTSTRAP.to_owned()),
             tls,

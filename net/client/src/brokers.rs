@@ -18,7 +18,7 @@ use crate::Error;
 use crate::access::Access;
 use crate::client::Client;
 use crate::connection::{Connection, NODE_IN_TUNNEL};
-use crate::error::said;
+use crate::error::error_text;
 use crate::requests::all_topics;
 use crate::requests::topic_name;
 
@@ -66,13 +66,16 @@ impl Brokers {
             .with_topics(Some(vec![requested]))
             .with_allow_auto_topic_creation(false);
         for _ in 0..METADATA_ATTEMPTS_MAX {
-            let response: MetadataResponse = self.client.ask(ApiKey::Metadata, &request)?;
-            self.learn(&response);
+            let response: MetadataResponse = self.client.send(ApiKey::Metadata, &request)?;
+            self.update_addresses(&response);
             let Some(row) = response.topics.first() else { break };
             match ResponseError::try_from_code(row.error_code) {
                 Some(ResponseError::UnknownTopicOrPartition) => sleep(PAUSE),
                 Some(error) if !error.is_retriable() => {
-                    return Err(Error::Refused(format!("topic '{topic}': {}", said(row.error_code, None))));
+                    return Err(Error::Refused(format!(
+                        "topic '{topic}': {}",
+                        error_text(row.error_code, None)
+                    )));
                 }
                 _ => {
                     if !row.topic_id.is_nil()
@@ -98,7 +101,7 @@ impl Brokers {
 
     /// Returns the error for an unknown topic, with a suggested fix.
     pub fn unknown(&mut self, topic: &str) -> Result<Error, Error> {
-        let response: MetadataResponse = self.client.ask(ApiKey::Metadata, &all_topics())?;
+        let response: MetadataResponse = self.client.send(ApiKey::Metadata, &all_topics())?;
         let names: Vec<String> =
             response.topics.iter().flat_map(|row| &row.name).map(|name| name.to_string()).collect();
         let suggestion = nearest(topic, names.iter().map(String::as_str));
@@ -112,24 +115,24 @@ impl Brokers {
     /// Returns all reachable nodes.
     pub fn nodes(&mut self) -> Result<Vec<i32>, Error> {
         let request = MetadataRequest::default().with_topics(Some(Vec::new()));
-        let response: MetadataResponse = self.client.ask(ApiKey::Metadata, &request)?;
-        self.learn(&response);
+        let response: MetadataResponse = self.client.send(ApiKey::Metadata, &request)?;
+        self.update_addresses(&response);
         Ok(response.brokers.iter().map(|broker| broker.node_id.0).collect())
     }
 
-    fn learn(&mut self, response: &MetadataResponse) {
+    fn update_addresses(&mut self, response: &MetadataResponse) {
         for broker in &response.brokers {
-            self.know(broker.node_id.0, &format!("{}:{}", broker.host.as_str(), broker.port));
+            self.add_address(broker.node_id.0, &format!("{}:{}", broker.host.as_str(), broker.port));
         }
     }
 
     /// Records the address of a node.
-    pub(crate) fn know(&mut self, node: i32, address: &str) {
+    pub(crate) fn add_address(&mut self, node: i32, address: &str) {
         if self.access.tunnel.is_some() {
             self.addresses.entry(node).or_insert_with(|| format!("{NODE_IN_TUNNEL}{node}"));
             return;
         }
-        self.client.learn(address);
+        self.client.add_address(address);
         if self.addresses.insert(node, address.to_owned()).is_some_and(|old| old != address) {
             self.connections.remove(&node);
         }
@@ -137,7 +140,7 @@ impl Brokers {
 
     /// Sends a request to one specific node, without retries. After an error, the next request opens a new
     /// connection.
-    pub fn ask<A: Encodable + Message, B: Decodable>(
+    pub fn send<A: Encodable + Message, B: Decodable>(
         &mut self,
         node: i32,
         api: ApiKey,
@@ -145,7 +148,7 @@ impl Brokers {
     ) -> io::Result<B> {
         // A tunnel reaches a node by its id alone.
         if self.access.tunnel.is_some() {
-            self.know(node, "");
+            self.add_address(node, "");
         }
         let unknown = || io::Error::new(io::ErrorKind::NotFound, format!("node {node} has no known address"));
         let address = self.addresses.get(&node).ok_or_else(unknown)?;
@@ -154,11 +157,11 @@ impl Brokers {
             Some(connection) => connection,
             None => Connection::open(address, &self.access).map_err(result)?,
         };
-        let response = connection.ask(api, request).map_err(result)?;
-        let lacks = || {
+        let response = connection.send(api, request).map_err(result)?;
+        let unsupported_error = || {
             io::Error::new(io::ErrorKind::Unsupported, format!("{address} does not support {}", api.name()))
         };
-        let response = response.ok_or_else(lacks)?;
+        let response = response.ok_or_else(unsupported_error)?;
         self.connections.insert(node, connection);
         Ok(response)
     }

@@ -26,7 +26,7 @@ const ROUNDS_MAX: usize = 25;
 pub struct Client {
     /// Known addresses, bootstrap addresses first.
     addresses: Vec<String>,
-    known: BTreeSet<String>,
+    discovered_addresses: BTreeSet<String>,
     connection: Option<(String, Connection)>,
     access: Access,
     /// Whether any node has responded so far.
@@ -39,13 +39,13 @@ impl Client {
     pub fn new(access: &Access) -> Self {
         let mut client = Self {
             addresses: Vec::new(),
-            known: BTreeSet::new(),
+            discovered_addresses: BTreeSet::new(),
             connection: None,
             access: access.clone(),
             has_connected: false,
         };
         let addresses = access.bootstrap.split(',').map(str::trim).filter(|one| !one.is_empty());
-        addresses.for_each(|one| client.learn(one));
+        addresses.for_each(|one| client.add_address(one));
         client
     }
 
@@ -61,8 +61,8 @@ impl Client {
     }
 
     /// Adds the address of another node of the cluster.
-    pub fn learn(&mut self, address: &str) {
-        if self.known.insert(address.to_owned()) {
+    pub fn add_address(&mut self, address: &str) {
+        if self.discovered_addresses.insert(address.to_owned()) {
             self.addresses.push(address.to_owned());
         }
     }
@@ -71,7 +71,7 @@ impl Client {
     ///
     /// # Errors
     /// If no node is reachable, the client is rejected, or the node does not support the API.
-    pub fn ask<A: Encodable + Message, B: Decodable>(
+    pub fn send<A: Encodable + Message, B: Decodable>(
         &mut self,
         api: ApiKey,
         request: &A,
@@ -82,7 +82,7 @@ impl Client {
                 sleep(RETRY_PAUSE);
             }
             let mut denied = None;
-            for address in self.in_order() {
+            for address in self.ordered_addresses() {
                 match self.send_at_address(&address, api, request) {
                     Ok(Some(response)) => {
                         self.has_connected = true;
@@ -121,10 +121,10 @@ impl Client {
         api: ApiKey,
         request: &A,
     ) -> io::Result<Option<B>> {
-        Connection::open(address, access)?.ask(api, request)
+        Connection::open(address, access)?.send(api, request)
     }
 
-    fn in_order(&self) -> Vec<String> {
+    fn ordered_addresses(&self) -> Vec<String> {
         let current = self.connection.iter().map(|(address, _)| address.clone());
         let others = self
             .addresses
@@ -144,7 +144,7 @@ impl Client {
             self.connection = Some((address.to_owned(), Connection::open(address, &self.access)?));
         }
         let Some((_, connection)) = &mut self.connection else { return Ok(None) };
-        let response = connection.ask(api, request);
+        let response = connection.send(api, request);
         if response.is_err() {
             self.connection = None;
         }

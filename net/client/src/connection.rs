@@ -24,7 +24,7 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(35);
 
 /// Highest version to use for each API whose later versions identify topics by id, because the commands know
 /// topics by name. Fetch is the exception: its entry is the first version with topic ids.
-const BY_NAME: [(ApiKey, i16); 4] =
+const VERSION_CAPS: [(ApiKey, i16); 4] =
     [(ApiKey::Produce, 12), (ApiKey::Fetch, 13), (ApiKey::OffsetCommit, 9), (ApiKey::OffsetFetch, 9)];
 /// Maximum response size: the maximum request size plus a margin for the surrounding fields.
 const RESPONSE_BYTES_MAX: usize = FRAME_BYTES_MAX_DEFAULT + (16 << 20);
@@ -64,7 +64,7 @@ impl Connection {
         }
         let mut connection = Self::connect_and_negotiate(address, access)
             .map_err(|error| probe::explain_closed(address, access, error))?;
-        connection.log_in()?;
+        connection.authenticate()?;
         Ok(connection)
     }
 
@@ -95,20 +95,20 @@ impl Connection {
         Ok(connection)
     }
 
-    fn log_in(&mut self) -> io::Result<()> {
+    fn authenticate(&mut self) -> io::Result<()> {
         let Some(credentials) = self.access.current_login().map_err(io::Error::other)? else { return Ok(()) };
-        let lifetime = sasl::log_in(self, &credentials).inspect_err(|_| self.access.discard_token())?;
+        let lifetime = sasl::authenticate(self, &credentials).inspect_err(|_| self.access.discard_token())?;
         self.renew_at = lifetime.and_then(|lifetime| Instant::now().checked_add(sasl::renew_after(lifetime)));
         Ok(())
     }
 
     /// Sends a request and waits for the response. Returns `None` if the node does not support the API.
-    pub fn ask<A: Encodable + Message, B: Decodable>(
+    pub fn send<A: Encodable + Message, B: Decodable>(
         &mut self,
         api: ApiKey,
         request: &A,
     ) -> io::Result<Option<B>> {
-        let by_name = BY_NAME.iter().find(|(other, _)| *other == api).map(|(_, version)| *version);
+        let by_name = VERSION_CAPS.iter().find(|(other, _)| *other == api).map(|(_, version)| *version);
         let ours = by_name.unwrap_or(api.versions().max);
         // For some APIs, the general-purpose codec supports fewer versions than the nodes do.
         let Some(version) = self.version(api, ours.min(A::VERSIONS.max)) else { return Ok(None) };
@@ -137,7 +137,11 @@ impl Connection {
 
     /// Authenticates again if the session is about to expire.
     pub fn renew_session(&mut self) -> io::Result<()> {
-        if self.renew_at.is_some_and(|renew_at| Instant::now() >= renew_at) { self.log_in() } else { Ok(()) }
+        if self.renew_at.is_some_and(|renew_at| Instant::now() >= renew_at) {
+            self.authenticate()
+        } else {
+            Ok(())
+        }
     }
 
     /// Returns the highest version up to `ours` that the node supports, or `None` if it does not support the

@@ -18,7 +18,7 @@ use kafka_protocol::messages::{BrokerId, FetchRequest, FetchResponse};
 
 use crate::Error;
 use crate::brokers::{Brokers, PAUSE};
-use crate::error::said;
+use crate::error::error_text;
 use crate::offsets::extents;
 use crate::requests::topic_name;
 use crate::transport::is_denied;
@@ -52,7 +52,7 @@ impl Position {
 }
 
 /// Callback for each record of a partition. Returns `Break` to stop reading.
-pub(crate) type Take<'t> = dyn FnMut(i32, &Record<'_>) -> io::Result<ControlFlow<()>> + 't;
+pub(crate) type OnRecord<'t> = dyn FnMut(i32, &Record<'_>) -> io::Result<ControlFlow<()>> + 't;
 
 /// Callback for the topic, partition and offsets of records that were deleted before they were read.
 pub type OnDeleted = dyn FnMut(&str, i32, Range<i64>) + Send;
@@ -64,7 +64,7 @@ pub struct Reader {
     pub positions: Vec<Position>,
     leaders: Vec<Option<i32>>,
     /// The time at which a partition became unreadable, or `None` if all partitions are readable.
-    stuck: Option<Instant>,
+    stalled_since: Option<Instant>,
     is_idle: bool,
     on_deleted: Box<OnDeleted>,
 }
@@ -77,7 +77,7 @@ impl Reader {
             topic: topic.to_owned(),
             positions,
             leaders: Vec::new(),
-            stuck: None,
+            stalled_since: None,
             is_idle: false,
             on_deleted,
         }
@@ -93,14 +93,14 @@ impl Reader {
         &mut self,
         brokers: &mut Brokers,
         wait: Duration,
-        take: &mut Take<'_>,
+        on_record: &mut OnRecord<'_>,
     ) -> Result<bool, Error> {
         let mut by_leader: BTreeMap<i32, Vec<FetchPartition>> = BTreeMap::new();
-        let mut trouble = None;
+        let mut retriable_error = None;
         for position in self.positions.iter().filter(|position| !position.is_done()) {
             let index = usize::try_from(position.partition).unwrap_or(usize::MAX);
             let Some(leader) = self.leaders.get(index).copied().flatten() else {
-                trouble = Some(format!("{}-{} has no leader", self.topic, position.partition));
+                retriable_error = Some(format!("{}-{} has no leader", self.topic, position.partition));
                 continue;
             };
             let requested = FetchPartition::default()
@@ -109,7 +109,7 @@ impl Reader {
                 .with_partition_max_bytes(PARTITION_BYTES);
             by_leader.entry(leader).or_default().push(requested);
         }
-        if by_leader.is_empty() && trouble.is_none() {
+        if by_leader.is_empty() && retriable_error.is_none() {
             // A member of a group may have no partition.
             sleep(wait);
             return Ok(false);
@@ -122,16 +122,16 @@ impl Reader {
             match self.fetch_from(brokers, leader, partitions, wait) {
                 Ok(response) => {
                     for row in response.responses.iter().flat_map(|topic| &topic.partitions) {
-                        match self.take_in(brokers, row, take)? {
-                            Taken::Records => has_records = true,
-                            Taken::Nothing => {}
-                            Taken::Trouble(reason) => trouble = Some(reason),
-                            Taken::Enough => return Ok(true),
+                        match self.process_partition(brokers, row, on_record)? {
+                            PartitionOutcome::Records => has_records = true,
+                            PartitionOutcome::Empty => {}
+                            PartitionOutcome::RetriableError(reason) => retriable_error = Some(reason),
+                            PartitionOutcome::Stopped => return Ok(true),
                         }
                     }
                 }
                 Err(error) if is_denied(&error) => return Err(Error::Refused(error.to_string())),
-                Err(error) => trouble = Some(error.to_string()),
+                Err(error) => retriable_error = Some(error.to_string()),
             }
         }
         self.is_idle = !has_records;
@@ -139,7 +139,7 @@ impl Reader {
         if !self.positions.is_empty() {
             self.positions.rotate_left(1);
         }
-        self.recover(brokers, trouble)?;
+        self.recover(brokers, retriable_error)?;
         Ok(has_records)
     }
 
@@ -161,17 +161,17 @@ impl Reader {
             .with_max_bytes(RESPONSE_BYTES)
             .with_session_epoch(-1)
             .with_topics(vec![topic]);
-        brokers.ask(leader, ApiKey::Fetch, &request)
+        brokers.send(leader, ApiKey::Fetch, &request)
     }
 
     /// Refreshes the leaders if some partition could not be read.
-    fn recover(&mut self, brokers: &mut Brokers, trouble: Option<String>) -> Result<(), Error> {
-        let Some(reason) = trouble else {
-            self.stuck = None;
+    fn recover(&mut self, brokers: &mut Brokers, retriable_error: Option<String>) -> Result<(), Error> {
+        let Some(reason) = retriable_error else {
+            self.stalled_since = None;
             return Ok(());
         };
         if !self.leaders.is_empty() {
-            let since = *self.stuck.get_or_insert_with(Instant::now);
+            let since = *self.stalled_since.get_or_insert_with(Instant::now);
             if since.elapsed() >= TIMEOUT {
                 return Err(Error::NotInTime(format!("{} cannot be read: {reason}", self.topic)));
             }
@@ -181,16 +181,16 @@ impl Reader {
         Ok(())
     }
 
-    fn take_in(
+    fn process_partition(
         &mut self,
         brokers: &mut Brokers,
         row: &PartitionData,
-        take: &mut Take<'_>,
-    ) -> Result<Taken, Error> {
+        on_record: &mut OnRecord<'_>,
+    ) -> Result<PartitionOutcome, Error> {
         let partition = row.partition_index;
         let Some(position) = self.positions.iter_mut().find(|position| position.partition == partition)
         else {
-            return Ok(Taken::Nothing);
+            return Ok(PartitionOutcome::Empty);
         };
         match ResponseError::try_from_code(row.error_code) {
             None => {}
@@ -206,52 +206,56 @@ impl Reader {
                 }
                 (self.on_deleted)(&self.topic, partition, position.next..start);
                 position.next = start;
-                return Ok(Taken::Nothing);
+                return Ok(PartitionOutcome::Empty);
             }
             Some(error) if error.is_retriable() => {
-                let reason = said(row.error_code, None);
-                return Ok(Taken::Trouble(format!("{}-{partition}: {reason}", self.topic)));
+                let reason = error_text(row.error_code, None);
+                return Ok(PartitionOutcome::RetriableError(format!("{}-{partition}: {reason}", self.topic)));
             }
             Some(_) => {
-                let reason = said(row.error_code, None);
+                let reason = error_text(row.error_code, None);
                 return Err(Error::Refused(format!("{}-{partition} cannot be read: {reason}", self.topic)));
             }
         }
-        take_records(position, row.records.as_deref().unwrap_or_default(), take).map_err(
-            |error| match error {
-                Broken::Output(error) => Error::Callback(error),
-                Broken::Batch(reason) => {
+        deliver_records(position, row.records.as_deref().unwrap_or_default(), on_record).map_err(|error| {
+            match error {
+                DeliveryError::Output(error) => Error::Callback(error),
+                DeliveryError::Batch(reason) => {
                     Error::UnreadableBatch { topic: self.topic.clone(), partition, why: reason }
                 }
-            },
-        )
+            }
+        })
     }
 }
 
 /// The result of processing one partition of a fetch response.
 #[derive(Debug, PartialEq, Eq)]
-enum Taken {
+enum PartitionOutcome {
     Records,
-    Nothing,
-    Trouble(String),
-    Enough,
+    Empty,
+    RetriableError(String),
+    Stopped,
 }
 
 #[derive(Debug)]
-enum Broken {
+enum DeliveryError {
     Output(io::Error),
     Batch(String),
 }
 
-/// Passes the requested records of all complete batches to `take`, advancing the position past each record.
-fn take_records(position: &mut Position, bytes: &[u8], take: &mut Take<'_>) -> Result<Taken, Broken> {
-    let mut taken = Taken::Nothing;
+/// Passes the requested records of all complete batches to `on_record`, advancing the position past each record.
+fn deliver_records(
+    position: &mut Position,
+    bytes: &[u8],
+    on_record: &mut OnRecord<'_>,
+) -> Result<PartitionOutcome, DeliveryError> {
+    let mut outcome = PartitionOutcome::Empty;
     for batch in batches(bytes) {
-        let (info, batch) = batch.map_err(|error| Broken::Batch(error.to_string()))?;
+        let (info, batch) = batch.map_err(|error| DeliveryError::Batch(error.to_string()))?;
         if position.is_done() {
             break;
         }
-        let at = |reason: String| Broken::Batch(format!("at offset {}: {reason}", info.base_offset));
+        let at = |reason: String| DeliveryError::Batch(format!("at offset {}: {reason}", info.base_offset));
         if !info.is_control() {
             chronik_wal_format::batch::check_crc(batch).map_err(|error| at(error.to_string()))?;
             let records = Records::open(batch, &CAPS).map_err(|error| at(error.to_string()))?;
@@ -266,17 +270,17 @@ fn take_records(position: &mut Position, bytes: &[u8], take: &mut Take<'_>) -> R
                 if offset < position.least {
                     continue;
                 }
-                if take(position.partition, &record).map_err(Broken::Output)?.is_break() {
-                    return Ok(Taken::Enough);
+                if on_record(position.partition, &record).map_err(DeliveryError::Output)?.is_break() {
+                    return Ok(PartitionOutcome::Stopped);
                 }
             }
         }
         // Compaction and transactions leave offsets without a record.
-        let behind = info.next_offset().0;
-        position.next = position.next.max(position.end.map_or(behind, |end| behind.min(end)));
-        taken = Taken::Records;
+        let next_offset = info.next_offset().0;
+        position.next = position.next.max(position.end.map_or(next_offset, |end| next_offset.min(end)));
+        outcome = PartitionOutcome::Records;
     }
-    Ok(taken)
+    Ok(outcome)
 }
 
 #[cfg(test)]
@@ -303,22 +307,22 @@ mod tests {
         log
     }
 
-    fn read(mut position: Position, bytes: &[u8], count: usize) -> (Vec<i64>, i64, Taken) {
+    fn read(mut position: Position, bytes: &[u8], count: usize) -> (Vec<i64>, i64, PartitionOutcome) {
         let mut offsets = Vec::new();
-        let taken = take_records(&mut position, bytes, &mut |_, record| {
+        let outcome = deliver_records(&mut position, bytes, &mut |_, record| {
             offsets.push(record.offset.0);
             Ok(if offsets.len() == count { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
         });
-        (offsets, position.next, taken.unwrap())
+        (offsets, position.next, outcome.unwrap())
     }
 
     #[test]
     fn reads_exactly_the_requested_records_with_any_codec() {
         let at = |next, least, end| Position { partition: 0, next, least, end };
         let log = log();
-        assert_eq!(read(at(0, 0, None), &log, 99), ((0..10).collect(), 10, Taken::Records));
+        assert_eq!(read(at(0, 0, None), &log, 99), ((0..10).collect(), 10, PartitionOutcome::Records));
         assert_eq!(read(at(3, 0, Some(6)), &log, 99).0, [3, 4, 5]);
-        assert_eq!(read(at(3, 0, None), &log, 2), (vec![3, 4], 5, Taken::Enough));
+        assert_eq!(read(at(3, 0, None), &log, 2), (vec![3, 4], 5, PartitionOutcome::Stopped));
         assert_eq!(read(at(4, 8, None), &log, 99).0, [8, 9]);
         assert_eq!(
             read(at(0, 0, None), &log[..log.len() - 1], 99).1,
@@ -333,8 +337,11 @@ mod tests {
         let last = log.len() - 1;
         log[last] ^= 1;
         let mut position = Position { partition: 0, next: 0, least: 0, end: None };
-        let broken = take_records(&mut position, &log, &mut |_, _| Ok(ControlFlow::Continue(())));
-        assert!(matches!(broken, Err(Broken::Batch(why)) if why.starts_with("at offset 8")), "{position:?}");
+        let failure = deliver_records(&mut position, &log, &mut |_, _| Ok(ControlFlow::Continue(())));
+        assert!(
+            matches!(failure, Err(DeliveryError::Batch(why)) if why.starts_with("at offset 8")),
+            "{position:?}"
+        );
         assert_eq!(position.next, 8);
     }
 }

@@ -17,7 +17,7 @@ use kafka_protocol::protocol::{Decodable, Encodable, Message, StrBytes};
 
 use crate::Error;
 use crate::brokers::{Brokers, PAUSE};
-use crate::error::said;
+use crate::error::error_text;
 use crate::requests::topic_name;
 use crate::transport::is_denied;
 
@@ -42,7 +42,7 @@ impl Coordinator {
 
     /// Sends a request to the coordinator. `code` extracts the response's error code. The request is retried
     /// if the code shows that the node is not the coordinator or is still loading.
-    pub fn ask<A: Encodable + Message, B: Decodable>(
+    pub fn send<A: Encodable + Message, B: Decodable>(
         &mut self,
         brokers: &mut Brokers,
         api: ApiKey,
@@ -52,13 +52,13 @@ impl Coordinator {
         let started_at = Instant::now();
         loop {
             let reason = match self.find(brokers)? {
-                Ok(node) => match brokers.ask::<A, B>(node, api, request) {
+                Ok(node) => match brokers.send::<A, B>(node, api, request) {
                     Ok(response) => match ResponseError::try_from_code(code(&response)) {
                         Some(
                             error @ (ResponseError::NotCoordinator
                             | ResponseError::CoordinatorNotAvailable
                             | ResponseError::CoordinatorLoadInProgress),
-                        ) => said(error.code(), None),
+                        ) => error_text(error.code(), None),
                         _ => return Ok(response),
                     },
                     Err(error) if is_denied(&error) => return Err(Error::Refused(error.to_string())),
@@ -83,19 +83,21 @@ impl Coordinator {
             return Ok(Ok(node));
         }
         let request = FindCoordinatorRequest::default().with_coordinator_keys(vec![self.group.0.clone()]);
-        let response: FindCoordinatorResponse = brokers.client.ask(ApiKey::FindCoordinator, &request)?;
+        let response: FindCoordinatorResponse = brokers.client.send(ApiKey::FindCoordinator, &request)?;
         let Some(row) = response.coordinators.first() else {
             return Ok(Err("the response names no coordinator".to_owned()));
         };
         match ResponseError::try_from_code(row.error_code) {
             None => {
-                brokers.know(row.node_id.0, &format!("{}:{}", row.host.as_str(), row.port));
+                brokers.add_address(row.node_id.0, &format!("{}:{}", row.host.as_str(), row.port));
                 self.node = Some(row.node_id.0);
                 Ok(Ok(row.node_id.0))
             }
-            Some(error) if error.is_retriable() => Ok(Err(said(row.error_code, row.error_message.as_ref()))),
+            Some(error) if error.is_retriable() => {
+                Ok(Err(error_text(row.error_code, row.error_message.as_ref())))
+            }
             Some(_) => {
-                let reason = said(row.error_code, row.error_message.as_ref());
+                let reason = error_text(row.error_code, row.error_message.as_ref());
                 Err(Error::Refused(format!("group '{}': {reason}", self.group.as_str())))
             }
         }
@@ -110,10 +112,14 @@ impl Coordinator {
         let request = OffsetFetchRequest::default().with_groups(vec![all]);
         let code =
             |response: &OffsetFetchResponse| response.groups.first().map_or(0, |group| group.error_code);
-        let response: OffsetFetchResponse = self.ask(brokers, ApiKey::OffsetFetch, &request, code)?;
+        let response: OffsetFetchResponse = self.send(brokers, ApiKey::OffsetFetch, &request, code)?;
         let reason = code(&response);
         if reason != 0 && reason != ResponseError::GroupIdNotFound.code() {
-            return Err(Error::Refused(format!("group '{}': {}", self.group.as_str(), said(reason, None))));
+            return Err(Error::Refused(format!(
+                "group '{}': {}",
+                self.group.as_str(),
+                error_text(reason, None)
+            )));
         }
         let mut offsets = Vec::new();
         for topic in response.groups.iter().flat_map(|group| &group.topics) {
@@ -170,7 +176,7 @@ impl Coordinator {
             let rows = response.topics.iter().flat_map(|topic| &topic.partitions);
             rows.map(|row| row.error_code).find(|code| *code != 0).unwrap_or(0)
         };
-        let response: OffsetCommitResponse = self.ask(brokers, ApiKey::OffsetCommit, &request, code)?;
+        let response: OffsetCommitResponse = self.send(brokers, ApiKey::OffsetCommit, &request, code)?;
         Ok(ResponseError::try_from_code(code(&response)))
     }
 }

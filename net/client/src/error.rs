@@ -39,7 +39,7 @@ pub fn error_name(code: i16) -> String {
 }
 
 /// Formats an error as its name, followed by the broker's message if there is one.
-pub fn said(code: i16, message: Option<&StrBytes>) -> String {
+pub fn error_text(code: i16, message: Option<&StrBytes>) -> String {
     use ResponseError::{
         ClusterAuthorizationFailed, GroupAuthorizationFailed, TopicAuthorizationFailed,
         TransactionalIdAuthorizationFailed,
@@ -59,3 +59,6 @@ pub fn said(code: i16, message: Option<&StrBytes>) -> String {
         (None, _) => name,
     }
 }
+
+#[doc(hidden)]
+pub use crate::former::error::*;

@@ -13,7 +13,7 @@ use kafka_protocol::protocol::StrBytes;
 use crate::Error;
 use crate::brokers::Brokers;
 use crate::coordinator::{Coordinator, TopicPartition};
-use crate::error::said;
+use crate::error::error_text;
 use crate::modern_group::SHARE;
 
 /// The state of a group that does not exist.
@@ -107,12 +107,14 @@ impl Coordinator {
         let code =
             |response: &DescribeGroupsResponse| response.groups.first().map_or(0, |group| group.error_code);
         let mut response: DescribeGroupsResponse =
-            self.ask(brokers, ApiKey::DescribeGroups, &request, code)?;
+            self.send(brokers, ApiKey::DescribeGroups, &request, code)?;
         let dead = || DescribedGroup::default().with_group_state(StrBytes::from_static_str(DEAD));
         match code(&response) {
             0 => Ok(response.groups.pop().unwrap_or_else(dead)),
             code if code == ErrorCode::GroupIdNotFound.code() => Ok(dead()),
-            code => Err(Error::Refused(format!("group '{}': {}", self.group.as_str(), said(code, None)))),
+            code => {
+                Err(Error::Refused(format!("group '{}': {}", self.group.as_str(), error_text(code, None))))
+            }
         }
     }
 
@@ -131,7 +133,7 @@ impl Coordinator {
             Some(error) => Err(Error::Refused(format!(
                 "cannot reset group '{}': {}",
                 self.group.as_str(),
-                said(error.code(), None)
+                error_text(error.code(), None)
             ))),
         }
     }
@@ -140,7 +142,7 @@ impl Coordinator {
     pub fn delete(&mut self, brokers: &mut Brokers) -> Result<i16, Error> {
         let request = DeleteGroupsRequest::default().with_groups_names(vec![self.group.clone()]);
         let code = |response: &DeleteGroupsResponse| response.results.first().map_or(0, |row| row.error_code);
-        self.ask(brokers, ApiKey::DeleteGroups, &request, code).map(|response| code(&response))
+        self.send(brokers, ApiKey::DeleteGroups, &request, code).map(|response| code(&response))
     }
 }
 

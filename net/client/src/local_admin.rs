@@ -15,44 +15,44 @@ use std::os::unix::net::{SocketAddr as UnixAddress, UnixDatagram};
 const PREFIX: &str = "chronik/";
 
 /// The kernel's list of Unix socket names. Abstract names are prefixed with `@`.
-const NAMES: &str = "/proc/net/unix";
+const UNIX_SOCKETS_PATH: &str = "/proc/net/unix";
 
 /// The signposts of one node. Dropping this removes them.
 #[derive(Debug)]
-pub struct Signposts {
-    _posts: Vec<UnixDatagram>,
+pub struct AdminAdvertisements {
+    _sockets: Vec<UnixDatagram>,
 }
 
-impl Signposts {
+impl AdminAdvertisements {
     /// Creates one signpost per Kafka address. Failures are ignored, since only the `cluster` commands use
     /// signposts.
     #[must_use]
-    pub fn put_up(kafka: impl Iterator<Item = SocketAddr>, admin: SocketAddr) -> Self {
-        let post = |kafka: SocketAddr| {
+    pub fn publish(kafka: impl Iterator<Item = SocketAddr>, admin: SocketAddr) -> Self {
+        let advertisement = |kafka: SocketAddr| {
             let name = UnixAddress::from_abstract_name(format!("{PREFIX}{kafka}/{admin}"));
-            let post = name.and_then(|name| UnixDatagram::bind_addr(&name));
-            post.inspect_err(|error| tracing::debug!(%kafka, %error, "cannot publish the admin address for local discovery"))
+            let advertisement = name.and_then(|name| UnixDatagram::bind_addr(&name));
+            advertisement.inspect_err(|error| tracing::debug!(%kafka, %error, "cannot publish the admin address for local discovery"))
                 .ok()
         };
-        Self { _posts: kafka.filter_map(post).collect() }
+        Self { _sockets: kafka.filter_map(advertisement).collect() }
     }
 }
 
 /// Returns the admin address of the local node that listens, or will listen, on this Kafka address.
 #[must_use]
 pub fn admin_of(kafka: SocketAddr) -> Option<SocketAddr> {
-    let names = std::fs::read_to_string(NAMES).ok()?;
-    find(&names, kafka, is_own)
+    let names = std::fs::read_to_string(UNIX_SOCKETS_PATH).ok()?;
+    find(&names, kafka, is_local_address)
 }
 
 /// Returns the Kafka address and the admin address of each listener of the local nodes.
 #[must_use]
 pub fn local_listeners() -> Vec<(SocketAddr, SocketAddr)> {
-    let names = std::fs::read_to_string(NAMES).unwrap_or_default();
-    posts(&names).map(|(kafka, admin)| (connectable(kafka), connectable(admin))).collect()
+    let names = std::fs::read_to_string(UNIX_SOCKETS_PATH).unwrap_or_default();
+    parse_advertisements(&names).map(|(kafka, admin)| (connectable(kafka), connectable(admin))).collect()
 }
 
-fn posts(names: &str) -> impl Iterator<Item = (SocketAddr, SocketAddr)> {
+fn parse_advertisements(names: &str) -> impl Iterator<Item = (SocketAddr, SocketAddr)> {
     names.lines().filter_map(|line| {
         let (kafka, admin) = line.split_once(&format!(" @{PREFIX}"))?.1.split_once('/')?;
         Some((kafka.parse::<SocketAddr>().ok()?, admin.parse::<SocketAddr>().ok()?))
@@ -60,11 +60,11 @@ fn posts(names: &str) -> impl Iterator<Item = (SocketAddr, SocketAddr)> {
 }
 
 fn find(names: &str, wanted: SocketAddr, is_own: impl Fn(IpAddr) -> bool) -> Option<SocketAddr> {
-    let mut fitting = posts(names).filter(|(kafka, _)| {
-        let is_there = || kafka.ip() == wanted.ip() || kafka.ip().is_unspecified() && is_own(wanted.ip());
-        kafka.port() == wanted.port() && is_there()
+    let mut matching = parse_advertisements(names).filter(|(kafka, _)| {
+        let is_same_host = || kafka.ip() == wanted.ip() || kafka.ip().is_unspecified() && is_own(wanted.ip());
+        kafka.port() == wanted.port() && is_same_host()
     });
-    fitting.next().map(|(_, admin)| connectable(admin))
+    matching.next().map(|(_, admin)| connectable(admin))
 }
 
 /// Replaces a wildcard address with the loopback address.
@@ -78,9 +78,12 @@ fn connectable(bound: SocketAddr) -> SocketAddr {
 }
 
 /// Whether an address belongs to this machine. Only local addresses can be bound.
-fn is_own(address: IpAddr) -> bool {
+fn is_local_address(address: IpAddr) -> bool {
     UdpSocket::bind((address, 0)).is_ok()
 }
+
+#[doc(hidden)]
+pub use crate::former::local_admin::*;
 
 #[cfg(test)]
 mod tests {
@@ -91,13 +94,13 @@ mod tests {
     }
 
     #[test]
-    fn signpost_is_found_by_kafka_address_until_dropped() {
+    fn advertisement_is_found_by_kafka_address_until_dropped() {
         // Keep the port bound during the test, so that no other test creates a signpost for the same address.
         let held = UdpSocket::bind("127.0.0.1:0").unwrap();
         let (kafka, admin) = (held.local_addr().unwrap(), address("127.0.0.1:9644"));
-        let posts = Signposts::put_up([kafka].into_iter(), admin);
+        let advertisements = AdminAdvertisements::publish([kafka].into_iter(), admin);
         assert_eq!(admin_of(kafka), Some(admin));
-        drop(posts);
+        drop(advertisements);
         assert_eq!(admin_of(kafka), None);
     }
 

@@ -26,7 +26,7 @@ use crate::Error;
 use crate::brokers::{Brokers, PAUSE};
 use crate::consumer::Position;
 use crate::coordinator::Coordinator;
-use crate::error::said;
+use crate::error::error_text;
 use crate::requests::topic_name;
 
 /// The protocol type of consumer groups.
@@ -78,7 +78,7 @@ impl Member {
                 .with_protocols(vec![protocol]);
             let code = |response: &JoinGroupResponse| response.error_code;
             let response: JoinGroupResponse =
-                self.coordinator.ask(brokers, ApiKey::JoinGroup, &request, code)?;
+                self.coordinator.send(brokers, ApiKey::JoinGroup, &request, code)?;
             match ResponseError::try_from_code(response.error_code) {
                 None => {}
                 Some(ResponseError::MemberIdRequired) => {
@@ -92,11 +92,11 @@ impl Member {
             }
             self.id = response.member_id.clone();
             self.generation = response.generation_id;
-            let shares = match response.leader == response.member_id {
+            let assignments = match response.leader == response.member_id {
                 true => assign_partitions(brokers, &response.members)?,
                 false => Vec::new(),
             };
-            if let Some(partitions) = self.sync(brokers, &response, shares)? {
+            if let Some(partitions) = self.sync(brokers, &response, assignments)? {
                 self.last_heartbeat = Instant::now();
                 return Ok(partitions);
             }
@@ -108,7 +108,7 @@ impl Member {
         &mut self,
         brokers: &mut Brokers,
         joined: &JoinGroupResponse,
-        shares: Vec<SyncGroupRequestAssignment>,
+        assignments: Vec<SyncGroupRequestAssignment>,
     ) -> Result<Option<Vec<i32>>, Error> {
         let request = SyncGroupRequest::default()
             .with_group_id(self.coordinator.group.clone())
@@ -116,9 +116,10 @@ impl Member {
             .with_member_id(self.id.clone())
             .with_protocol_type(joined.protocol_type.clone())
             .with_protocol_name(joined.protocol_name.clone())
-            .with_assignments(shares);
+            .with_assignments(assignments);
         let code = |response: &SyncGroupResponse| response.error_code;
-        let response: SyncGroupResponse = self.coordinator.ask(brokers, ApiKey::SyncGroup, &request, code)?;
+        let response: SyncGroupResponse =
+            self.coordinator.send(brokers, ApiKey::SyncGroup, &request, code)?;
         if let Some(error) = ResponseError::try_from_code(response.error_code) {
             self.prepare_rejoin(error, "join")?;
             return Ok(None);
@@ -127,8 +128,9 @@ impl Member {
         if bytes.is_empty() {
             return Ok(Some(Vec::new()));
         }
-        let version = bytes.try_get_i16().map_err(odd)?;
-        let assignment = ConsumerProtocolAssignment::decode(&mut bytes, version.clamp(0, 3)).map_err(odd)?;
+        let version = bytes.try_get_i16().map_err(decode_error)?;
+        let assignment =
+            ConsumerProtocolAssignment::decode(&mut bytes, version.clamp(0, 3)).map_err(decode_error)?;
         let own = assignment.assigned_partitions.into_iter().filter(|one| one.topic.as_str() == self.topic);
         Ok(Some(own.flat_map(|one| one.partitions).collect()))
     }
@@ -141,7 +143,7 @@ impl Member {
             ResponseError::UnknownMemberId => self.id = StrBytes::default(),
             error => {
                 let group = self.coordinator.group.as_str();
-                let reason = said(error.code(), None);
+                let reason = error_text(error.code(), None);
                 return Err(Error::Refused(format!("cannot {what} group '{group}': {reason}")));
             }
         }
@@ -150,7 +152,7 @@ impl Member {
     }
 
     /// Sends a heartbeat if one is due. Returns `false` if the member must rejoin.
-    pub fn beat(&mut self, brokers: &mut Brokers) -> Result<bool, Error> {
+    pub fn heartbeat(&mut self, brokers: &mut Brokers) -> Result<bool, Error> {
         if self.last_heartbeat.elapsed() < HEARTBEAT_INTERVAL {
             return Ok(true);
         }
@@ -159,7 +161,8 @@ impl Member {
             .with_generation_id(self.generation)
             .with_member_id(self.id.clone());
         let code = |response: &HeartbeatResponse| response.error_code;
-        let response: HeartbeatResponse = self.coordinator.ask(brokers, ApiKey::Heartbeat, &request, code)?;
+        let response: HeartbeatResponse =
+            self.coordinator.send(brokers, ApiKey::Heartbeat, &request, code)?;
         self.last_heartbeat = Instant::now();
         match ResponseError::try_from_code(response.error_code) {
             None => Ok(true),
@@ -194,11 +197,11 @@ impl Member {
             .with_group_id(self.coordinator.group.clone())
             .with_members(vec![member]);
         let code = |response: &LeaveGroupResponse| response.error_code;
-        let _ = self.coordinator.ask::<_, LeaveGroupResponse>(brokers, ApiKey::LeaveGroup, &request, code);
+        let _ = self.coordinator.send::<_, LeaveGroupResponse>(brokers, ApiKey::LeaveGroup, &request, code);
     }
 }
 
-fn odd(error: impl ToString) -> Error {
+fn decode_error(error: impl ToString) -> Error {
     Error::Refused(format!("cannot decode a consumer protocol message: {}", error.to_string()))
 }
 
@@ -206,7 +209,7 @@ fn odd(error: impl ToString) -> Error {
 fn versioned(message: &impl Encodable) -> Result<Bytes, Error> {
     let mut bytes = BytesMut::new();
     bytes.put_i16(0);
-    message.encode(&mut bytes, 0).map_err(odd)?;
+    message.encode(&mut bytes, 0).map_err(decode_error)?;
     Ok(bytes.freeze())
 }
 
@@ -215,36 +218,36 @@ fn assign_partitions(
     brokers: &mut Brokers,
     members: &[JoinGroupResponseMember],
 ) -> Result<Vec<SyncGroupRequestAssignment>, Error> {
-    let mut wanted: BTreeMap<String, BTreeSet<&StrBytes>> = BTreeMap::new();
+    let mut subscribers_by_topic: BTreeMap<String, BTreeSet<&StrBytes>> = BTreeMap::new();
     for member in members {
         let mut bytes = member.metadata.clone();
-        let version = bytes.try_get_i16().map_err(odd)?;
+        let version = bytes.try_get_i16().map_err(decode_error)?;
         let subscription =
-            ConsumerProtocolSubscription::decode(&mut bytes, version.clamp(0, 3)).map_err(odd)?;
+            ConsumerProtocolSubscription::decode(&mut bytes, version.clamp(0, 3)).map_err(decode_error)?;
         for topic in subscription.topics {
-            wanted.entry(topic.to_string()).or_default().insert(&member.member_id);
+            subscribers_by_topic.entry(topic.to_string()).or_default().insert(&member.member_id);
         }
     }
-    let mut shares: BTreeMap<&StrBytes, Vec<Assigned>> =
+    let mut assignments: BTreeMap<&StrBytes, Vec<Assigned>> =
         members.iter().map(|member| (&member.member_id, Vec::new())).collect();
-    for (topic, takers) in wanted {
+    for (topic, subscribers) in subscribers_by_topic {
         // Other members may subscribe to a topic that does not exist yet.
         let count = match brokers.leaders(&topic) {
             Ok(leaders) => leaders.len(),
             Err(Error::Refused(_)) => 0,
             Err(failure) => return Err(failure),
         };
-        for (taker, partitions) in takers.iter().zip(ranges(count, takers.len())) {
+        for (subscriber, partitions) in subscribers.iter().zip(ranges(count, subscribers.len())) {
             let assigned = Assigned::default().with_topic(topic_name(&topic)).with_partitions(partitions);
-            shares.entry(taker).or_default().push(assigned);
+            assignments.entry(subscriber).or_default().push(assigned);
         }
     }
-    let share = |(member, assigned): (&StrBytes, Vec<Assigned>)| {
+    let encode_assignment = |(member, assigned): (&StrBytes, Vec<Assigned>)| {
         let assignment = ConsumerProtocolAssignment::default().with_assigned_partitions(assigned);
         let bytes = versioned(&assignment)?;
         Ok(SyncGroupRequestAssignment::default().with_member_id(member.clone()).with_assignment(bytes))
     };
-    shares.into_iter().map(share).collect()
+    assignments.into_iter().map(encode_assignment).collect()
 }
 
 /// Splits the partitions into one range per member. Any remainder goes to the first members, one each.

@@ -17,7 +17,7 @@ use kafka_protocol::protocol::{Decodable, Encodable, Message, StrBytes, VersionR
 use crate::Error;
 use crate::brokers::Brokers;
 use crate::coordinator::{Coordinator, TopicPartition};
-use crate::error::said;
+use crate::error::error_text;
 use crate::requests::topic_name;
 
 /// The protocol type of a share group.
@@ -52,7 +52,7 @@ impl<T: Wire, const VERSION: i16> Decodable for Versioned<T, VERSION> {
 impl Coordinator {
     /// Describes the group, if it is a consumer, share or streams group.
     pub fn modern_group(&mut self, brokers: &mut Brokers) -> Result<Option<DescribedGroup>, Error> {
-        let all = self.ask(
+        let all = self.send(
             brokers,
             ApiKey::ListGroups,
             &ListGroupsRequest::default(),
@@ -64,7 +64,7 @@ impl Coordinator {
         let request = DescribeGroups { group_ids: vec![self.group.as_str().into()], ..Default::default() };
         let members = match listed.group_type.as_str() {
             "consumer" => {
-                let group: ModernGroup<ConsumerMember> = self.sole(
+                let group: ModernGroup<ConsumerMember> = self.send_for_one_group(
                     brokers,
                     ApiKey::ConsumerGroupDescribe,
                     &Versioned::<_, 0>(request),
@@ -77,7 +77,7 @@ impl Coordinator {
                 group.members.into_iter().map(row).collect()
             }
             SHARE => {
-                let group: ModernGroup<ShareMember> = self.sole(
+                let group: ModernGroup<ShareMember> = self.send_for_one_group(
                     brokers,
                     ApiKey::ShareGroupDescribe,
                     &Versioned::<_, 1>(request),
@@ -89,7 +89,7 @@ impl Coordinator {
                     .map(|one| member([one.member_id, one.client_id, one.client_host], one.assignment))
                     .collect()
             }
-            "streams" => threads(self.sole(
+            "streams" => threads(self.send_for_one_group(
                 brokers,
                 ApiKey::StreamsGroupDescribe,
                 &Versioned::<_, 0>(request),
@@ -110,7 +110,7 @@ impl Coordinator {
         let request = DescribeShareOffsets {
             groups: vec![DescribeShareOffsetsGroup { group_id: self.group.as_str().into(), topics: None }],
         };
-        let group = self.sole(
+        let group = self.send_for_one_group(
             brokers,
             ApiKey::DescribeShareGroupOffsets,
             &Versioned::<_, 0>(request),
@@ -143,13 +143,13 @@ impl Coordinator {
             topics: topics.collect(),
         });
         let code = |response: &Versioned<ChangedOffsets<TopicRows<AlteredStart>>, 0>| response.0.fault.code;
-        let Versioned(response) = self.ask(brokers, ApiKey::AlterShareGroupOffsets, &request, code)?;
+        let Versioned(response) = self.send(brokers, ApiKey::AlterShareGroupOffsets, &request, code)?;
         self.check(&response.fault)?;
         response.topics.iter().flat_map(|topic| &topic.partitions).try_for_each(|row| self.check(&row.fault))
     }
 
     /// Sends a request for one group and returns that group from the response.
-    fn sole<G: Wire + Default, const VERSION: i16>(
+    fn send_for_one_group<G: Wire + Default, const VERSION: i16>(
         &mut self,
         brokers: &mut Brokers,
         api: ApiKey,
@@ -158,12 +158,12 @@ impl Coordinator {
     ) -> Result<G, Error> {
         let code =
             |all: &Versioned<Described<G>, VERSION>| all.0.groups.last().map_or(0, |one| fault(one).code);
-        let group = self.ask(brokers, api, request, code)?.0.groups.pop().unwrap_or_default();
+        let group = self.send(brokers, api, request, code)?.0.groups.pop().unwrap_or_default();
         self.check(fault(&group)).map(|()| group)
     }
 
     fn check(&self, fault: &Fault) -> Result<(), Error> {
-        let reason = || said(fault.code, fault.message.clone().map(text).as_ref());
+        let reason = || error_text(fault.code, fault.message.clone().map(text).as_ref());
         if fault.is_none() {
             Ok(())
         } else {

@@ -13,8 +13,8 @@ use kafka_protocol::messages::{BrokerId, ListOffsetsRequest, ListOffsetsResponse
 use crate::Error;
 use crate::brokers::{Brokers, PAUSE};
 use crate::coordinator::TopicPartition;
-use crate::error::said;
-use crate::position::Place;
+use crate::error::error_text;
+use crate::position::OffsetSpec;
 use crate::requests::topic_name;
 use crate::transport::is_denied;
 
@@ -69,22 +69,24 @@ pub fn resolve(
     brokers: &mut Brokers,
     topic: &str,
     extents: &BTreeMap<i32, Extent>,
-    position: Place,
+    position: OffsetSpec,
 ) -> Result<BTreeMap<i32, i64>, Error> {
-    let of_time = match position {
-        Place::Time(time) => {
+    let offsets_for_time = match position {
+        OffsetSpec::Time(time) => {
             let partitions: Vec<i32> = extents.keys().copied().collect();
             query_leaders(brokers, topic, &partitions, time, TIMEOUT)?
         }
         _ => BTreeMap::new(),
     };
     let offset = |index: &i32, extent: &Extent| match position {
-        Place::Beginning => extent.start,
-        Place::End => extent.end,
-        Place::Offset(offset) => offset.clamp(extent.start, extent.end),
-        Place::Last(count) => extent.end.saturating_sub(count).max(extent.start),
+        OffsetSpec::Beginning => extent.start,
+        OffsetSpec::End => extent.end,
+        OffsetSpec::Offset(offset) => offset.clamp(extent.start, extent.end),
+        OffsetSpec::Last(count) => extent.end.saturating_sub(count).max(extent.start),
         // If no record is that recent, use the end offset.
-        Place::Time(_) => of_time.get(index).copied().filter(|offset| *offset >= 0).unwrap_or(extent.end),
+        OffsetSpec::Time(_) => {
+            offsets_for_time.get(index).copied().filter(|offset| *offset >= 0).unwrap_or(extent.end)
+        }
     };
     Ok(extents.iter().map(|(index, extent)| (*index, offset(index, extent))).collect())
 }
@@ -93,7 +95,7 @@ pub fn resolve(
 pub fn resolve_topics<'a>(
     brokers: &mut Brokers,
     topics: impl IntoIterator<Item = &'a str>,
-    position: Place,
+    position: OffsetSpec,
 ) -> Result<Vec<(TopicPartition, i64)>, Error> {
     let mut offsets = Vec::new();
     for topic in topics {
@@ -132,7 +134,7 @@ fn query_leaders(
                 ListOffsetsRequest::default().with_replica_id(BrokerId(-1)).with_topics(vec![topics]);
             // If a leader does not respond, retry with the same or the new leader.
             let response: io::Result<ListOffsetsResponse> =
-                brokers.ask(leader, ApiKey::ListOffsets, &request);
+                brokers.send(leader, ApiKey::ListOffsets, &request);
             let response = match response {
                 Ok(response) => response,
                 Err(error) if is_denied(&error) => return Err(Error::Refused(error.to_string())),
@@ -145,7 +147,7 @@ fn query_leaders(
                     }
                     Some(error) if error.is_retriable() => {}
                     Some(_) => {
-                        let reason = said(row.error_code, None);
+                        let reason = error_text(row.error_code, None);
                         return Err(Error::Refused(format!("{topic}-{}: {reason}", row.partition_index)));
                     }
                 }

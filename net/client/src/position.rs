@@ -8,7 +8,7 @@ use jiff::{SignedDuration, Timestamp};
 
 /// A position, applied to each partition of a topic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Place {
+pub enum OffsetSpec {
     /// The earliest retained record.
     Beginning,
     /// After the last record.
@@ -21,7 +21,7 @@ pub enum Place {
     Time(i64),
 }
 
-impl FromStr for Place {
+impl FromStr for OffsetSpec {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
@@ -29,7 +29,7 @@ impl FromStr for Place {
     }
 }
 
-impl Place {
+impl OffsetSpec {
     /// Parses a position. A time without a zone is in UTC instead of the system's zone.
     pub fn parse_in_utc(text: &str) -> Result<Self, String> {
         Self::parse(text, &TimeZone::UTC)
@@ -75,18 +75,22 @@ fn time(text: &str, now: Timestamp, zone: &TimeZone) -> Option<Timestamp> {
     if ago.is_negative() { now.checked_add(ago) } else { now.checked_sub(ago) }.ok()
 }
 
+#[doc(hidden)]
+pub use crate::former::position::*;
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
     fn parses_positions() {
-        let position = |text: &str| text.parse::<Place>().unwrap_or_else(|error| panic!("{text}: {error}"));
-        assert_eq!(position("beginning"), Place::Beginning);
-        assert_eq!(position("Latest"), Place::End);
-        assert_eq!((position("0"), position("-5")), (Place::Offset(0), Place::Last(5)));
-        assert_eq!(position("1970-01-01T00:00:01Z"), Place::Time(1000));
-        for wrong in [
+        let position =
+            |text: &str| text.parse::<OffsetSpec>().unwrap_or_else(|error| panic!("{text}: {error}"));
+        assert_eq!(position("beginning"), OffsetSpec::Beginning);
+        assert_eq!(position("Latest"), OffsetSpec::End);
+        assert_eq!((position("0"), position("-5")), (OffsetSpec::Offset(0), OffsetSpec::Last(5)));
+        assert_eq!(position("1970-01-01T00:00:01Z"), OffsetSpec::Time(1000));
+        for invalid in [
             "",
             "yesterday",
             "-",
@@ -96,7 +100,7 @@ mod tests {
             "-9223372036854775808s",
             "9223372036854775807s",
         ] {
-            assert!(wrong.parse::<Place>().is_err(), "{wrong}");
+            assert!(invalid.parse::<OffsetSpec>().is_err(), "{invalid}");
         }
     }
 

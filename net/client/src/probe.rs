@@ -65,9 +65,9 @@ fn speaks_tls(address: &str) -> bool {
         .with_safe_default_protocol_versions()
         .map(|builder| builder.with_root_certificates(RootCertStore::empty()).with_no_client_auth());
     let Ok(config) = config else { return false };
-    let shaken = connect(address)
+    let handshake = connect(address)
         .and_then(|stream| Transport::open(stream, host_of(address), Some(&Arc::new(config))));
     // A certificate error shows that the server uses TLS: it sent a certificate, which the probe rejected as
     // untrusted.
-    shaken.is_err_and(|error| is_denied(&error))
+    handshake.is_err_and(|error| is_denied(&error))
 }

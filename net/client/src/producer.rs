@@ -21,7 +21,7 @@ use kafka_protocol::messages::{
 
 use crate::Error;
 use crate::brokers::{Brokers, PAUSE};
-use crate::error::said;
+use crate::error::error_text;
 use crate::requests::topic_name;
 use crate::transport::is_denied;
 
@@ -70,7 +70,7 @@ enum ErrorClass {
     /// Rejected because of its contents; retrying the same records cannot succeed.
     Rejected,
     /// A retry, possibly on another node, may succeed.
-    Again,
+    Retriable,
     /// The cluster no longer knows this producer.
     UnknownProducer,
     /// No write to this topic can succeed.
@@ -82,7 +82,7 @@ pub struct Sender<'a> {
     brokers: &'a mut Brokers,
     topic: String,
     leaders: Vec<Option<i32>>,
-    only: Option<usize>,
+    fixed_partition: Option<usize>,
     /// The next partition for records without a key.
     next: usize,
     codec: Compression,
@@ -93,12 +93,12 @@ pub struct Sender<'a> {
 }
 
 impl<'a> Sender<'a> {
-    /// Creates a producer for `topic` and obtains its producer id. If `only` is given, all records go to that
+    /// Creates a producer for `topic` and obtains its producer id. If `fixed_partition` is given, all records go to that
     /// partition. `timeout` limits the time spent on retries.
     pub fn new(
         brokers: &'a mut Brokers,
         topic: &str,
-        only: Option<i32>,
+        fixed_partition: Option<i32>,
         codec: Compression,
         timeout: Duration,
     ) -> Result<Self, Error> {
@@ -106,7 +106,7 @@ impl<'a> Sender<'a> {
         let producer = new_producer(brokers)?;
         Ok(Self {
             topic: topic.to_owned(),
-            only: only.and_then(|partition| usize::try_from(partition).ok()),
+            fixed_partition: fixed_partition.and_then(|partition| usize::try_from(partition).ok()),
             // Vary the first partition between runs.
             next: usize::try_from(producer.0).unwrap_or(0),
             codec,
@@ -126,15 +126,15 @@ impl<'a> Sender<'a> {
         let mut since = Instant::now();
         let mut last = "no partition has a leader".to_owned();
         while !queues.is_empty() {
-            let before = left(&queues);
-            let hopeless = self.round(&mut queues, &mut unsent, &mut last);
+            let before = remaining_work(&queues);
+            let is_fatal = self.send_round(&mut queues, &mut unsent, &mut last);
             queues.retain(|_, queue| !queue.is_empty());
-            if left(&queues) < before {
+            if remaining_work(&queues) < before {
                 since = Instant::now();
                 continue;
             }
-            if hopeless || since.elapsed() >= self.timeout {
-                let reason = if hopeless { last } else { format!("not acknowledged in time: {last}") };
+            if is_fatal || since.elapsed() >= self.timeout {
+                let reason = if is_fatal { last } else { format!("not acknowledged in time: {last}") };
                 let records = queues.into_values().flatten().flatten();
                 unsent.extend(records.map(|one| Unsent { line: one.line, why: reason.clone() }));
                 return (unsent, Some(reason));
@@ -153,7 +153,7 @@ impl<'a> Sender<'a> {
 
     /// Sends the first batch of each partition to its leader. Returns `true` if no write to this topic can
     /// succeed.
-    fn round(
+    fn send_round(
         &mut self,
         queues: &mut BTreeMap<usize, Queue>,
         unsent: &mut Vec<Unsent>,
@@ -168,7 +168,7 @@ impl<'a> Sender<'a> {
                 Err(reason) => *last = reason,
             }
         }
-        let (mut is_forgotten, mut is_hopeless) = (false, false);
+        let (mut is_unknown_producer, mut has_fatal_error) = (false, false);
         for (leader, data) in by_leader {
             let topic =
                 TopicProduceData::default().with_name(topic_name(&self.topic)).with_partition_data(data);
@@ -176,10 +176,10 @@ impl<'a> Sender<'a> {
                 .with_acks(-1)
                 .with_timeout_ms(REQUEST_TIMEOUT_MS)
                 .with_topic_data(vec![topic]);
-            let response: ProduceResponse = match self.brokers.ask(leader, ApiKey::Produce, &request) {
+            let response: ProduceResponse = match self.brokers.send(leader, ApiKey::Produce, &request) {
                 Ok(response) => response,
                 Err(error) => {
-                    is_hopeless |= is_denied(&error);
+                    has_fatal_error |= is_denied(&error);
                     *last = error.to_string();
                     continue;
                 }
@@ -188,7 +188,7 @@ impl<'a> Sender<'a> {
                 let Some(partition) = usize::try_from(row.index).ok() else { continue };
                 let Some(queue) = queues.get_mut(&partition) else { continue };
                 if row.error_code != 0 {
-                    *last = said(row.error_code, row.error_message.as_ref());
+                    *last = error_text(row.error_code, row.error_message.as_ref());
                 }
                 match classify(row.error_code) {
                     ErrorClass::Stored => {
@@ -198,19 +198,19 @@ impl<'a> Sender<'a> {
                             chronik_wal_format::batch::sequence_plus(self.sequences[partition], stored);
                     }
                     ErrorClass::Rejected => {
-                        let is_one = queue.front().is_some_and(|batch| batch.len() == 1);
-                        if row.error_code == ResponseError::MessageTooLarge.code() && !is_one {
+                        let is_single_record = queue.front().is_some_and(|batch| batch.len() == 1);
+                        if row.error_code == ResponseError::MessageTooLarge.code() && !is_single_record {
                             self.batch_bytes = (self.batch_bytes / 2).max(1);
                         }
-                        unsent.extend(narrow(queue, row));
+                        unsent.extend(isolate_rejected(queue, row));
                     }
-                    ErrorClass::Again => {}
-                    ErrorClass::UnknownProducer => is_forgotten = true,
-                    ErrorClass::Fatal => is_hopeless = true,
+                    ErrorClass::Retriable => {}
+                    ErrorClass::UnknownProducer => is_unknown_producer = true,
+                    ErrorClass::Fatal => has_fatal_error = true,
                 }
             }
         }
-        if is_forgotten {
+        if is_unknown_producer {
             match new_producer(self.brokers) {
                 Ok(producer) => {
                     self.producer = producer;
@@ -219,7 +219,7 @@ impl<'a> Sender<'a> {
                 Err(failure) => *last = failure.to_string(),
             }
         }
-        is_hopeless
+        has_fatal_error
     }
 
     /// Assigns each record to a partition and groups the records into batches.
@@ -232,7 +232,7 @@ impl<'a> Sender<'a> {
         let mut queues: BTreeMap<usize, (usize, Queue)> = BTreeMap::new();
         for one in records {
             let by_key = || one.record.key.as_ref().map(|key| partition_of_key(key, count));
-            let partition = self.only.or_else(by_key).unwrap_or(keyless);
+            let partition = self.fixed_partition.or_else(by_key).unwrap_or(keyless);
             let bytes = size(&one.record);
             let (filled, queue) = queues.entry(partition).or_default();
             match queue.back_mut().filter(|_| *filled + bytes <= self.batch_bytes) {
@@ -276,12 +276,12 @@ fn new_producer(brokers: &mut Brokers) -> Result<(i64, i16), Error> {
         .with_producer_epoch(-1);
     let started_at = Instant::now();
     loop {
-        let response: InitProducerIdResponse = brokers.client.ask(ApiKey::InitProducerId, &request)?;
+        let response: InitProducerIdResponse = brokers.client.send(ApiKey::InitProducerId, &request)?;
         match ResponseError::try_from_code(response.error_code) {
             None => return Ok((response.producer_id.0, response.producer_epoch)),
             Some(error) if error.is_retriable() && started_at.elapsed().as_millis() < 30_000 => sleep(PAUSE),
             Some(_) => {
-                let reason = said(response.error_code, None);
+                let reason = error_text(response.error_code, None);
                 return Err(Error::Refused(format!("cannot get a producer id: {reason}")));
             }
         }
@@ -290,7 +290,7 @@ fn new_producer(brokers: &mut Brokers) -> Result<(i64, i16), Error> {
 
 /// Returns a measure of the remaining work: the number of records, and then the number of batches in reverse
 /// order. The measure decreases whenever records are stored or dropped, or a batch is split.
-fn left(queues: &BTreeMap<usize, Queue>) -> (usize, std::cmp::Reverse<usize>) {
+fn remaining_work(queues: &BTreeMap<usize, Queue>) -> (usize, std::cmp::Reverse<usize>) {
     let batches = queues.values().flatten();
     let records = batches.clone().map(Vec::len).sum();
     (records, std::cmp::Reverse(batches.count()))
@@ -310,7 +310,7 @@ fn classify(code: i16) -> ErrorClass {
             | ResponseError::OutOfOrderSequenceNumber
             | ResponseError::InvalidProducerEpoch,
         ) => ErrorClass::UnknownProducer,
-        Some(error) if error.is_retriable() => ErrorClass::Again,
+        Some(error) if error.is_retriable() => ErrorClass::Retriable,
         Some(_) => ErrorClass::Fatal,
     }
 }
@@ -318,9 +318,9 @@ fn classify(code: i16) -> ErrorClass {
 /// Handles a rejected batch at the front of the queue. Removes the records that the response identifies as
 /// invalid. If the response identifies none, splits the batch in half, or drops the batch if it has a single
 /// record. Returns the removed records.
-fn narrow(queue: &mut Queue, row: &PartitionProduceResponse) -> Vec<Unsent> {
+fn isolate_rejected(queue: &mut Queue, row: &PartitionProduceResponse) -> Vec<Unsent> {
     let Some(mut batch) = queue.pop_front() else { return Vec::new() };
-    let reason = said(row.error_code, row.error_message.as_ref());
+    let reason = error_text(row.error_code, row.error_message.as_ref());
     let named: BTreeMap<i32, String> = row
         .record_errors
         .iter()
@@ -336,16 +336,16 @@ fn narrow(queue: &mut Queue, row: &PartitionProduceResponse) -> Vec<Unsent> {
         return Vec::new();
     }
     let mut unsent = Vec::new();
-    let mut stays = Vec::new();
+    let mut retained = Vec::new();
     for (at, one) in batch.into_iter().enumerate() {
         let reported = i32::try_from(at).ok().and_then(|at| named.get(&at));
         match reported.or(named.is_empty().then_some(&reason)) {
             Some(reason) => unsent.push(Unsent { line: one.line, why: reason.clone() }),
-            None => stays.push(one),
+            None => retained.push(one),
         }
     }
-    if !stays.is_empty() {
-        queue.push_front(stays);
+    if !retained.is_empty() {
+        queue.push_front(retained);
     }
     unsent
 }
@@ -376,10 +376,10 @@ mod tests {
         let too_large =
             PartitionProduceResponse::default().with_error_code(ResponseError::MessageTooLarge.code());
         let mut queue = Queue::from([batch(1..=4), batch(5..=5)]);
-        assert_eq!(narrow(&mut queue, &too_large), []);
+        assert_eq!(isolate_rejected(&mut queue, &too_large), []);
         assert_eq!(lines(&queue), [vec![1, 2], vec![3, 4], vec![5]]);
-        assert_eq!(narrow(&mut queue, &too_large), []);
-        let unsent = narrow(&mut queue, &too_large);
+        assert_eq!(isolate_rejected(&mut queue, &too_large), []);
+        let unsent = isolate_rejected(&mut queue, &too_large);
         assert_eq!(unsent, [Unsent { line: 1, why: "MESSAGE_TOO_LARGE".to_owned() }]);
         assert_eq!(lines(&queue), [vec![2], vec![3, 4], vec![5]]);
     }
@@ -391,7 +391,10 @@ mod tests {
             .with_error_code(ResponseError::InvalidRecord.code())
             .with_record_errors(vec![named]);
         let mut queue = Queue::from([batch(1..=3)]);
-        assert_eq!(narrow(&mut queue, &row), [Unsent { line: 2, why: "INVALID_RECORD".to_owned() }]);
+        assert_eq!(
+            isolate_rejected(&mut queue, &row),
+            [Unsent { line: 2, why: "INVALID_RECORD".to_owned() }]
+        );
         assert_eq!(lines(&queue), [vec![1, 3]]);
     }
 
@@ -400,8 +403,8 @@ mod tests {
         for (error, decision) in [
             (ResponseError::DuplicateSequenceNumber, ErrorClass::Stored),
             (ResponseError::InvalidTimestamp, ErrorClass::Rejected),
-            (ResponseError::NotLeaderOrFollower, ErrorClass::Again),
-            (ResponseError::NotEnoughReplicasAfterAppend, ErrorClass::Again),
+            (ResponseError::NotLeaderOrFollower, ErrorClass::Retriable),
+            (ResponseError::NotEnoughReplicasAfterAppend, ErrorClass::Retriable),
             (ResponseError::UnknownProducerId, ErrorClass::UnknownProducer),
             (ResponseError::TopicAuthorizationFailed, ErrorClass::Fatal),
         ] {

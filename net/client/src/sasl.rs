@@ -31,9 +31,9 @@ pub(super) fn renew_after(lifetime: Duration) -> Duration {
 }
 
 /// Authenticates. Returns the session lifetime, or `None` if the session does not expire.
-pub(super) fn log_in(connection: &mut Connection, login: &ClientLogin) -> io::Result<Option<Duration>> {
+pub(super) fn authenticate(connection: &mut Connection, login: &ClientLogin) -> io::Result<Option<Duration>> {
     let mut exchange = login.exchange().map_err(denied)?;
-    let (who, reason) = match login {
+    let (subject, reason) = match login {
         ClientLogin::Password { user, .. } => {
             (format!("user '{user}'"), "the password is wrong, or there is no such user")
         }
@@ -45,7 +45,7 @@ pub(super) fn log_in(connection: &mut Connection, login: &ClientLogin) -> io::Re
         }
     };
     let mechanism = exchange.mechanism().name();
-    choose(connection, mechanism)?;
+    choose_mechanism(connection, mechanism)?;
     let version = connection.version(ApiKey::SaslAuthenticate, AUTHENTICATE_VERSION).unwrap_or(0);
     let mut token = exchange.first();
     loop {
@@ -56,13 +56,13 @@ pub(super) fn log_in(connection: &mut Connection, login: &ClientLogin) -> io::Re
             None => {}
             Some(ResponseError::SaslAuthenticationFailed) => {
                 return Err(AuthenticationFailure(format!(
-                    "{mechanism} authentication failed for {who}: {reason}"
+                    "{mechanism} authentication failed for {subject}: {reason}"
                 ))
                 .into());
             }
             Some(error) => {
                 return Err(denied(format!(
-                    "{mechanism} authentication failed for {who}: {}",
+                    "{mechanism} authentication failed for {subject}: {}",
                     error_name(error.code())
                 )));
             }
@@ -78,7 +78,7 @@ pub(super) fn log_in(connection: &mut Connection, login: &ClientLogin) -> io::Re
     }
 }
 
-fn choose(connection: &mut Connection, mechanism: &str) -> io::Result<()> {
+fn choose_mechanism(connection: &mut Connection, mechanism: &str) -> io::Result<()> {
     let request = SaslHandshakeRequest::default().with_mechanism(StrBytes::from_string(mechanism.to_owned()));
     let response: SaslHandshakeResponse =
         connection.call(ApiKey::SaslHandshake, HANDSHAKE_VERSION, &request)?;

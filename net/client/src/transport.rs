@@ -41,11 +41,11 @@ impl Transport {
 }
 
 impl Read for Transport {
-    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         match self {
-            Self::Plain(stream) => stream.read(into),
+            Self::Plain(stream) => stream.read(buffer),
             // A server reports a rejected client certificate only on the first read.
-            Self::Tls(stream) => stream.read(into).map_err(explain),
+            Self::Tls(stream) => stream.read(buffer).map_err(explain),
         }
     }
 }

@@ -160,12 +160,12 @@ impl ApiVersionsResponse {
     #[must_use]
     pub fn supported(supported_features: Vec<SupportedFeature>) -> Self {
         let apis = SUPPORTED.iter().map(AdvertisedRange::from).collect();
-        Self { apis, supported_features, ..Self::refused(ErrorCode::None) }
+        Self { apis, supported_features, ..Self::rejected(ErrorCode::None) }
     }
 
     /// Creates an error response with an empty API list.
     #[must_use]
-    pub fn refused(error: ErrorCode) -> Self {
+    pub fn rejected(error: ErrorCode) -> Self {
         Self {
             error,
             apis: Vec::new(),
@@ -182,7 +182,7 @@ impl ApiVersionsResponse {
         let versions = ApiKey::ApiVersions.versions();
         let response = Self {
             apis: vec![AdvertisedRange::from(&versions)],
-            ..Self::refused(ErrorCode::UnsupportedVersion)
+            ..Self::rejected(ErrorCode::UnsupportedVersion)
         };
         let header =
             RequestHeader { api: ApiKey::ApiVersions, api_version: 0, correlation_id, client_id: None };
@@ -248,7 +248,7 @@ impl ApiVersionsResponse {
     /// requested version, it responds in version 0, and the caller must decode the response as version 0.
     pub fn decode(frame: &mut FrameReader, version: i16) -> Result<Self, WireError> {
         frame.read(|reader| {
-            let mut response = Self::refused(ErrorCode::from_wire(reader.i16()?));
+            let mut response = Self::rejected(ErrorCode::from_wire(reader.i16()?));
             let count = reader.array_length(6)?;
             response.apis.reserve_exact(count);
             for _ in 0..count {

@@ -12,14 +12,14 @@ use kafka_protocol::messages::{CreateTopicsRequest, CreateTopicsResponse};
 use kafka_protocol::protocol::Decodable;
 
 /// First version that `kafka_protocol` supports.
-pub(super) const GENERAL_FROM: i16 = 2;
+pub(super) const KAFKA_PROTOCOL_FROM: i16 = 2;
 
 /// Reads a body of version 0 or 1. The body must have passed shape validation and have no trailing bytes.
 pub(super) fn decode_old(mut body: BytesMut, version: i16) -> Result<CreateTopicsRequest, String> {
     if version == 0 {
         body.put_u8(u8::from(false));
     }
-    CreateTopicsRequest::decode(&mut body.freeze(), GENERAL_FROM).map_err(|error| error.to_string())
+    CreateTopicsRequest::decode(&mut body.freeze(), KAFKA_PROTOCOL_FROM).map_err(|error| error.to_string())
 }
 
 /// Writes a frame of version 0 or 1.

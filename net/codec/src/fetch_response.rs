@@ -96,7 +96,7 @@ pub struct AbortedTransaction {
 impl FetchPartitionResponse {
     /// Creates the error response for a partition that cannot be read.
     #[must_use]
-    pub fn refused(partition: i32, error: ErrorCode) -> Self {
+    pub fn rejected(partition: i32, error: ErrorCode) -> Self {
         Self {
             partition,
             error,
@@ -201,7 +201,7 @@ impl FetchPartitionResponse {
 
     fn decode_start(reader: &mut Reader<'_>, version: i16) -> Result<Self, WireError> {
         let index = reader.i32()?;
-        let mut partition = Self::refused(index, ErrorCode::from_wire(reader.i16()?));
+        let mut partition = Self::rejected(index, ErrorCode::from_wire(reader.i16()?));
         partition.high_watermark = reader.i64()?;
         partition.last_stable_offset = reader.i64()?;
         if version >= LOG_START_FROM {

@@ -219,7 +219,7 @@ impl Fault {
     /// Creates an error with a message.
     #[must_use]
     pub fn new(code: ErrorCode, message: impl AsRef<str>) -> Self {
-        Self { code: code.code(), message: Some(sentence(message.as_ref())) }
+        Self { code: code.code(), message: Some(truncate_message(message.as_ref())) }
     }
 
     /// Whether there is no error.
@@ -232,7 +232,7 @@ impl Fault {
 /// Truncates a human-readable message so that it fits in any string field. The message may contain
 /// client-supplied names.
 #[must_use]
-pub fn sentence(text: &str) -> Arc<str> {
+pub fn truncate_message(text: &str) -> Arc<str> {
     text.char_indices().nth(2_000).map_or(text, |(end, _)| &text[..end]).into()
 }
 

@@ -1,8 +1,10 @@
 //! Names that earlier releases exported, kept for existing callers. Each module here is mounted in the module whose
 //! path it spells. Only re-exports and wrappers, which chronik's own code does not use.
 
+#![allow(missing_docs, reason = "the current names have the documentation")]
+
 pub(crate) mod root {
-    pub use crate::AUTHORIZED_OPERATIONS_OMITTED as OPERATIONS_NOT_ASKED;
+    pub use crate::{AUTHORIZED_OPERATIONS_OMITTED as OPERATIONS_NOT_ASKED, truncate_message as sentence};
 }
 
 pub(crate) mod modern {
@@ -11,4 +13,59 @@ pub(crate) mod modern {
         ShareAcknowledgeResponse as ShareAcknowledgeAnswer, ShareFetchResponse as ShareFetchAnswer,
         StreamsHeartbeatResponse as StreamsAnswer,
     };
+}
+
+pub(crate) mod peer_protocol {
+    pub use crate::peer_protocol::{
+        FRAGMENTS_FROM as PIECES_FROM, UNFRAGMENTED_BODY_BYTES_MAX as PIECE_BODY_BYTES_MAX,
+    };
+}
+
+mod methods {
+    use crate::ApiVersionsResponse;
+    use crate::EncodeError;
+    use crate::ErrorCode;
+    use crate::FetchPartitionResponse;
+    use crate::ProducePartitionResponse;
+    use crate::Writer;
+    use crate::modern::Delivery;
+
+    #[doc(hidden)]
+    impl ApiVersionsResponse {
+        pub fn refused(error: ErrorCode) -> Self {
+            Self::rejected(error)
+        }
+    }
+
+    #[doc(hidden)]
+    impl Delivery {
+        pub fn refused(error: ErrorCode, is_fetched: bool, acknowledges: bool) -> Self {
+            Self::rejected(error, is_fetched, acknowledges)
+        }
+
+        pub fn has_news(&self) -> bool {
+            self.has_records_or_error()
+        }
+    }
+
+    #[doc(hidden)]
+    impl FetchPartitionResponse {
+        pub fn refused(partition: i32, error: ErrorCode) -> Self {
+            Self::rejected(partition, error)
+        }
+    }
+
+    #[doc(hidden)]
+    impl ProducePartitionResponse {
+        pub fn refused(index: i32, error: ErrorCode) -> Self {
+            Self::rejected(index, error)
+        }
+    }
+
+    #[doc(hidden)]
+    impl Writer {
+        pub fn refuse(&mut self, error: EncodeError) {
+            self.fail(error);
+        }
+    }
 }

@@ -30,7 +30,7 @@ pub(super) const DELETE_GROUPS_FROM: i16 = 3;
 const LISTENER_BYTES_MIN: usize = 5;
 
 /// Returns the `kafka_protocol` version that has the same layout as `version`.
-pub(super) fn general_version(api: ApiKey, version: i16) -> i16 {
+pub(super) fn kafka_protocol_version(api: ApiKey, version: i16) -> i16 {
     match api {
         ApiKey::ListOffsets => version.min(10),
         ApiKey::DescribeLogDirs => version.min(4),

@@ -104,7 +104,7 @@ impl MetadataRequest {
             None => writer.length(0),
             Some(topics) => {
                 if topics.is_empty() && version < NULL_MEANS_ALL_FROM {
-                    writer.refuse(EncodeError::UnexpectedNull);
+                    writer.fail(EncodeError::UnexpectedNull);
                 }
                 writer.length(topics.len());
                 for topic in topics {
@@ -139,7 +139,7 @@ impl MetadataRequestTopic {
         if version >= TOPIC_ID_FROM {
             writer.uuid(self.topic_id);
         } else if self.name.is_none() {
-            writer.refuse(EncodeError::UnexpectedNull);
+            writer.fail(EncodeError::UnexpectedNull);
         }
         writer.nullable_string(self.name.as_deref());
         writer.end_struct();
@@ -275,7 +275,7 @@ impl MetadataWriter {
         let writer = &mut self.writer;
         writer.i16(topic.error.code());
         if topic.name.is_none() && self.version < NULL_NAME_IN_RESPONSE_FROM {
-            writer.refuse(EncodeError::UnexpectedNull);
+            writer.fail(EncodeError::UnexpectedNull);
         }
         writer.nullable_string(topic.name);
         if self.version >= TOPIC_ID_FROM {

@@ -5,10 +5,10 @@
 /// Oldest inter-node protocol version that this build supports.
 pub const VERSION_MIN: u16 = 1;
 /// Newest inter-node protocol version that this build supports. Version 2 added longer frames, sent in pieces
-/// ([`PIECES_FROM`]).
-pub const VERSION_MAX: u16 = KEPT_COPY_CHECK_FROM;
+/// ([`FRAGMENTS_FROM`]).
+pub const VERSION_MAX: u16 = REPLICA_VERIFICATION_FROM;
 /// First protocol version that supports sending frames in pieces.
-pub const PIECES_FROM: u16 = 2;
+pub const FRAGMENTS_FROM: u16 = 2;
 /// First version whose nodes can read the logs of compacted topics.
 pub const COMPACTION_FROM: u16 = 3;
 /// First version whose nodes can read logs that contain transactions.
@@ -34,7 +34,7 @@ pub const CONSOLE_FROM: u16 = 13;
 /// First version whose nodes report their fitness to lead, and supply batches for the repair of a segment.
 pub const SELF_REPAIR_FROM: u16 = 14;
 /// First version whose nodes verify a replica for its leader, before the number of replicas is reduced.
-pub const KEPT_COPY_CHECK_FROM: u16 = 15;
+pub const REPLICA_VERIFICATION_FROM: u16 = 15;
 
 /// Maximum size of a frame's table and parts. A topic may permit record batches as large as a client request
 /// (core/docs/safety.md, rule 24), so the limit allows for one such batch plus 2 MiB of metadata. Raft
@@ -42,4 +42,7 @@ pub const KEPT_COPY_CHECK_FROM: u16 = 15;
 pub const BODY_BYTES_MAX: usize = 102 << 20;
 /// Maximum body size of a frame that is not split into pieces. This limit applies to every frame sent to a
 /// node that uses protocol version 1.
-pub const PIECE_BODY_BYTES_MAX: usize = 34 << 20;
+pub const UNFRAGMENTED_BODY_BYTES_MAX: usize = 34 << 20;
+
+#[doc(hidden)]
+pub use crate::former::peer_protocol::*;

@@ -173,7 +173,7 @@ pub struct RecordError {
 impl ProducePartitionResponse {
     /// Creates the response for a batch that was rejected with `error`.
     #[must_use]
-    pub fn refused(index: i32, error: ErrorCode) -> Self {
+    pub fn rejected(index: i32, error: ErrorCode) -> Self {
         Self {
             index,
             error,

@@ -156,7 +156,7 @@ macro_rules! requests {
                 modern_api!() => {
                     frame.read(|reader| ModernRequest::read(api, reader, version)).map(Box::new).map(Request::Modern)
                 }
-                ApiKey::CreateTopics if version < create_topics::GENERAL_FROM => {
+                ApiKey::CreateTopics if version < create_topics::KAFKA_PROTOCOL_FROM => {
                     let body = checked_body(api, version, frame.into_rest())?;
                     return create_topics::decode_old(body, version)
                         .map(Request::CreateTopics)
@@ -288,9 +288,6 @@ fn checked_body(api: ApiKey, version: i16, mut body: BytesMut) -> Result<BytesMu
 
 fn decode_cold<M: Decodable>(api: ApiKey, version: i16, body: BytesMut) -> Result<M, DecodeError> {
     let mut body: Bytes = checked_body(api, version, body)?.freeze();
-    M::decode(&mut body, kafka_4_4::general_version(api, version)).map_err(|error| DecodeError::Refused {
-        api,
-        version,
-        reason: error.to_string(),
-    })
+    M::decode(&mut body, kafka_4_4::kafka_protocol_version(api, version))
+        .map_err(|error| DecodeError::Refused { api, version, reason: error.to_string() })
 }

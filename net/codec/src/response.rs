@@ -85,7 +85,7 @@ macro_rules! responses {
                     response.write(&mut writer, header.api_version);
                     writer.finish()
                 }
-                Response::CreateTopics(response) if header.api_version < create_topics::GENERAL_FROM => {
+                Response::CreateTopics(response) if header.api_version < create_topics::KAFKA_PROTOCOL_FROM => {
                     create_topics::encode_old(header, &response)
                 }
                 Response::DescribeLogDirs(response) if header.api_version >= kafka_4_4::DESCRIBE_LOG_DIRS_FROM => {
@@ -180,7 +180,7 @@ pub fn encode_response(header: &RequestHeader, response: Response) -> Result<Res
 fn encode_cold<M: Encodable>(header: &RequestHeader, message: &M) -> Result<ResponseFrame, EncodeError> {
     let (api, version) = (header.api.name(), header.api_version);
     let rejected = |error: String| EncodeError::Refused { api, version, reason: error };
-    let layout = kafka_4_4::general_version(header.api, version);
+    let layout = kafka_4_4::kafka_protocol_version(header.api, version);
     let capacity = message.compute_size(layout).map_err(|error| rejected(error.to_string()))?;
     let mut writer = header.response_writer(capacity);
     message.encode(writer.own_buffer(), layout).map_err(|error| rejected(error.to_string()))?;

@@ -154,7 +154,7 @@ pub fn check_request(api: ApiKey, version: i16, body: &[u8]) -> Result<usize, Sh
     let Some(fields) = request_shape(api) else { return Ok(body.len()) };
     let flexible = api.flexible(version);
     let mut reader = Reader::new(body, flexible);
-    Walk { version, flexible }.structure(api.name(), fields, &mut reader)?;
+    ShapeValidator { version, flexible }.structure(api.name(), fields, &mut reader)?;
     Ok(body.len() - reader.left())
 }
 
@@ -176,15 +176,19 @@ pub fn check_response(api: ApiKey, version: i16, body: &[u8]) -> Result<(), Shap
         _ => return Ok(()),
     };
     let flexible = api.flexible(version);
-    Walk { version, flexible }.structure(api.name(), fields, &mut Reader::of_response(body, flexible))
+    ShapeValidator { version, flexible }.structure(
+        api.name(),
+        fields,
+        &mut Reader::of_response(body, flexible),
+    )
 }
 
-struct Walk {
+struct ShapeValidator {
     version: i16,
     flexible: bool,
 }
 
-impl Walk {
+impl ShapeValidator {
     fn structure(
         &self,
         name: &'static str,

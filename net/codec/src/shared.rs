@@ -51,7 +51,7 @@ impl TopicRef {
         match self {
             TopicRef::Id(id) if by_id => writer.uuid(*id),
             TopicRef::Name(name) if !by_id => writer.string(name),
-            TopicRef::Id(_) | TopicRef::Name(_) => writer.refuse(EncodeError::WrongTopicReference),
+            TopicRef::Id(_) | TopicRef::Name(_) => writer.fail(EncodeError::WrongTopicReference),
         }
     }
 }

@@ -240,7 +240,7 @@ impl<'a> Reader<'a> {
         };
         match length {
             Some(bytes) if bytes > STRING_BYTES_MAX => Err(WireError::StringTooLong(bytes)),
-            Some(bytes) => self.fits(bytes, 1).map(Some),
+            Some(bytes) => self.check_length(bytes, 1).map(Some),
             None => Ok(None),
         }
     }
@@ -250,7 +250,7 @@ impl<'a> Reader<'a> {
     #[inline]
     pub fn bytes_length(&mut self) -> Result<Option<usize>, WireError> {
         let length = self.any_length()?;
-        length.map(|bytes| self.fits(bytes, 1)).transpose()
+        length.map(|bytes| self.check_length(bytes, 1)).transpose()
     }
 
     /// Reads the length of a non-nullable array. Each element must occupy at least `element_bytes_min` bytes.
@@ -264,7 +264,7 @@ impl<'a> Reader<'a> {
     #[inline]
     pub fn nullable_array_length(&mut self, element_bytes_min: usize) -> Result<Option<usize>, WireError> {
         let Some(count) = self.any_length()? else { return Ok(None) };
-        self.fits(count, element_bytes_min.max(1))?;
+        self.check_length(count, element_bytes_min.max(1))?;
         let elements_left = self.limits.elements_left.checked_sub(count);
         self.limits.elements_left = elements_left.ok_or(WireError::TooManyElements)?;
         Ok(Some(count))
@@ -329,7 +329,7 @@ impl<'a> Reader<'a> {
     }
 
     #[inline]
-    fn fits(&self, count: usize, bytes_each: usize) -> Result<usize, WireError> {
+    fn check_length(&self, count: usize, bytes_each: usize) -> Result<usize, WireError> {
         let needed = count as u64 * bytes_each as u64;
         if needed > self.bytes.len() as u64 {
             return Err(WireError::TooShort { needed, left: self.bytes.len() });

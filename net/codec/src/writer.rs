@@ -226,7 +226,7 @@ impl Writer {
     }
 
     /// Makes [`Writer::finish`] fail with `error`, unless an earlier error is already recorded.
-    pub fn refuse(&mut self, error: EncodeError) {
+    pub fn fail(&mut self, error: EncodeError) {
         self.error.get_or_insert(error);
     }
 

@@ -21,7 +21,7 @@ use std::{io, thread};
 use rustix::event::{EventfdFlags, PollFd, PollFlags, Timespec, eventfd, poll};
 use socket2::{SockRef, Socket, TcpKeepalive};
 
-use self::rate_limit::Held;
+use self::rate_limit::ThrottledConnections;
 use crate::rt::clock;
 use crate::rt::mailbox::{Full, Sender};
 use crate::rt::rate_limit::LogRateLimit;
@@ -63,15 +63,15 @@ impl Default for ConnectionLimits {
 
 /// Counts the connections of the process against its limits.
 #[derive(Debug)]
-struct Gate {
+struct ConnectionLimiter {
     limits: ConnectionLimits,
     open: AtomicUsize,
     per_ip: Mutex<HashMap<IpAddr, usize>>,
 }
 
-impl Gate {
+impl ConnectionLimiter {
     /// Returns a permit for one more connection, or the limit that has been reached.
-    fn enter(
+    fn try_acquire(
         self: &Arc<Self>,
         ip: IpAddr,
         listener: &Arc<usize>,
@@ -97,7 +97,7 @@ impl Gate {
         }
         *count += 1;
         self.open.fetch_add(1, Ordering::Relaxed);
-        Ok(Permit { gate: self.clone(), ip, _listener: listener.clone() })
+        Ok(Permit { limiter: self.clone(), ip, _listener: listener.clone() })
     }
 }
 
@@ -122,15 +122,15 @@ enum Limit {
 /// One connection's slot under the connection limits, released on drop.
 #[derive(Debug)]
 pub struct Permit {
-    gate: Arc<Gate>,
+    limiter: Arc<ConnectionLimiter>,
     ip: IpAddr,
     _listener: Arc<usize>,
 }
 
 impl Drop for Permit {
     fn drop(&mut self) {
-        self.gate.open.fetch_sub(1, Ordering::Relaxed);
-        let mut per_ip = self.gate.per_ip.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
+        self.limiter.open.fetch_sub(1, Ordering::Relaxed);
+        let mut per_ip = self.limiter.per_ip.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
         if let Some(count) = per_ip.get_mut(&self.ip) {
             *count -= 1;
             if *count == 0 {
@@ -171,7 +171,7 @@ pub struct AcceptorStats {
 pub struct Acceptor {
     stop: Arc<Stop>,
     thread: Option<thread::JoinHandle<()>>,
-    gate: Arc<Gate>,
+    limiter: Arc<ConnectionLimiter>,
     stats: Arc<AcceptorStats>,
 }
 
@@ -209,36 +209,40 @@ impl Acceptor {
         listeners: Vec<BoundListener>,
         shards: Vec<Sender<Accepted>>,
         limits: ConnectionLimits,
-        arrivals: Box<dyn ConnectionRateLimiter>,
+        connection_rate: Box<dyn ConnectionRateLimiter>,
         stats: Arc<AcceptorStats>,
     ) -> io::Result<Self> {
         assert!(!shards.is_empty(), "an acceptor needs a shard");
         let wakeup = eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?;
         let stop = Arc::new(Stop { is_requested: AtomicBool::new(false), eventfd: wakeup });
-        let gate = Arc::new(Gate { limits, open: AtomicUsize::new(0), per_ip: Mutex::default() });
+        let limiter =
+            Arc::new(ConnectionLimiter { limits, open: AtomicUsize::new(0), per_ip: Mutex::default() });
         let accept_loop = AcceptLoop {
-            limits: listeners.iter().map(|one| Arc::new(arrivals.connections_max(&one.name))).collect(),
+            limits: listeners
+                .iter()
+                .map(|one| Arc::new(connection_rate.connections_max(&one.name)))
+                .collect(),
             listeners,
             shards,
-            connection_rate: arrivals,
-            held: Held::default(),
+            connection_rate: connection_rate,
+            throttled: ThrottledConnections::default(),
             next_listener: 0,
             next_shard: 0,
             next_id: 1,
             rejection_warning: LogRateLimit::default(),
-            shortage: LogRateLimit::default(),
+            exhaustion_warning: LogRateLimit::default(),
             stop: stop.clone(),
-            gate: gate.clone(),
+            limiter: limiter.clone(),
             stats: stats.clone(),
         };
         let thread = thread::Builder::new().name("acceptor".to_owned()).spawn(move || accept_loop.run())?;
-        Ok(Self { stop, thread: Some(thread), gate, stats })
+        Ok(Self { stop, thread: Some(thread), limiter, stats })
     }
 
     /// Returns the number of open connections.
     #[must_use]
     pub fn open_connections(&self) -> usize {
-        self.gate.open.load(Ordering::Relaxed)
+        self.limiter.open.load(Ordering::Relaxed)
     }
 
     /// Returns the acceptor's counters.
@@ -271,16 +275,16 @@ struct AcceptLoop {
     listeners: Vec<BoundListener>,
     shards: Vec<Sender<Accepted>>,
     connection_rate: Box<dyn ConnectionRateLimiter>,
-    held: Held,
+    throttled: ThrottledConnections,
     /// The listener to serve first, so that listeners share a limited connection rate fairly.
     next_listener: usize,
     next_shard: usize,
     next_id: u64,
     /// Rate limits for the warnings about refused connections and about running out of file descriptors.
     rejection_warning: LogRateLimit,
-    shortage: LogRateLimit,
+    exhaustion_warning: LogRateLimit,
     stop: Arc<Stop>,
-    gate: Arc<Gate>,
+    limiter: Arc<ConnectionLimiter>,
     stats: Arc<AcceptorStats>,
 }
 
@@ -307,13 +311,13 @@ impl AcceptLoop {
     /// starting with the one after the listener that accepted last.
     fn wait(&mut self) -> Vec<usize> {
         let now_ms = clock::monotonic_ms();
-        let mut wake_ms = self.held.close_due(now_ms);
+        let mut wake_ms = self.throttled.close_due(now_ms);
         let mut open = Vec::with_capacity(self.listeners.len());
         for position in 0..self.listeners.len() {
             let index = (self.next_listener + position) % self.listeners.len();
             match self.pause_ms(index) {
                 0 => open.push(index),
-                rest_ms => wake_ms = Some(wake_ms.unwrap_or(u64::MAX).min(now_ms.saturating_add(rest_ms))),
+                pause_ms => wake_ms = Some(wake_ms.unwrap_or(u64::MAX).min(now_ms.saturating_add(pause_ms))),
             }
         }
         let mut polled: Vec<PollFd<'_>> = Vec::with_capacity(open.len() + 1);
@@ -344,9 +348,9 @@ impl AcceptLoop {
                 true
             }
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => false,
-            Err(error) if is_shortage(&error) => {
-                self.held.close_all();
-                if self.shortage.is_due() {
+            Err(error) if is_resource_exhaustion(&error) => {
+                self.throttled.close_all();
+                if self.exhaustion_warning.is_due() {
                     tracing::warn!(%error, "cannot accept connections: raise `ulimit -n`; retrying");
                 }
                 thread::sleep(BACK_OFF);
@@ -365,10 +369,10 @@ impl AcceptLoop {
             if self.rejection_warning.is_due() {
                 tracing::warn!(%peer, "connection refused: the client's address exceeds its connection_creation_rate");
             }
-            return self.held.hold(OwnedFd::from(socket), now_ms.saturating_add(hold_ms));
+            return self.throttled.hold(OwnedFd::from(socket), now_ms.saturating_add(hold_ms));
         }
-        let limits = self.connection_rate.limits(self.gate.limits);
-        let permit = match self.gate.enter(peer.ip(), &self.limits[index], limits) {
+        let limits = self.connection_rate.limits(self.limiter.limits);
+        let permit = match self.limiter.try_acquire(peer.ip(), &self.limits[index], limits) {
             Ok(permit) => permit,
             Err(limit) => {
                 self.stats.refused.fetch_add(1, Ordering::Relaxed);
@@ -378,10 +382,10 @@ impl AcceptLoop {
                 return;
             }
         };
-        let reference = SockRef::from(&socket);
+        let socket_ref = SockRef::from(&socket);
         // Setting options fails if the client has already reset the connection. The first read reports that.
-        let _ = reference.set_tcp_nodelay(true);
-        let _ = reference.set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEPALIVE));
+        let _ = socket_ref.set_tcp_nodelay(true);
+        let _ = socket_ref.set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEPALIVE));
         let listener = &self.listeners[index];
         let local = socket.local_addr().ok().and_then(|address| address.as_socket());
         let accepted = Accepted {
@@ -393,12 +397,12 @@ impl AcceptLoop {
             permit,
         };
         self.next_id += 1;
-        self.hand_over(accepted);
+        self.dispatch(accepted);
     }
 
     /// Sends the socket to the next shard whose mailbox is not full. While all mailboxes are full, accepting
     /// pauses, so the backlog fills and applies backpressure to clients.
-    fn hand_over(&mut self, mut accepted: Accepted) {
+    fn dispatch(&mut self, mut accepted: Accepted) {
         loop {
             for _ in 0..self.shards.len() {
                 let shard = self.next_shard;
@@ -408,7 +412,7 @@ impl AcceptLoop {
                         self.stats.accepted.fetch_add(1, Ordering::Relaxed);
                         return;
                     }
-                    Err(Full(back)) => accepted = back,
+                    Err(Full(returned)) => accepted = returned,
                 }
             }
             if self.stop.is_requested.load(Ordering::Acquire) {
@@ -419,7 +423,7 @@ impl AcceptLoop {
     }
 }
 
-fn is_shortage(error: &io::Error) -> bool {
+fn is_resource_exhaustion(error: &io::Error) -> bool {
     matches!(error.raw_os_error(), Some(libc::EMFILE | libc::ENFILE | libc::ENOBUFS | libc::ENOMEM))
 }
 

@@ -153,9 +153,9 @@ pub fn bind(config: &ListenerConfig) -> Result<BoundListener, BindError> {
     reserve(config)?.listen()
 }
 
-fn bind_socket(address: SocketAddr, shares: bool) -> io::Result<Socket> {
+fn bind_socket(address: SocketAddr, reuse_address: bool) -> io::Result<Socket> {
     let socket = Socket::new(Domain::for_address(address), Type::STREAM, Some(Protocol::TCP))?;
-    socket.set_reuse_address(shares)?;
+    socket.set_reuse_address(reuse_address)?;
     if address.is_ipv6() {
         // `[::]` also accepts IPv4 clients, as in Java servers.
         socket.set_only_v6(false)?;

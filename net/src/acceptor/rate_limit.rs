@@ -12,7 +12,7 @@ use super::ConnectionLimits;
 
 /// Maximum number of throttled connections held at a time. Beyond this, the one with the earliest deadline is
 /// closed immediately.
-const HELD_MAX: usize = 100;
+const THROTTLED_MAX: usize = 100;
 
 /// Supplies the connection rate limits. Called on the acceptor thread for each connection.
 pub trait ConnectionRateLimiter: Send {
@@ -52,14 +52,14 @@ impl ConnectionRateLimiter for Unlimited {
 
 /// Throttled connections, ordered by the time at which they are closed.
 #[derive(Debug, Default)]
-pub(super) struct Held {
+pub(super) struct ThrottledConnections {
     sockets: BTreeMap<(u64, u64), OwnedFd>,
     next: u64,
 }
 
-impl Held {
+impl ThrottledConnections {
     pub(super) fn hold(&mut self, socket: OwnedFd, until_ms: u64) {
-        if self.sockets.len() >= HELD_MAX {
+        if self.sockets.len() >= THROTTLED_MAX {
             self.sockets.pop_first();
         }
         self.next += 1;
@@ -87,21 +87,21 @@ mod tests {
     }
 
     #[test]
-    fn held_connections_close_on_time_and_their_number_is_bounded() {
-        let mut held = Held::default();
-        assert_eq!(held.close_due(0), None);
+    fn throttled_connections_close_on_time_and_their_number_is_bounded() {
+        let mut throttled = ThrottledConnections::default();
+        assert_eq!(throttled.close_due(0), None);
         for until_ms in [30, 10, 20, 20] {
-            held.hold(socket(), until_ms);
+            throttled.hold(socket(), until_ms);
         }
-        assert_eq!(held.close_due(9), Some(10));
-        assert_eq!(held.close_due(10), Some(20));
-        assert_eq!(held.close_due(20), Some(30));
+        assert_eq!(throttled.close_due(9), Some(10));
+        assert_eq!(throttled.close_due(10), Some(20));
+        assert_eq!(throttled.close_due(20), Some(30));
         for until_ms in 100..200 {
-            held.hold(socket(), until_ms);
+            throttled.hold(socket(), until_ms);
         }
-        assert_eq!(held.sockets.len(), HELD_MAX);
+        assert_eq!(throttled.sockets.len(), THROTTLED_MAX);
         assert_eq!(
-            held.close_due(0),
+            throttled.close_due(0),
             Some(100),
             "the connection with the earliest deadline was closed early"
         );

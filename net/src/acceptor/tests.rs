@@ -18,7 +18,7 @@ fn local(port: u16) -> ListenerConfig {
 
 /// Returns a free port below Linux's ephemeral port range. No other test can then be assigned the port while
 /// this test leaves it unbound between two steps.
-fn port_to_take_again() -> u16 {
+fn rebindable_port() -> u16 {
     static NEXT: AtomicU16 = AtomicU16::new(30_000);
     let mut ports = std::iter::repeat_with(|| NEXT.fetch_add(1, Ordering::Relaxed)).take(2_000);
     ports.find(|port| bind(&local(*port)).is_ok()).expect("a free port")
@@ -26,7 +26,7 @@ fn port_to_take_again() -> u16 {
 
 /// Binds a port that was just released, retrying while it is in use. A child process that another test spawns
 /// holds a copy of all sockets until it calls exec, so the port may stay in use briefly.
-fn again<T>(take: impl Fn() -> Result<T, BindError>) -> T {
+fn rebind<T>(take: impl Fn() -> Result<T, BindError>) -> T {
     let deadline = Instant::now() + Duration::from_secs(10);
     loop {
         match take() {
@@ -60,7 +60,7 @@ fn is_closed(mut client: TcpStream) -> bool {
 
 #[test]
 fn distributes_sockets_round_robin_with_their_listener_name() {
-    let first = bind(&local(port_to_take_again())).unwrap();
+    let first = bind(&local(rebindable_port())).unwrap();
     let second = bind(&ListenerConfig { name: "INTERNAL".to_owned(), ..local(0) }).unwrap();
     let (addresses, (senders, shards)) = ([first.address(), second.address()], mailboxes(2));
     let mut acceptor = Acceptor::start(vec![first, second], senders, ConnectionLimits::default()).unwrap();
@@ -77,7 +77,7 @@ fn distributes_sockets_round_robin_with_their_listener_name() {
     }
     acceptor.stop();
     assert!(TcpStream::connect(addresses[0]).is_err(), "the port is still open after stop");
-    again(|| bind(&local(addresses[0].port())));
+    rebind(|| bind(&local(addresses[0].port())));
 }
 
 #[test]
@@ -103,43 +103,44 @@ fn limits_close_excess_connections_and_release_slots() {
 }
 
 /// Pauses the `PLAINTEXT` listener, and throttles the first client that reaches another listener.
-struct Slowly {
-    has_come: bool,
+struct TestRateLimiter {
+    has_seen_client: bool,
 }
 
-impl ConnectionRateLimiter for Slowly {
+impl ConnectionRateLimiter for TestRateLimiter {
     fn rest_ms(&mut self, listener: &str, _: u64) -> u64 {
         if listener == "PLAINTEXT" { 3_600_000 } else { 0 }
     }
 
     fn hold_ms(&mut self, _: &str, _: IpAddr, _: u64) -> u64 {
-        if std::mem::replace(&mut self.has_come, true) { 0 } else { 50 }
+        if std::mem::replace(&mut self.has_seen_client, true) { 0 } else { 50 }
     }
 }
 
 #[test]
 fn paused_listener_and_throttled_client_do_not_block_others() {
-    let quiescent = bind(&local(0)).unwrap();
+    let paused = bind(&local(0)).unwrap();
     let open = bind(&ListenerConfig { name: "INTERNAL".to_owned(), ..local(0) }).unwrap();
-    let (addresses, (senders, shards)) = ([quiescent.address(), open.address()], mailboxes(1));
-    let arrivals = Box::new(Slowly { has_come: false });
+    let (addresses, (senders, shards)) = ([paused.address(), open.address()], mailboxes(1));
+    let connection_rate = Box::new(TestRateLimiter { has_seen_client: false });
     let limits = ConnectionLimits::default();
-    let listeners = vec![quiescent, open];
-    let acceptor = Acceptor::start_limited(listeners, senders, limits, arrivals, Arc::default()).unwrap();
+    let listeners = vec![paused, open];
+    let acceptor =
+        Acceptor::start_limited(listeners, senders, limits, connection_rate, Arc::default()).unwrap();
     let _waits: Vec<_> = (0..10).map(|_| TcpStream::connect(addresses[0]).unwrap()).collect();
-    let began = Instant::now();
+    let started_at = Instant::now();
     let held = TcpStream::connect(addresses[1]).unwrap();
     let _let_in = TcpStream::connect(addresses[1]).unwrap();
     assert_eq!(&*take(&shards[0]).listener, "INTERNAL");
     assert!(is_closed(held));
     // The acceptor's clock is rounded down to milliseconds.
-    assert!(began.elapsed() >= Duration::from_millis(49));
+    assert!(started_at.elapsed() >= Duration::from_millis(49));
     assert!(shards[0].try_recv().is_none());
     assert_eq!(acceptor.stats().refused.load(Ordering::Relaxed), 1);
 }
 
 #[test]
-fn a_port_in_use_is_refused_in_one_line() {
+fn a_port_in_use_is_rejected_in_one_line() {
     let held = bind(&local(0)).unwrap();
     let error = bind(&local(held.address().port())).unwrap_err();
     assert!(matches!(error, BindError::InUse { .. }), "{error}");
@@ -151,9 +152,9 @@ fn a_port_in_use_is_refused_in_one_line() {
 /// for an unused port and for one with lingering sockets from the previous run.
 #[test]
 fn a_reserved_port_refuses_clients_and_is_held_until_it_opens() {
-    let port = port_to_take_again();
+    let port = rebindable_port();
     for _ in 0..2 {
-        let reserved = again(|| reserve(&local(port)));
+        let reserved = rebind(|| reserve(&local(port)));
         let address = reserved.address();
         let rejected = TcpStream::connect(address).unwrap_err();
         assert_eq!(rejected.kind(), io::ErrorKind::ConnectionRefused);
@@ -173,7 +174,7 @@ fn a_reserved_port_refuses_clients_and_is_held_until_it_opens() {
 }
 
 #[test]
-fn an_address_of_another_machine_is_refused() {
+fn an_address_of_another_machine_is_rejected() {
     let config = ListenerConfig { address: "192.0.2.1:0".parse().unwrap(), ..local(0) };
     assert!(matches!(bind(&config), Err(BindError::NotHere { .. })));
 }
@@ -198,10 +199,10 @@ const CHILD: &str = "CHRONIK_TEST_ACCEPTOR_CHILD";
 
 /// Runs in a child process, because the file descriptor limit is per process.
 #[test]
-fn a_shortage_of_descriptors_passes() {
+fn acceptor_recovers_from_file_descriptor_exhaustion() {
     if std::env::var_os(CHILD).is_none() {
         let status = Command::new(std::env::current_exe().unwrap())
-            .args(["--exact", "acceptor::tests::a_shortage_of_descriptors_passes"])
+            .args(["--exact", "acceptor::tests::acceptor_recovers_from_file_descriptor_exhaustion"])
             .env(CHILD, "1")
             .status()
             .unwrap();

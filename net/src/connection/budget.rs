@@ -50,7 +50,7 @@ impl Budget {
     }
 
     /// Whether the budget is exhausted.
-    pub(super) fn is_used_up(&self) -> bool {
+    pub(super) fn is_exhausted(&self) -> bool {
         self.used_bytes.get() >= self.limit_bytes
     }
 
@@ -120,7 +120,7 @@ mod tests {
 
         budget.resize(0, 60);
         budget.resize(0, 60);
-        assert!(budget.is_used_up());
+        assert!(budget.is_exhausted());
         assert!(budget.may_read(2, true), "the first connection to check may finish its frame");
         assert!(!budget.may_read(3, true));
         budget.wait(&event);

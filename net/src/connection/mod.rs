@@ -52,7 +52,7 @@ mod shared;
 mod tests;
 mod writer;
 
-pub use moving::{Moved, Ways};
+pub use moving::{Moved, ShardChannels};
 pub use responses::ResponseBudget;
 pub use set::{ConnectionStats, Connections};
 pub use shared::{Responder, Slot};
@@ -300,3 +300,6 @@ impl Default for ConnectionConfig {
         }
     }
 }
+
+#[doc(hidden)]
+pub use crate::former::connection::*;

@@ -67,19 +67,19 @@ pub struct Moved<C> {
 }
 
 /// Mailbox senders for every shard of the node, in shard order. Empty if connections never move.
-pub type Ways<C> = Vec<Sender<Moved<C>>>;
+pub type ShardChannels<C> = Vec<Sender<Moved<C>>>;
 
 impl<S: Service> Connections<S> {
     /// Adopts connections that arrive from other shards, until [`Connections::drain`].
     pub async fn serve_moved(self: Rc<Self>, mut inbox: Receiver<Moved<S::Connection>>) {
         loop {
             let moved = inbox.recv().await;
-            self.take_in(moved);
+            self.adopt_moved(moved);
         }
     }
 
     /// Serves a connection that arrived from another shard, or closes it if this shard has finished draining.
-    pub(super) fn take_in(self: &Rc<Self>, moved: Moved<S::Connection>) {
+    pub(super) fn adopt_moved(self: &Rc<Self>, moved: Moved<S::Connection>) {
         let Moved {
             info,
             socket,
@@ -92,12 +92,12 @@ impl<S: Service> Connections<S> {
         } = moved;
         self.service().arrives(&mut connection);
         let socket = Transport::resume(Socket::adopt(socket), security);
-        if self.has_ended() {
+        if self.is_drained() {
             socket.finish();
             return self.service().closed(connection, &CloseReason::Shutdown);
         }
         tracing::debug!(connection = info.id, peer = %info.peer, "connection came from another shard");
-        self.counters().count_arrival();
+        self.counters().count_moved_in();
         let shared = self.shared(info);
         shared.muted_until_ms.set(muted_until_ms);
         shared.last_activity_ms.set(last_activity_ms);
@@ -111,11 +111,11 @@ impl<S: Service> Connections<S> {
         shared: &Shared,
         mut moved: Moved<S::Connection>,
     ) -> Result<(), Box<Moved<S::Connection>>> {
-        let channel = shared.leaving().and_then(|shard| self.channels().get(shard));
-        let Some(channel) = channel.filter(|channel| !channel.is_closed() && !self.is_ending()) else {
+        let channel = shared.move_target().and_then(|shard| self.channels().get(shard));
+        let Some(channel) = channel.filter(|channel| !channel.is_closed() && !self.is_shutting_down()) else {
             return Err(Box::new(moved));
         };
-        tracing::debug!(connection = shared.info.id, peer = %shared.info.peer, to = ?shared.leaving(), "moving connection to another shard");
+        tracing::debug!(connection = shared.info.id, peer = %shared.info.peer, to = ?shared.move_target(), "moving connection to another shard");
         self.service().leaves(&mut moved.connection);
         channel.try_send(moved).map_err(|Full(mut moved)| {
             self.service().stays(&mut moved.connection);

@@ -110,7 +110,7 @@ impl Pipeline {
 
     /// Discards all requests, because nothing after an [`Answer::Last`] gets a response. Returns the bytes of
     /// the in-flight requests. Sequence numbers keep increasing, so a late response finds no slot.
-    pub(super) fn forget_all(&mut self) -> usize {
+    pub(super) fn discard_all(&mut self) -> usize {
         self.first += self.slots.len() as u64;
         self.slots.clear();
         self.waiting = 0;

@@ -16,7 +16,7 @@ use futures_lite::future::{or, poll_fn};
 
 use super::moving::Unread;
 use super::set::Counters;
-use super::shared::{Ending, Shared, Slot};
+use super::shared::{CloseMode, Shared, Slot};
 use super::{Call, CloseReason, Service};
 use crate::rt::clock;
 use crate::rt::executor::{sleep, spawn, yield_now};
@@ -96,25 +96,25 @@ impl<'a, S: Service> Reader<'a, S> {
     /// Reads until the connection must close. When this method returns, the close has already been requested.
     /// During a move, the future may be dropped and the method called again.
     pub(super) async fn run(&mut self) {
-        if let Err(reason) = self.read_on().await {
-            self.shared.end(Ending::Flush, reason);
+        if let Err(reason) = self.read_loop().await {
+            self.shared.request_close(CloseMode::Flush, reason);
         }
     }
 
-    async fn read_on(&mut self) -> Result<(), CloseReason> {
-        while self.shared.ending().is_none() {
-            if self.shared.leaving().is_some() {
-                self.wait_to_leave().await;
+    async fn read_loop(&mut self) -> Result<(), CloseReason> {
+        while self.shared.close_mode().is_none() {
+            if self.shared.move_target().is_some() {
+                self.wait_to_move().await;
                 continue;
             }
             if let Some((frame, pipelined)) = self.unread.held.take() {
                 self.wait_to_start(frame.len(), pipelined).await;
-                if self.shared.ending().is_some() {
+                if self.shared.close_mode().is_some() {
                     return Ok(());
                 }
                 self.start(frame, pipelined);
                 let mut rest = std::mem::take(&mut self.unread.rest);
-                let consumed = self.absorb(&rest)?;
+                let consumed = self.process_input(&rest)?;
                 rest.advance(consumed);
                 self.unread.rest = rest;
                 self.update_budgets();
@@ -133,7 +133,7 @@ impl<'a, S: Service> Reader<'a, S> {
 
     /// Polls until one receive succeeds or the connection must close.
     fn poll_receive(&mut self, context: &mut Context<'_>) -> Poll<Result<(), CloseReason>> {
-        if self.shared.ending().is_some() {
+        if self.shared.close_mode().is_some() {
             return Poll::Ready(Ok(()));
         }
         if self.receive_direct()? {
@@ -156,9 +156,9 @@ impl<'a, S: Service> Reader<'a, S> {
             }
             Poll::Ready(Ok(0)) => Poll::Ready(Err(CloseReason::Client)),
             Poll::Ready(Ok(count)) => {
-                self.note_received(count);
+                self.record_received(count);
                 self.update_authentication()?;
-                let consumed = self.absorb(&buffer[..count])?;
+                let consumed = self.process_input(&buffer[..count])?;
                 self.unread.rest.extend_from_slice(&buffer[consumed..count]);
                 self.update_budgets();
                 Poll::Ready(Ok(()))
@@ -181,7 +181,7 @@ impl<'a, S: Service> Reader<'a, S> {
                 return Ok(false);
             }
         };
-        self.note_received(count);
+        self.record_received(count);
         // SAFETY: the kernel has written `count` bytes into that space.
         let frame = unsafe { self.unread.frames.direct_received(count) };
         if let Some(frame) = frame {
@@ -194,7 +194,7 @@ impl<'a, S: Service> Reader<'a, S> {
     /// Passes the client's certificates to the service before the first frame of a TLS connection, and
     /// updates the authentication state. The smaller frame limit applies until the client has authenticated.
     fn update_authentication(&mut self) -> Result<(), CloseReason> {
-        if let Some(certificates) = self.socket.take_peer() {
+        if let Some(certificates) = self.socket.take_peer_certificates() {
             self.service.secured(self.connection, certificates)?;
         }
         if self.shared.is_unauthenticated.get() {
@@ -215,9 +215,9 @@ impl<'a, S: Service> Reader<'a, S> {
 
     /// Splits `input` into frames and starts a request for each, until one request has to wait. Returns the
     /// number of bytes consumed.
-    fn absorb(&mut self, input: &[u8]) -> Result<usize, CloseReason> {
+    fn process_input(&mut self, input: &[u8]) -> Result<usize, CloseReason> {
         let mut left = input;
-        while self.unread.held.is_none() && !left.is_empty() && self.shared.ending().is_none() {
+        while self.unread.held.is_none() && !left.is_empty() && self.shared.close_mode().is_none() {
             if let Some(frame) = self.unread.frames.feed(&mut left)? {
                 self.take_frame(frame);
             }
@@ -252,7 +252,7 @@ impl<'a, S: Service> Reader<'a, S> {
     }
 
     async fn wait_to_start(&self, request_bytes: usize, pipelined: bool) {
-        while !self.shared.may_start(request_bytes, pipelined) && self.shared.ending().is_none() {
+        while !self.shared.may_start(request_bytes, pipelined) && self.shared.close_mode().is_none() {
             if self.shared.is_muted() {
                 let left_ms = self.shared.muted_until_ms.get().saturating_sub(clock::monotonic_ms());
                 let pause = async {
@@ -267,23 +267,23 @@ impl<'a, S: Service> Reader<'a, S> {
 
     /// Stops receiving while the outstanding responses complete. The write side detects when all have been
     /// sent. On timeout the move is cancelled.
-    async fn wait_to_leave(&self) {
+    async fn wait_to_move(&self) {
         let ended = async {
-            while self.shared.ending().is_none() {
+            while self.shared.close_mode().is_none() {
                 self.shared.close_requested.wait().await;
             }
         };
-        let too_long = async {
+        let timeout = async {
             sleep(MOVE_TIMEOUT).await;
-            self.shared.stay();
+            self.shared.cancel_move();
         };
-        or(ended, too_long).await;
+        or(ended, timeout).await;
     }
 
     async fn wait_for_memory(&self) {
         let is_within_frame = self.unread.frames.is_within_frame();
         while !self.shared.budget.may_read(self.shared.info.id, is_within_frame)
-            && self.shared.ending().is_none()
+            && self.shared.close_mode().is_none()
         {
             self.shared.budget.wait(&self.shared.progress);
             self.shared.progress.wait().await;
@@ -292,7 +292,7 @@ impl<'a, S: Service> Reader<'a, S> {
 
     /// Updates the budgets with the memory that the read side holds.
     fn update_budgets(&mut self) {
-        let bytes = self.unread.held_bytes() + self.socket.held_bytes();
+        let bytes = self.unread.held_bytes() + self.socket.buffered_bytes();
         let is_unauthenticated = self.shared.is_unauthenticated.get();
         self.charge(if is_unauthenticated { 0 } else { bytes });
         self.charge_unauthenticated(if is_unauthenticated {
@@ -306,13 +306,13 @@ impl<'a, S: Service> Reader<'a, S> {
         let before = std::mem::replace(&mut self.unauthenticated_bytes, bytes);
         let all = self.counters.unauthenticated_bytes.get() - before + bytes;
         self.counters.unauthenticated_bytes.set(all);
-        let most = if bytes > AUTHENTICATION_BYTES_TYPICAL {
+        let limit_bytes = if bytes > AUTHENTICATION_BYTES_TYPICAL {
             UNAUTHENTICATED_BYTES_MAX / 2
         } else {
             UNAUTHENTICATED_BYTES_MAX
         };
-        if bytes > before && all > most {
-            self.shared.end(Ending::Now, CloseReason::Crowded);
+        if bytes > before && all > limit_bytes {
+            self.shared.request_close(CloseMode::Abort, CloseReason::Crowded);
         }
     }
 
@@ -323,7 +323,7 @@ impl<'a, S: Service> Reader<'a, S> {
         }
     }
 
-    fn note_received(&mut self, count: usize) {
+    fn record_received(&mut self, count: usize) {
         self.read_bytes += count;
         self.counters.count_received(count);
         self.shared.last_activity_ms.set(clock::monotonic_ms());
@@ -334,13 +334,13 @@ impl<'a, S: Service> Reader<'a, S> {
         if matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted) {
             return Ok(());
         }
-        self.shared.end(Ending::Now, reason_of(error));
+        self.shared.request_close(CloseMode::Abort, close_reason(error));
         Ok(())
     }
 }
 
 /// Converts a transport error into a close reason.
-pub(super) fn reason_of(error: &io::Error) -> CloseReason {
+pub(super) fn close_reason(error: &io::Error) -> CloseReason {
     let failure = error.get_ref().and_then(|inner| inner.downcast_ref::<TlsFailure>());
     failure.map_or(CloseReason::Socket(error.kind()), |failure| failure.clone().into())
 }

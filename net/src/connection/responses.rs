@@ -17,7 +17,7 @@ const ALLOWANCE_MIN: usize = 64 << 10;
 
 /// Time for which a client may leave a response unread. The first value applies once three quarters of the
 /// budget are used, and the second once the whole budget is used.
-const UNREAD_MS: (u64, u64) = (30_000, 5_000);
+const UNREAD_TIMEOUTS_MS: (u64, u64) = (30_000, 5_000);
 
 /// With a budget of at least this size, the kernel's send queue for a socket is not capped.
 const UNCAPPED_FROM_BYTES: usize = 128 << 20;
@@ -82,7 +82,7 @@ impl ResponseBudget {
     /// Returns how long a client may leave a response unread while `used_bytes` are in use, or `None` for no
     /// limit.
     pub(super) fn timeout_ms(&self, used_bytes: usize) -> Option<u64> {
-        let (low, exhausted) = UNREAD_MS;
+        let (low, exhausted) = UNREAD_TIMEOUTS_MS;
         (used_bytes >= self.limit_bytes / 4 * 3).then_some(if used_bytes < self.limit_bytes {
             low
         } else {
@@ -102,8 +102,8 @@ mod tests {
         (0..10_000).for_each(|_| budget.resize(0, budget.allowance()));
         let used = budget.used_bytes();
         assert!((12 << 20..(12 << 20) + ALLOWANCE_MIN).contains(&used), "{used}");
-        assert_eq!((budget.allowance(), budget.timeout_ms(used)), (0, Some(UNREAD_MS.1)));
+        assert_eq!((budget.allowance(), budget.timeout_ms(used)), (0, Some(UNREAD_TIMEOUTS_MS.1)));
         budget.resize(used, 7 << 20);
-        assert_eq!((budget.allowance(), budget.timeout_ms(7 << 20)), (512 << 10, Some(UNREAD_MS.0)));
+        assert_eq!((budget.allowance(), budget.timeout_ms(7 << 20)), (512 << 10, Some(UNREAD_TIMEOUTS_MS.0)));
     }
 }

@@ -9,9 +9,9 @@ use std::time::Duration;
 use futures_lite::future::or;
 
 use super::budget::Budget;
-use super::moving::{self, Moved, Unread, Ways};
+use super::moving::{self, Moved, ShardChannels, Unread};
 use super::reader::Reader;
-use super::shared::{Ending, Shared};
+use super::shared::{CloseMode, Shared};
 use super::{CloseReason, ConnectionConfig, ConnectionInfo, ResponseBudget, Service, writer};
 use crate::acceptor::{Accepted, Permit};
 use crate::rt::clock;
@@ -75,7 +75,7 @@ impl Counters {
         self.requests.set(self.requests.get() + 1);
     }
 
-    pub(super) fn count_arrival(&self) {
+    pub(super) fn count_moved_in(&self) {
         self.accepted.set(self.accepted.get() + 1);
     }
 }
@@ -96,14 +96,14 @@ enum Stage {
 pub struct Connections<S: Service> {
     service: Rc<S>,
     config: ConnectionConfig,
-    channels: Ways<S::Connection>,
+    channels: ShardChannels<S::Connection>,
     budget: Rc<Budget>,
     responses: Rc<ResponseBudget>,
     scratch: Scratch,
     counters: Counters,
     open: RefCell<BTreeMap<u64, Rc<Shared>>>,
     stage: Cell<Stage>,
-    one_closed: Event,
+    connection_closed: Event,
 }
 
 impl<S: Service> std::fmt::Debug for Connections<S> {
@@ -117,21 +117,25 @@ impl<S: Service> Connections<S> {
     /// monitored until the set is dropped.
     #[must_use]
     pub fn new(service: Rc<S>, config: ConnectionConfig) -> Rc<Self> {
-        Self::linked(service, config, Vec::new())
+        Self::with_channels(service, config, Vec::new())
     }
 
     /// Like [`Self::new`], but connections may move to the shards in `channels`.
     #[must_use]
-    pub fn linked(service: Rc<S>, config: ConnectionConfig, channels: Ways<S::Connection>) -> Rc<Self> {
-        Self::budgeted(service, config, channels, Rc::new(ResponseBudget::new(usize::MAX)))
-    }
-
-    /// Like [`Self::linked`], with a budget for unsent responses that is shared with the service.
-    #[must_use]
-    pub fn budgeted(
+    pub fn with_channels(
         service: Rc<S>,
         config: ConnectionConfig,
-        channels: Ways<S::Connection>,
+        channels: ShardChannels<S::Connection>,
+    ) -> Rc<Self> {
+        Self::with_response_budget(service, config, channels, Rc::new(ResponseBudget::new(usize::MAX)))
+    }
+
+    /// Like [`Self::with_channels`], with a budget for unsent responses that is shared with the service.
+    #[must_use]
+    pub fn with_response_budget(
+        service: Rc<S>,
+        config: ConnectionConfig,
+        channels: ShardChannels<S::Connection>,
         responses: Rc<ResponseBudget>,
     ) -> Rc<Self> {
         let set = Rc::new(Self {
@@ -144,7 +148,7 @@ impl<S: Service> Connections<S> {
             counters: Counters::default(),
             open: RefCell::default(),
             stage: Cell::new(Stage::Serving),
-            one_closed: Event::new(),
+            connection_closed: Event::new(),
         });
         spawn(sweep(Rc::downgrade(&set)));
         set
@@ -160,7 +164,7 @@ impl<S: Service> Connections<S> {
 
     /// Serves a socket in its own task. After [`Self::drain`], drops the socket instead.
     pub fn adopt(self: &Rc<Self>, accepted: Accepted) {
-        if self.has_ended() {
+        if self.is_drained() {
             return;
         }
         let Accepted { id, socket, peer, local, listener, permit } = accepted;
@@ -209,12 +213,12 @@ impl<S: Service> Connections<S> {
     }
 
     /// Whether shutdown has begun, after which connections do not move.
-    pub(super) fn is_ending(&self) -> bool {
+    pub(super) fn is_shutting_down(&self) -> bool {
         self.stage.get() != Stage::Serving
     }
 
     /// Whether [`Self::drain`] has finished.
-    pub(super) fn has_ended(&self) -> bool {
+    pub(super) fn is_drained(&self) -> bool {
         self.stage.get() == Stage::Closed
     }
 
@@ -229,7 +233,7 @@ impl<S: Service> Connections<S> {
             let elapsed = Duration::from_millis(now_ms - started_ms);
             if elapsed >= grace {
                 clean = false;
-                self.end_all(Ending::Now);
+                self.close_all(CloseMode::Abort);
                 self.wait_until_closed().await;
                 break;
             }
@@ -241,7 +245,7 @@ impl<S: Service> Connections<S> {
             let pause = async {
                 sleep(CHECK_INTERVAL).await;
             };
-            or(self.one_closed.wait(), pause).await;
+            or(self.connection_closed.wait(), pause).await;
         }
         self.stage.set(Stage::Closed);
         clean
@@ -261,24 +265,24 @@ impl<S: Service> Connections<S> {
     }
 
     /// Removes a connection that has closed or moved.
-    fn forget(&self, shared: &Shared) {
+    fn remove(&self, shared: &Shared) {
         // In-flight requests keep `shared` alive, so its send queue is released here.
         shared.out.take();
         shared.count_unsent();
         self.open.borrow_mut().remove(&shared.info.id);
-        self.one_closed.notify();
+        self.connection_closed.notify();
     }
 
     async fn wait_until_closed(&self) {
         while !self.open.borrow().is_empty() {
-            self.one_closed.wait().await;
+            self.connection_closed.wait().await;
         }
     }
 
-    fn end_all(&self, ending: Ending) {
+    fn close_all(&self, close_mode: CloseMode) {
         let open: Vec<_> = self.open.borrow().values().cloned().collect();
         for shared in open {
-            shared.end(ending, CloseReason::Shutdown);
+            shared.request_close(close_mode, CloseReason::Shutdown);
         }
     }
 
@@ -296,24 +300,24 @@ impl<S: Service> Connections<S> {
             let idle_ms = now_ms.saturating_sub(shared.last_activity_ms.get());
             if self.responses.timeout_ms(used_bytes).is_some_and(|timeout_ms| idle_ms >= timeout_ms) {
                 used_bytes -= shared.unsent_bytes();
-                shared.end(Ending::Now, CloseReason::NotReading);
+                shared.request_close(CloseMode::Abort, CloseReason::NotReading);
             }
         }
     }
 
     fn close_idle(&self, now_ms: u64) {
-        let starved = self.budget.is_used_up();
+        let is_budget_exhausted = self.budget.is_exhausted();
         let open: Vec<_> = self.open.borrow().values().cloned().collect();
         for shared in open {
             let idle_ms = now_ms.saturating_sub(shared.last_activity_ms.get());
             let busy = shared.pipeline.borrow().waiting() > 0;
-            let here_ms = now_ms.saturating_sub(shared.since_ms);
-            if shared.is_unauthenticated.get() && here_ms >= self.config.stranger_ms {
-                shared.end(Ending::Now, CloseReason::Stranger);
+            let age_ms = now_ms.saturating_sub(shared.since_ms);
+            if shared.is_unauthenticated.get() && age_ms >= self.config.stranger_ms {
+                shared.request_close(CloseMode::Abort, CloseReason::Stranger);
             } else if idle_ms >= self.config.idle_ms && !busy {
-                shared.end(Ending::Now, CloseReason::Idle);
-            } else if starved && shared.within_frame.get() && idle_ms >= STALL_MS {
-                shared.end(Ending::Now, CloseReason::Stalled);
+                shared.request_close(CloseMode::Abort, CloseReason::Idle);
+            } else if is_budget_exhausted && shared.within_frame.get() && idle_ms >= STALL_MS {
+                shared.request_close(CloseMode::Abort, CloseReason::Stalled);
             }
         }
     }
@@ -337,31 +341,31 @@ async fn serve_one<S: Service>(
         };
         or(reading, writer::run(&shared, &socket, counters)).await;
         unread = reader.into_unread();
-        if shared.ending().is_some() {
+        if shared.close_mode().is_some() {
             break;
         }
         let Ok(duplicate) = socket.duplicate() else {
             // Temporarily out of file descriptors, so the connection stays on this shard.
-            shared.stay();
+            shared.cancel_move();
             continue;
         };
-        let parts = (duplicate, socket.take_security());
+        let parts = (duplicate, socket.take_tls_state());
         match set.move_to_shard(&shared, moving::pack(&shared, parts, permit, connection, unread)) {
-            Ok(()) => return set.forget(&shared),
-            Err(back) => {
-                shared.stay();
+            Ok(()) => return set.remove(&shared),
+            Err(returned) => {
+                shared.cancel_move();
                 let security;
-                Moved { permit, connection, unread, security, .. } = *back;
-                socket.keep_security(security);
+                Moved { permit, connection, unread, security, .. } = *returned;
+                socket.restore_tls_state(security);
             }
         }
     }
-    shared.forget_requests();
+    shared.abandon_requests();
     socket.finish();
     let reason = shared.reason();
     tracing::debug!(connection = shared.info.id, peer = %shared.info.peer, %reason, "connection closed");
     set.service.closed(connection, &reason);
-    set.forget(&shared);
+    set.remove(&shared);
     drop(permit);
 }
 

@@ -17,11 +17,11 @@ use crate::rt::{clock, wakeup_timer};
 
 /// How a connection is closed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Ending {
+pub(super) enum CloseMode {
     /// Send the responses to in-flight requests, then close.
     Flush,
     /// Close at once.
-    Now,
+    Abort,
 }
 
 pub(super) struct Shared {
@@ -41,12 +41,12 @@ pub(super) struct Shared {
     /// second wakes the write side while it waits on a full socket.
     pub(super) close_requested: Event,
     pub(super) writer_close_requested: Event,
-    ending: Cell<Option<Ending>>,
+    close_mode: Cell<Option<CloseMode>>,
     reason: RefCell<Option<CloseReason>>,
     /// Whether to close once there is nothing left to read.
     closes_when_drained: Cell<bool>,
     /// The shard to move to once all responses have been sent.
-    leaving: Cell<Option<usize>>,
+    move_target: Cell<Option<usize>>,
     pub(super) muted_until_ms: Cell<u64>,
     pub(super) last_activity_ms: Cell<u64>,
     pub(super) within_frame: Cell<bool>,
@@ -76,10 +76,10 @@ impl Shared {
             response_ready: Event::new(),
             close_requested: Event::new(),
             writer_close_requested: Event::new(),
-            ending: Cell::new(None),
+            close_mode: Cell::new(None),
             reason: RefCell::new(None),
             closes_when_drained: Cell::new(false),
-            leaving: Cell::new(None),
+            move_target: Cell::new(None),
             muted_until_ms: Cell::new(0),
             last_activity_ms: Cell::new(clock::monotonic_ms()),
             within_frame: Cell::new(false),
@@ -90,10 +90,10 @@ impl Shared {
     }
 
     /// Requests a close. The first reason is kept, and an immediate close overrides a graceful one.
-    pub(super) fn end(&self, ending: Ending, reason: CloseReason) {
+    pub(super) fn request_close(&self, close_mode: CloseMode, reason: CloseReason) {
         self.reason.borrow_mut().get_or_insert(reason);
-        if self.ending.get() < Some(ending) {
-            self.ending.set(Some(ending));
+        if self.close_mode.get() < Some(close_mode) {
+            self.close_mode.set(Some(close_mode));
             self.close_requested.notify();
             self.writer_close_requested.notify();
             self.progress.notify();
@@ -112,14 +112,14 @@ impl Shared {
         self.closes_when_drained.get()
     }
 
-    /// Whether nothing is in flight and nothing has been sent or received for `still_ms`.
-    pub(super) fn has_been_idle(&self, now_ms: u64, still_ms: u64) -> bool {
-        let is_quiet = self.pipeline.borrow().is_empty() && self.out.borrow().is_empty();
-        is_quiet && !self.within_frame.get() && self.last_activity_ms.get() + still_ms <= now_ms
+    /// Whether nothing is in flight and nothing has been sent or received for `idle_ms`.
+    pub(super) fn has_been_idle(&self, now_ms: u64, idle_ms: u64) -> bool {
+        let is_drained = self.pipeline.borrow().is_empty() && self.out.borrow().is_empty();
+        is_drained && !self.within_frame.get() && self.last_activity_ms.get() + idle_ms <= now_ms
     }
 
-    pub(super) fn ending(&self) -> Option<Ending> {
-        self.ending.get()
+    pub(super) fn close_mode(&self) -> Option<CloseMode> {
+        self.close_mode.get()
     }
 
     pub(super) fn reason(&self) -> CloseReason {
@@ -127,19 +127,19 @@ impl Shared {
     }
 
     /// Returns the target shard of a pending move, if any.
-    pub(super) fn leaving(&self) -> Option<usize> {
-        self.leaving.get()
+    pub(super) fn move_target(&self) -> Option<usize> {
+        self.move_target.get()
     }
 
-    fn leave(&self, shard: usize) {
-        self.leaving.set(Some(shard));
+    fn request_move(&self, shard: usize) {
+        self.move_target.set(Some(shard));
         // The write side detects when all responses have been sent, which may already be the case.
         self.response_ready.notify();
     }
 
     /// Cancels a pending move.
-    pub(super) fn stay(&self) {
-        self.leaving.set(None);
+    pub(super) fn cancel_move(&self) {
+        self.move_target.set(None);
     }
 
     /// Allocates a pipeline slot for a request.
@@ -191,8 +191,8 @@ impl Shared {
     }
 
     /// Abandons all in-flight requests. They may still complete, with no effect.
-    pub(super) fn forget_requests(&self) {
-        let request_bytes = self.pipeline.borrow_mut().forget_all();
+    pub(super) fn abandon_requests(&self) {
+        let request_bytes = self.pipeline.borrow_mut().discard_all();
         *self.outstanding.borrow_mut() = None;
         self.budget.finish(request_bytes);
     }
@@ -206,8 +206,8 @@ impl Shared {
             && fits
             && pipeline.len() < self.config.requests_max
             && pipeline.response_bytes() + self.out.borrow().len_bytes() < self.config.unsent_bytes_max
-            && self.ending.get().is_none()
-            && self.leaving.get().is_none()
+            && self.close_mode.get().is_none()
+            && self.move_target.get().is_none()
             && !self.is_muted()
     }
 
@@ -247,7 +247,7 @@ impl Slot {
     /// Call this only within [`super::Service::call`]. At any other time, the move could lose a request that
     /// is waiting to start.
     pub fn move_to(&self, shard: usize) {
-        self.shared.leave(shard);
+        self.shared.request_move(shard);
     }
 
     /// Starts no further request of this connection for `mute_ms` milliseconds.

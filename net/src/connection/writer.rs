@@ -10,9 +10,9 @@ use futures_lite::future::{or, poll_fn};
 
 use super::CloseReason;
 use super::pipeline::Response;
-use super::reader::reason_of;
+use super::reader::close_reason;
 use super::set::Counters;
-use super::shared::{Ending, Shared};
+use super::shared::{CloseMode, Shared};
 use crate::rt::executor::{sleep, yield_now};
 use crate::rt::transport::{Sent, Transport};
 
@@ -30,20 +30,20 @@ const DETACH_STEP_BYTES: usize = 1 << 20;
 /// send.
 pub(super) async fn run(shared: &Shared, socket: &Transport, counters: &Counters) {
     loop {
-        if shared.ending() == Some(Ending::Now) {
+        if shared.close_mode() == Some(CloseMode::Abort) {
             return;
         }
         gather(shared);
         if shared.out.borrow().is_empty() && !socket.has_unsent() {
-            let leaves = shared.ending().is_some() || shared.leaving().is_some();
-            if leaves && shared.pipeline.borrow().is_empty() {
+            let is_closing_or_moving = shared.close_mode().is_some() || shared.move_target().is_some();
+            if is_closing_or_moving && shared.pipeline.borrow().is_empty() {
                 return;
             }
             wait(shared).await;
             continue;
         }
         if let Err(error) = send(shared, socket, counters).await {
-            shared.end(Ending::Now, reason_of(&error));
+            shared.request_close(CloseMode::Abort, close_reason(&error));
             return;
         }
         shared.progress.notify();
@@ -60,8 +60,8 @@ fn gather(shared: &Shared) {
             Response::Last(frame, reason) => {
                 frame.for_each(|slice| out.push(slice));
                 drop((pipeline, out));
-                shared.forget_requests();
-                shared.end(Ending::Flush, reason);
+                shared.abandon_requests();
+                shared.request_close(CloseMode::Flush, reason);
                 return;
             }
         }
@@ -69,10 +69,11 @@ fn gather(shared: &Shared) {
 }
 
 async fn wait(shared: &Shared) {
-    if matches!(shared.ending(), Some(Ending::Flush)) && matches!(shared.reason(), CloseReason::Client) {
+    if matches!(shared.close_mode(), Some(CloseMode::Flush)) && matches!(shared.reason(), CloseReason::Client)
+    {
         let grace = async {
             sleep(CLIENT_GONE_GRACE).await;
-            shared.end(Ending::Now, CloseReason::Client);
+            shared.request_close(CloseMode::Abort, CloseReason::Client);
         };
         or(shared.response_ready.wait(), grace).await;
     } else {
@@ -107,7 +108,7 @@ async fn send(shared: &Shared, socket: &Transport, counters: &Counters) -> std::
         // Poll the event until it is pending, only to register the waker. Whether a close was requested is
         // read from `ending`.
         while pin!(shared.writer_close_requested.wait()).poll(context).is_ready() {}
-        if shared.ending() == Some(Ending::Now) {
+        if shared.close_mode() == Some(CloseMode::Abort) {
             return Poll::Ready(Ok(0));
         }
         socket.poll_send(context, &mut shared.out.borrow_mut())

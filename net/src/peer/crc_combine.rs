@@ -10,7 +10,7 @@ const POLYNOMIAL: u32 = 0x82f6_3b78;
 const ONE: u32 = 1 << 31;
 
 /// Entry n is the factor by which appending 2^n bytes multiplies a checksum.
-const AFTER_BYTES: [u32; 32] = {
+const SHIFT_FACTORS: [u32; 32] = {
     // x^8: one byte.
     let mut powers = [ONE >> 8; 32];
     let mut n = 1;
@@ -38,9 +38,9 @@ const fn product(a: u32, mut b: u32) -> u32 {
 
 /// Returns the CRC-32C of two concatenated slices. `front` and `rest` are the checksums of the first and
 /// second slice, and `rest_bytes` is the length of the second.
-pub(super) fn joined(front: u32, rest: u32, rest_bytes: u32) -> u32 {
+pub(super) fn combine(front: u32, rest: u32, rest_bytes: u32) -> u32 {
     let bits = (0..32).filter(|bit| rest_bytes >> bit & 1 == 1);
-    bits.fold(front, |sum, bit| product(AFTER_BYTES[bit], sum)) ^ rest
+    bits.fold(front, |sum, bit| product(SHIFT_FACTORS[bit], sum)) ^ rest
 }
 
 #[cfg(test)]
@@ -52,7 +52,7 @@ mod tests {
         #[test]
         fn combined_checksum_equals_checksum_of_concatenation(bytes in prop::collection::vec(any::<u8>(), 0..3_000), at in 0_usize..3_000) {
             let (front, rest) = bytes.split_at(at.min(bytes.len()));
-            let sum = joined(crc32c::crc32c(front), crc32c::crc32c(rest), u32::try_from(rest.len()).unwrap());
+            let sum = combine(crc32c::crc32c(front), crc32c::crc32c(rest), u32::try_from(rest.len()).unwrap());
             prop_assert_eq!(sum, crc32c::crc32c(&bytes));
         }
     }
@@ -61,7 +61,7 @@ mod tests {
     fn combines_checksums_of_long_slices() {
         for bytes in [65_536, 1 << 20, 5_000_001] {
             let rest = vec![7; bytes];
-            let sum = joined(crc32c::crc32c(b"front"), crc32c::crc32c(&rest), u32::try_from(bytes).unwrap());
+            let sum = combine(crc32c::crc32c(b"front"), crc32c::crc32c(&rest), u32::try_from(bytes).unwrap());
             assert_eq!(sum, crc32c::crc32c_append(crc32c::crc32c(b"front"), &rest));
         }
     }

@@ -13,29 +13,29 @@ use std::collections::VecDeque;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use super::frame::{
-    BODY_BYTES_MAX, FIRST_STEP_BYTES, Frame, FrameError, KIND_MAX, KIND_PIECE, cut, table_of,
+    BODY_BYTES_MAX, FIRST_STEP_BYTES, Frame, FrameError, KIND_FRAGMENT, KIND_MAX, split_parts, table_of,
 };
 
 /// Approximate size of a piece. A frame larger than two pieces is split.
-pub(super) const PIECE_BYTES: usize = 1 << 20;
+pub(super) const FRAGMENT_BYTES: usize = 1 << 20;
 const HEAD_BYTES: usize = 8;
 
 /// Whether a frame must be sent in pieces.
-pub(super) fn is_long(frame: &Frame) -> bool {
+pub(super) fn needs_fragmentation(frame: &Frame) -> bool {
     // Raft packs up to 1 MiB into a message, and such a message should not be split.
-    frame.wire_bytes() > 2 * PIECE_BYTES
+    frame.wire_bytes() > 2 * FRAGMENT_BYTES
 }
 
 /// The unsent pieces of a large frame.
 #[derive(Debug)]
-pub(super) struct Pieces {
-    like: Frame,
+pub(super) struct Fragments {
+    template: Frame,
     rest: VecDeque<Bytes>,
 }
 
-impl Pieces {
+impl Fragments {
     /// Splits a frame. Returns the first piece and the remaining pieces.
-    pub(super) fn of(frame: Frame) -> (Frame, Self) {
+    pub(super) fn split(frame: Frame) -> (Frame, Self) {
         let table = table_of(&frame.parts);
         let body_bytes = table.len() + frame.parts.iter().map(Bytes::len).sum::<usize>();
         let mut head = BytesMut::with_capacity(HEAD_BYTES);
@@ -43,41 +43,41 @@ impl Pieces {
         head.put_u8(0);
         head.put_u16_le(u16::try_from(frame.parts.len()).expect("parts are bounded"));
         head.put_u32_le(u32::try_from(body_bytes).expect("a body is bounded"));
-        let like = Frame {
+        let template = Frame {
             source_shard: frame.source_shard,
-            ..Frame::new(KIND_PIECE, frame.target_shard, frame.group)
+            ..Frame::new(KIND_FRAGMENT, frame.target_shard, frame.group)
         };
-        let first = Frame { small: frame.small, parts: vec![head.freeze()], ..like.clone() };
+        let first = Frame { small: frame.small, parts: vec![head.freeze()], ..template.clone() };
         let rest = std::iter::once(table).chain(frame.parts).filter(|part| !part.is_empty()).collect();
-        (first, Self { like, rest })
+        (first, Self { template, rest })
     }
 
     /// Returns the frame's Raft group.
     pub(super) fn group(&self) -> u64 {
-        self.like.group
+        self.template.group
     }
 
     /// Returns the next piece, or `None` after the last one.
     pub(super) fn next(&mut self) -> Option<Frame> {
         let mut parts = Vec::new();
-        let mut free_bytes = PIECE_BYTES;
+        let mut free_bytes = FRAGMENT_BYTES;
         while free_bytes > 0
             && let Some(mut part) = self.rest.pop_front()
         {
-            let piece = part.split_to(free_bytes.min(part.len()));
-            free_bytes -= piece.len();
-            parts.push(piece);
+            let fragment = part.split_to(free_bytes.min(part.len()));
+            free_bytes -= fragment.len();
+            parts.push(fragment);
             if !part.is_empty() {
                 self.rest.push_front(part);
             }
         }
-        (!parts.is_empty()).then(|| Frame { parts, ..self.like.clone() })
+        (!parts.is_empty()).then(|| Frame { parts, ..self.template.clone() })
     }
 }
 
 /// Reassembles a frame from its pieces. One per connection.
 #[derive(Debug, Default)]
-pub(super) struct Joiner {
+pub(super) struct Reassembler {
     partial: Option<Partial>,
 }
 
@@ -90,29 +90,29 @@ struct Partial {
     body: Vec<u8>,
 }
 
-impl Joiner {
+impl Reassembler {
     /// Adds a piece. Returns the frame if this was its last piece.
     ///
     /// # Errors
     /// If the pieces do not form a valid frame. The rest of the stream is then unreadable.
-    pub(super) fn take(&mut self, piece: Frame) -> Result<Option<Frame>, FrameError> {
+    pub(super) fn push(&mut self, fragment: Frame) -> Result<Option<Frame>, FrameError> {
         let Some(partial) = &mut self.partial else {
-            self.partial = Some(Partial::begin(piece)?);
+            self.partial = Some(Partial::begin(fragment)?);
             return Ok(None);
         };
-        for part in &piece.parts {
+        for part in &fragment.parts {
             partial.append(part)?;
         }
         let Some(whole) = self.partial.take_if(|partial| partial.body.len() == partial.body_bytes) else {
             return Ok(None);
         };
-        Ok(Some(Frame { parts: cut(Bytes::from(whole.body), whole.part_count)?, ..whole.frame }))
+        Ok(Some(Frame { parts: split_parts(Bytes::from(whole.body), whole.part_count)?, ..whole.frame }))
     }
 }
 
 impl Partial {
-    fn begin(mut piece: Frame) -> Result<Self, FrameError> {
-        let mut head = match <[Bytes; 1]>::try_from(std::mem::take(&mut piece.parts)) {
+    fn begin(mut fragment: Frame) -> Result<Self, FrameError> {
+        let mut head = match <[Bytes; 1]>::try_from(std::mem::take(&mut fragment.parts)) {
             Ok([head]) if head.len() == HEAD_BYTES => head,
             _ => return Err(FrameError::Parts),
         };
@@ -128,7 +128,7 @@ impl Partial {
             return Err(FrameError::Parts);
         }
         let body = Vec::with_capacity(body_bytes.min(FIRST_STEP_BYTES));
-        Ok(Self { frame: Frame { kind, ..piece }, part_count, body_bytes, body })
+        Ok(Self { frame: Frame { kind, ..fragment }, part_count, body_bytes, body })
     }
 
     fn append(&mut self, bytes: &[u8]) -> Result<(), FrameError> {
@@ -154,7 +154,7 @@ fn table_bytes(part_count: usize) -> usize {
 mod tests {
     use super::*;
 
-    fn long(sizes: &[usize]) -> Frame {
+    fn large_frame(sizes: &[usize]) -> Frame {
         let part = |size: &usize| (0..*size).map(|at| (at % 251) as u8).collect::<Vec<u8>>().into();
         Frame {
             source_shard: 2,
@@ -165,42 +165,42 @@ mod tests {
     }
 
     #[test]
-    fn frame_is_reassembled_from_its_pieces() {
+    fn frame_is_reassembled_from_its_fragments() {
         for sizes in [&[5_000_000][..], &[0, 3_000_000, 0, 17, 1 << 20], &[10; 1_000]] {
-            let sent = long(sizes);
-            let (first, mut rest) = Pieces::of(sent.clone());
-            let mut joiner = Joiner::default();
-            let mut came = joiner.take(first).unwrap();
-            while let Some(piece) = rest.next() {
-                assert!(came.is_none() && !is_long(&piece));
-                assert_eq!((piece.kind, piece.group, piece.source_shard), (KIND_PIECE, 9, 2));
-                came = joiner.take(piece).unwrap();
+            let sent = large_frame(sizes);
+            let (first, mut rest) = Fragments::split(sent.clone());
+            let mut reassembler = Reassembler::default();
+            let mut reassembled = reassembler.push(first).unwrap();
+            while let Some(fragment) = rest.next() {
+                assert!(reassembled.is_none() && !needs_fragmentation(&fragment));
+                assert_eq!((fragment.kind, fragment.group, fragment.source_shard), (KIND_FRAGMENT, 9, 2));
+                reassembled = reassembler.push(fragment).unwrap();
             }
-            assert_eq!(came, Some(sent));
+            assert_eq!(reassembled, Some(sent));
         }
     }
 
     #[test]
-    fn invalid_pieces_are_rejected_before_allocating() {
+    fn invalid_fragments_are_rejected_before_allocating() {
         let head = |kind: u8, count: u16, bytes: u32| {
             let mut head = BytesMut::new();
             head.put_slice(&[kind, 0]);
             head.put_u16_le(count);
             head.put_u32_le(bytes);
-            Frame { parts: vec![head.freeze()], ..Frame::new(KIND_PIECE, 0, 1) }
+            Frame { parts: vec![head.freeze()], ..Frame::new(KIND_FRAGMENT, 0, 1) }
         };
-        assert!(Joiner::default().take(head(1, 1, 4)).is_ok());
+        assert!(Reassembler::default().push(head(1, 1, 4)).is_ok());
         for (kind, count, bytes) in
-            [(0, 1, 8), (KIND_PIECE, 1, 8), (1, 1, 0), (1, 3, 8), (1, 1, BODY_BYTES_MAX as u32 + 1)]
+            [(0, 1, 8), (KIND_FRAGMENT, 1, 8), (1, 1, 0), (1, 3, 8), (1, 1, BODY_BYTES_MAX as u32 + 1)]
         {
             assert!(
-                Joiner::default().take(head(kind, count, bytes)).is_err(),
+                Reassembler::default().push(head(kind, count, bytes)).is_err(),
                 "accepted a first piece with kind {kind}, {count} parts and a body of {bytes} bytes"
             );
         }
-        let mut joiner = Joiner::default();
-        joiner.take(head(1, 1, 8)).unwrap();
-        let more = Frame { parts: vec![vec![0; 9].into()], ..Frame::new(KIND_PIECE, 0, 1) };
-        assert_eq!(joiner.take(more), Err(FrameError::Parts));
+        let mut reassembler = Reassembler::default();
+        reassembler.push(head(1, 1, 8)).unwrap();
+        let more = Frame { parts: vec![vec![0; 9].into()], ..Frame::new(KIND_FRAGMENT, 0, 1) };
+        assert_eq!(reassembler.push(more), Err(FrameError::Parts));
     }
 }

@@ -20,17 +20,17 @@ use std::time::Duration;
 use futures_lite::future::or;
 
 use super::backoff::Backoff;
-use super::fragments::{Pieces, is_long};
-use super::frame::{Frame, PIECES_FROM};
+use super::fragments::{Fragments, needs_fragmentation};
+use super::frame::{FRAGMENTS_FROM, Frame};
 use super::handshake::{
-    HandshakeMessage, KIND_HELLO, KIND_KEEPALIVE, KIND_PROBE, KIND_REFUSAL, KIND_WELCOME, Refusal,
-    RefusalCode,
+    HandshakeMessage, KIND_HELLO, KIND_KEEPALIVE, KIND_PROBE, KIND_REJECTION, KIND_WELCOME, Rejection,
+    RejectionCode,
 };
 use super::queue::{NotSent, NotSentReason, SendQueue};
 use super::registry::{Admission, Claim, Direction, Registry};
 use super::resolve::resolve;
 use super::security::{TLS_HANDSHAKE_ABORTED, host_of};
-use super::session::{FrameReceiver, Session, down, within};
+use super::session::{FrameReceiver, Session, to_down_reason, with_timeout};
 use super::targets::{Failure, Targets};
 use super::{DownReason, PeerConfig, PeerInfo};
 use crate::rt::clock;
@@ -208,7 +208,7 @@ impl Link {
 
     /// Ends the current backoff delay, so that the next connection attempt starts immediately. Call this when
     /// something else indicates that the node is up.
-    pub fn hurry(&self) {
+    pub fn skip_backoff(&self) {
         self.core.wake.notify();
     }
 
@@ -233,12 +233,12 @@ impl Core {
     }
 
     fn handshake(&self) -> HandshakeMessage {
-        let ours = self.registry.greeting();
+        let ours = self.registry.local_handshake();
         HandshakeMessage { source_shard: self.source_shard, dialled_node: self.node, ..ours }
     }
 
-    fn log_refusal(&self, address: &str, rejection: &Refusal, by: &'static str) {
-        if by == REMOTE_NODE && rejection.code == RefusalCode::Removed {
+    fn log_rejection(&self, address: &str, rejection: &Rejection, by: &'static str) {
+        if by == REMOTE_NODE && rejection.code == RejectionCode::Removed {
             // The receiver of the `Down` event logs this refusal once, rather than once for each node.
             return;
         }
@@ -248,18 +248,18 @@ impl Core {
     }
 
     fn log_insecure(&self, address: &str, reason: &DownReason) {
-        let is_broken_off = matches!(reason, DownReason::Security(text) if text == TLS_HANDSHAKE_ABORTED);
-        let wait_ms = if is_broken_off { LOG_TLS_ABORTS_AFTER_MS } else { 0 };
-        let (code, now_ms) = (RefusalCode::Untrusted, clock::monotonic_ms());
-        if self.registry.should_log_refusal_after(wait_ms, self.node, Direction::Out, code, now_ms) {
+        let is_tls_aborted = matches!(reason, DownReason::Security(text) if text == TLS_HANDSHAKE_ABORTED);
+        let wait_ms = if is_tls_aborted { LOG_TLS_ABORTS_AFTER_MS } else { 0 };
+        let (code, now_ms) = (RejectionCode::Untrusted, clock::monotonic_ms());
+        if self.registry.should_log_rejection_after(wait_ms, self.node, Direction::Out, code, now_ms) {
             tracing::error!(node = self.node, address, %reason, "cannot establish TLS on a peer connection");
         }
     }
 
     fn log_down(&self, address: &str, was_up: bool, reason: &DownReason) {
         match reason {
-            DownReason::RefusedByPeer(rejection) => self.log_refusal(address, rejection, REMOTE_NODE),
-            DownReason::RefusedByUs(rejection) => self.log_refusal(address, rejection, "this node"),
+            DownReason::RefusedByPeer(rejection) => self.log_rejection(address, rejection, REMOTE_NODE),
+            DownReason::RefusedByUs(rejection) => self.log_rejection(address, rejection, "this node"),
             DownReason::Security(_) => self.log_insecure(address, reason),
             reason => {
                 tracing::debug!(node = self.node, address, %reason, was_up, "peer connection is down")
@@ -279,7 +279,7 @@ impl Core {
         {
             return;
         }
-        let is_due = self.targets.borrow_mut().missed(clock::monotonic_ms());
+        let is_due = self.targets.borrow_mut().record_failure(clock::monotonic_ms());
         if is_due && self.source_shard == 0 {
             let tried = failures.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ");
             tracing::warn!(node = self.node, tried, "cannot reach a node of the cluster");
@@ -287,7 +287,7 @@ impl Core {
     }
 
     /// Reports that a connection attempt failed or a connection closed.
-    fn ended(&self, was_up: bool, reason: DownReason) {
+    fn on_disconnect(&self, was_up: bool, reason: DownReason) {
         if was_up {
             self.log_down(&self.targets.borrow().names()[0], true, &reason);
         }
@@ -317,8 +317,8 @@ async fn run(core: Rc<Core>, mut random: impl FnMut() -> u64) {
         let was_up = ended.is_some();
         if let Some((_, session)) = ended {
             core.count(|stats| stats.sent_bytes += session.sent_bytes.get());
-            let lost = core.queue.borrow_mut().clear();
-            core.count(|stats| stats.lost_frames += lost as u64);
+            let dropped_frames = core.queue.borrow_mut().clear();
+            core.count(|stats| stats.lost_frames += dropped_frames as u64);
             if up_ms >= core.config.liveness.timeout_ms {
                 backoff.reset();
             }
@@ -327,14 +327,14 @@ async fn run(core: Rc<Core>, mut random: impl FnMut() -> u64) {
         }
         if core.stopped.get() {
             if was_up {
-                core.ended(true, DownReason::Stopped);
+                core.on_disconnect(true, DownReason::Stopped);
             }
             return;
         }
         // Reconnect immediately. If the other process was killed, its port refuses the connection, so the
         // failure is detected without waiting for the backoff.
         let redial = was_up && reason == DownReason::Closed && up_ms >= core.config.liveness.timeout_ms;
-        core.ended(was_up, reason);
+        core.on_disconnect(was_up, reason);
         let pause_ms = backoff.fail(random());
         if was_up {
             // Discard `wake` calls that were made before this connection closed, because the connection
@@ -350,24 +350,24 @@ async fn run(core: Rc<Core>, mut random: impl FnMut() -> u64) {
 
 /// Runs one TCP connection, from dialling until it closes.
 async fn connect_and_serve(core: &Rc<Core>, scratch: &Scratch) -> DownReason {
-    match connect_anywhere(core, scratch).await {
+    match connect_to_any_address(core, scratch).await {
         Ok((session, claim, receiver, version)) => {
-            let claim = Held { registry: core.registry.clone(), claim };
+            let claim = ClaimGuard { registry: core.registry.clone(), claim };
             let sending = send_frames(core, &session, version);
-            let receiving = receive_controls(receiver, &session, scratch, &claim.claim);
-            or(receiving, or(sending, session.watch(&claim.claim))).await
+            let receiving = receive_control_frames(receiver, &session, scratch, &claim.claim);
+            or(receiving, or(sending, session.monitor_liveness(&claim.claim))).await
         }
         Err(reason) => reason,
     }
 }
 
 /// Guard that releases the connection's claim in the registry when the connection closes for any reason.
-pub(super) struct Held {
+pub(super) struct ClaimGuard {
     pub(super) registry: Arc<Registry>,
     pub(super) claim: Claim,
 }
 
-impl Drop for Held {
+impl Drop for ClaimGuard {
     fn drop(&mut self) {
         self.registry.release(&self.claim);
     }
@@ -379,13 +379,13 @@ type Connected = (Rc<Session>, Claim, FrameReceiver, u16);
 /// Tries every address of every host name of the node. If all fail, returns the error for the first address,
 /// which is the one where the node was last reached. A refused connection at another address does not prove
 /// that the node is down.
-async fn connect_anywhere(core: &Rc<Core>, scratch: &Scratch) -> Result<Connected, DownReason> {
+async fn connect_to_any_address(core: &Rc<Core>, scratch: &Scratch) -> Result<Connected, DownReason> {
     let mut failures: Vec<Failure> = Vec::new();
     let mut failed = |name: &str, address, reason: DownReason| {
         core.log_down(name, false, &reason);
         if failures.is_empty() {
             // Report the first failure immediately, so that elections do not wait for the other addresses.
-            core.ended(false, reason.clone());
+            core.on_disconnect(false, reason.clone());
         }
         failures.push(Failure { name: name.to_owned(), address, reason });
     };
@@ -399,12 +399,12 @@ async fn connect_anywhere(core: &Rc<Core>, scratch: &Scratch) -> Result<Connecte
         for address in addresses {
             match connect(core, scratch, host_of(&name), address).await {
                 Ok(connected) => {
-                    if core.targets.borrow_mut().reached(name, address) && core.source_shard == 0 {
+                    if core.targets.borrow_mut().record_success(name, address) && core.source_shard == 0 {
                         tracing::info!(node = core.node, %address, "a node of the cluster is reachable again");
                     }
                     return Ok(connected);
                 }
-                Err(DownReason::RefusedByPeer(rejection)) if rejection.code == RefusalCode::Removed => {
+                Err(DownReason::RefusedByPeer(rejection)) if rejection.code == RejectionCode::Removed => {
                     return Err(DownReason::RefusedByPeer(rejection));
                 }
                 Err(reason) => failed(&name, Some(address), reason),
@@ -421,16 +421,17 @@ async fn connect(
     host: &str,
     address: SocketAddr,
 ) -> Result<Connected, DownReason> {
-    let socket = Socket::connect(address, core.config.connect_ms).await.map_err(|error| down(&error))?;
+    let socket =
+        Socket::connect(address, core.config.connect_ms).await.map_err(|error| to_down_reason(&error))?;
     let mut receiver = FrameReceiver::default();
     let handshake = async {
         let session = Session::new(core.registry.security().dial(socket, host).await?, core.config);
         let theirs = exchange_handshakes(core, &session, &mut receiver, scratch).await?;
         Ok((session, theirs))
     };
-    let (session, theirs) = within(core.config.handshake_ms, handshake).await?;
-    let recognised = core.registry.verify_identity(&session.socket, &theirs, Some(host));
-    let version = match recognised.and_then(|()| core.registry.verify(Some(core.node), &theirs)) {
+    let (session, theirs) = with_timeout(core.config.handshake_ms, handshake).await?;
+    let verification = core.registry.verify_identity(&session.socket, &theirs, Some(host));
+    let version = match verification.and_then(|()| core.registry.verify(Some(core.node), &theirs)) {
         Ok(version) => version,
         Err(rejection) => {
             session.reject(&rejection);
@@ -481,17 +482,17 @@ async fn exchange_handshakes(
     let frame = receiver.next(session, scratch).await?;
     match frame.kind {
         KIND_WELCOME => HandshakeMessage::from_frame(&frame).map_err(DownReason::RefusedByUs),
-        KIND_REFUSAL => Err(DownReason::RefusedByPeer(Refusal::from_frame(&frame))),
+        KIND_REJECTION => Err(DownReason::RefusedByPeer(Rejection::from_frame(&frame))),
         _ => Err(DownReason::Protocol("unexpected frame in response to the handshake")),
     }
 }
 
 /// Sends queued frames and keepalives until the socket fails.
 async fn send_frames(core: &Core, session: &Session, version: u16) -> DownReason {
-    let mut long = None;
+    let mut large_frame = None;
     loop {
         if session.unsent_bytes() < GATHER_BYTES {
-            gather(core, session, version, &mut long);
+            gather(core, session, version, &mut large_frame);
         }
         session.enqueue_keepalive();
         if session.unsent_bytes() == 0 {
@@ -499,9 +500,9 @@ async fn send_frames(core: &Core, session: &Session, version: u16) -> DownReason
             continue;
         }
         if let Err(error) = session.send().await {
-            return down(&error);
+            return to_down_reason(&error);
         }
-        if long.is_some() || !core.queue.borrow().is_empty() {
+        if large_frame.is_some() || !core.queue.borrow().is_empty() {
             yield_now().await;
         }
     }
@@ -509,26 +510,26 @@ async fn send_frames(core: &Core, session: &Session, version: u16) -> DownReason
 
 /// Moves up to one batch of frames from the queue to the send buffer. While a large frame is being sent,
 /// moves one of its pieces, along with frames of other Raft groups.
-fn gather(core: &Core, session: &Session, version: u16, long: &mut Option<Pieces>) {
+fn gather(core: &Core, session: &Session, version: u16, large_frame: &mut Option<Fragments>) {
     let mut queue = core.queue.borrow_mut();
     let mut count = 0;
-    if let Some(pieces) = long {
-        match pieces.next() {
-            Some(piece) => session.enqueue(piece, version),
-            None => *long = None,
+    if let Some(fragmenter) = large_frame {
+        match fragmenter.next() {
+            Some(fragment) => session.enqueue(fragment, version),
+            None => *large_frame = None,
         }
     }
-    let portion = if long.is_some() { 2 * GATHER_BYTES } else { GATHER_BYTES };
-    while session.unsent_bytes() < portion
-        && let Some(frame) = match &*long {
-            Some(pieces) => queue.pop_beside(pieces.group()),
+    let batch_bytes = if large_frame.is_some() { 2 * GATHER_BYTES } else { GATHER_BYTES };
+    while session.unsent_bytes() < batch_bytes
+        && let Some(frame) = match &*large_frame {
+            Some(fragmenter) => queue.pop_interleavable(fragmenter.group()),
             None => queue.pop(),
         }
     {
-        if version >= PIECES_FROM && is_long(&frame) {
-            let (first, rest) = Pieces::of(frame);
+        if version >= FRAGMENTS_FROM && needs_fragmentation(&frame) {
+            let (first, rest) = Fragments::split(frame);
             session.enqueue(first, version);
-            *long = Some(rest);
+            *large_frame = Some(rest);
         } else {
             session.enqueue(frame, version);
         }
@@ -538,7 +539,7 @@ fn gather(core: &Core, session: &Session, version: u16, long: &mut Option<Pieces
 }
 
 /// Receives keepalives and other control frames until the connection ends.
-async fn receive_controls(
+async fn receive_control_frames(
     mut receiver: FrameReceiver,
     session: &Session,
     scratch: &Scratch,
@@ -546,13 +547,13 @@ async fn receive_controls(
 ) -> DownReason {
     loop {
         match receiver.next(session, scratch).await {
-            Ok(frame) if frame.kind == KIND_KEEPALIVE => claim.heard(clock::monotonic_ms()),
+            Ok(frame) if frame.kind == KIND_KEEPALIVE => claim.on_receive(clock::monotonic_ms()),
             Ok(frame) if frame.kind == KIND_PROBE => {
-                claim.heard(clock::monotonic_ms());
+                claim.on_receive(clock::monotonic_ms());
                 session.on_probe_reply(frame.group);
             }
-            Ok(frame) if frame.kind == KIND_REFUSAL => {
-                return DownReason::RefusedByPeer(Refusal::from_frame(&frame));
+            Ok(frame) if frame.kind == KIND_REJECTION => {
+                return DownReason::RefusedByPeer(Rejection::from_frame(&frame));
             }
             Ok(_) => return DownReason::Protocol("data frame sent in the wrong direction"),
             Err(reason) => return reason,

@@ -17,14 +17,14 @@ use std::time::Duration;
 
 use futures_lite::future::or;
 
-use super::fragments::Joiner;
-use super::frame::{Frame, FrameError, KIND_PIECE};
+use super::fragments::Reassembler;
+use super::frame::{Frame, FrameError, KIND_FRAGMENT};
 use super::handshake::{
-    HandshakeMessage, KIND_HELLO, KIND_KEEPALIVE, KIND_PROBE, KIND_REFUSAL, KIND_WELCOME, Refusal,
+    HandshakeMessage, KIND_HELLO, KIND_KEEPALIVE, KIND_PROBE, KIND_REJECTION, KIND_WELCOME, Rejection,
 };
-use super::link::{ADMISSION_RETRY, Held};
+use super::link::{ADMISSION_RETRY, ClaimGuard};
 use super::registry::{Admission, Direction, Registry};
-use super::session::{FrameReceiver, Session, down, within};
+use super::session::{FrameReceiver, Session, to_down_reason, with_timeout};
 use super::{DownReason, PeerConfig, PeerInfo};
 use crate::acceptor::{Accepted, Acceptor, BindError, BoundListener, ConnectionLimits, ListenerConfig, bind};
 use crate::rt::clock;
@@ -54,7 +54,7 @@ pub trait FrameSink: 'static {
     fn deliver(&self, from: &PeerInfo, frame: Frame) -> Result<(), Frame>;
 
     /// Sends a connection to the shard that will serve it. That shard passes the connection to
-    /// [`IncomingLinks::take_in`].
+    /// [`IncomingLinks::adopt_moved`].
     ///
     /// # Errors
     /// Returns the connection if it must stay on this shard.
@@ -155,7 +155,7 @@ pub struct IncomingStats {
     pub plain: usize,
 }
 
-struct Open {
+struct OpenConnection {
     stop: Rc<Event>,
     capacity: Rc<Event>,
 }
@@ -166,7 +166,7 @@ pub struct IncomingLinks<S: FrameSink> {
     config: PeerConfig,
     sink: Rc<S>,
     scratch: Scratch,
-    open: RefCell<BTreeMap<u64, Open>>,
+    open: RefCell<BTreeMap<u64, OpenConnection>>,
     stats: Cell<IncomingStats>,
     /// Number of connections that are waiting for the sink.
     paused: Cell<usize>,
@@ -215,7 +215,7 @@ impl<S: FrameSink> IncomingLinks<S> {
     }
 
     /// Serves a connection that arrived from another shard, or drops it if the set is stopped.
-    pub fn take_in(self: &Rc<Self>, link: MovedLink) {
+    pub fn adopt_moved(self: &Rc<Self>, link: MovedLink) {
         let links = self.clone();
         let id = link.accepted.id;
         self.serve_in_task(id, move |stop, capacity| async move {
@@ -231,7 +231,7 @@ impl<S: FrameSink> IncomingLinks<S> {
         if self.stopped.get() {
             return;
         }
-        let open = Open { stop: Rc::new(Event::new()), capacity: Rc::new(Event::new()) };
+        let open = OpenConnection { stop: Rc::new(Event::new()), capacity: Rc::new(Event::new()) };
         let (links, serving) = (self.clone(), serve(open.stop.clone(), open.capacity.clone()));
         self.open.borrow_mut().insert(id, open);
         spawn(async move {
@@ -248,8 +248,8 @@ impl<S: FrameSink> IncomingLinks<S> {
 
     /// Resumes paused connections immediately. Call this when the sink has capacity again.
     pub fn resume(&self) {
-        let rooms: Vec<_> = self.open.borrow().values().map(|open| open.capacity.clone()).collect();
-        for capacity in rooms {
+        let capacity_events: Vec<_> = self.open.borrow().values().map(|open| open.capacity.clone()).collect();
+        for capacity in capacity_events {
             capacity.notify();
         }
     }
@@ -290,7 +290,7 @@ async fn read_handshake<S: FrameSink>(
     let Accepted { id, socket, peer, local, listener, permit } = accepted;
     let mut session = Session::new(Transport::plain(Socket::adopt(socket)), links.config);
     let mut receiver = FrameReceiver::default();
-    let reading = within(links.config.handshake_ms, async {
+    let reading = with_timeout(links.config.handshake_ms, async {
         links.registry.security().accept(&mut session, &mut receiver, peer).await?;
         let frame = receiver.next(&session, &links.scratch).await?;
         if frame.kind != KIND_HELLO {
@@ -299,10 +299,17 @@ async fn read_handshake<S: FrameSink>(
         HandshakeMessage::from_frame(&frame).map_err(DownReason::RefusedByUs)
     });
     let read = or(reading, until_stopped(stop)).await;
-    match read.and_then(|theirs| Ok((theirs, session.socket.duplicate().map_err(|error| down(&error))?))) {
+    match read
+        .and_then(|theirs| Ok((theirs, session.socket.duplicate().map_err(|error| to_down_reason(&error))?)))
+    {
         Ok((theirs, socket)) => {
             let accepted = Accepted { id, socket, peer, local, listener, permit };
-            Some(Box::new(MovedLink { accepted, security: session.socket.take_security(), receiver, theirs }))
+            Some(Box::new(MovedLink {
+                accepted,
+                security: session.socket.take_tls_state(),
+                receiver,
+                theirs,
+            }))
         }
         Err(reason) => {
             links.count(|stats| stats.refused += 1);
@@ -317,9 +324,9 @@ async fn serve_link<S: FrameSink>(links: &IncomingLinks<S>, link: MovedLink, sto
     let MovedLink { accepted: Accepted { socket, peer, permit, .. }, security, mut receiver, theirs } = link;
     let session = Session::new(Transport::resume(Socket::adopt(socket), security), links.config);
     let handshake =
-        within(links.config.handshake_ms, exchange_handshakes(links, &session, &mut receiver, theirs));
+        with_timeout(links.config.handshake_ms, exchange_handshakes(links, &session, &mut receiver, theirs));
     match or(handshake, until_stopped(stop)).await {
-        Ok((from, held)) => {
+        Ok((from, claim_guard)) => {
             tracing::debug!(node = from.node, shard = from.source_shard, %peer, "incoming peer connection is up");
             let is_plain = usize::from(!session.socket.is_secured());
             links.count(|stats| stats.plain += is_plain);
@@ -328,11 +335,11 @@ async fn serve_link<S: FrameSink>(links: &IncomingLinks<S>, link: MovedLink, sto
                 stop.wait().await;
                 DownReason::Stopped
             };
-            let receiving = receive(links, &from, receiver, &session, &held, capacity);
-            let watching = or(keep_alive(&session), session.watch(&held.claim));
+            let receiving = receive(links, &from, receiver, &session, &claim_guard, capacity);
+            let watching = or(keep_alive(&session), session.monitor_liveness(&claim_guard.claim));
             let reason = or(stopping, or(receiving, watching)).await;
             if let DownReason::RefusedByPeer(rejection) = &reason
-                && rejection.code != super::RefusalCode::Removed
+                && rejection.code != super::RejectionCode::Removed
                 && links.registry.should_log(from.node, Direction::In, rejection.code, clock::monotonic_ms())
             {
                 tracing::error!(node = from.node, by = "the other node", reason = %rejection, "peer connection refused");
@@ -346,7 +353,7 @@ async fn serve_link<S: FrameSink>(links: &IncomingLinks<S>, link: MovedLink, sto
             session.socket.finish();
             // Release the claim last, so that a newer connection from the same shard starts only after the
             // sink has been notified that this one closed.
-            drop(held);
+            drop(claim_guard);
         }
         Err(reason) => {
             links.count(|stats| stats.refused += 1);
@@ -363,7 +370,7 @@ fn reject<S: FrameSink>(links: &IncomingLinks<S>, session: Session, peer: Socket
         DownReason::RefusedByUs(rejection) => session.reject(&rejection),
         DownReason::Frame(FrameError::Magic) => {
             // All unidentified clients share one log rate limit, under -1, which is not a valid node id.
-            let rejection = super::RefusalCode::Malformed;
+            let rejection = super::RejectionCode::Malformed;
             if links.registry.should_log(-1, Direction::In, rejection, clock::monotonic_ms()) {
                 tracing::warn!(%peer, %reason, "connection on the raft port closed");
             }
@@ -388,8 +395,8 @@ async fn exchange_handshakes<S: FrameSink>(
     session: &Session,
     receiver: &mut FrameReceiver,
     theirs: HandshakeMessage,
-) -> Result<(PeerInfo, Held), DownReason> {
-    let rejected = |rejection: Refusal| {
+) -> Result<(PeerInfo, ClaimGuard), DownReason> {
+    let rejected = |rejection: Rejection| {
         if links.registry.should_log(theirs.node, Direction::In, rejection.code, clock::monotonic_ms()) {
             tracing::error!(node = theirs.node, by = "this node", reason = %rejection, "peer connection refused");
         }
@@ -398,18 +405,18 @@ async fn exchange_handshakes<S: FrameSink>(
     // Authenticate first, so that an unauthenticated peer learns nothing about the cluster.
     links.registry.verify_identity(&session.socket, &theirs, None).map_err(rejected)?;
     let version = links.registry.verify(None, &theirs).map_err(rejected)?;
-    let held = loop {
+    let claim_guard = loop {
         let timeout_ms = links.config.liveness.timeout_ms;
         let now_ms = clock::monotonic_ms();
         match links.registry.admit(Direction::In, theirs.source_shard, &theirs, now_ms, timeout_ms) {
-            Admission::Admitted(claim) => break Held { registry: links.registry.clone(), claim },
+            Admission::Admitted(claim) => break ClaimGuard { registry: links.registry.clone(), claim },
             Admission::Refused(rejection) => return Err(rejected(rejection)),
             Admission::Wait => sleep(ADMISSION_RETRY).await,
         }
     };
-    session.enqueue_control(links.registry.greeting().to_frame(KIND_WELCOME));
-    session.flush().await.map_err(|error| down(&error))?;
-    receiver.decoder.agree(version);
+    session.enqueue_control(links.registry.local_handshake().to_frame(KIND_WELCOME));
+    session.flush().await.map_err(|error| to_down_reason(&error))?;
+    receiver.decoder.set_version(version);
     let from = PeerInfo {
         node: theirs.node,
         directory: theirs.directory,
@@ -419,7 +426,7 @@ async fn exchange_handshakes<S: FrameSink>(
         version,
         address: theirs.address,
     };
-    Ok((from, held))
+    Ok((from, claim_guard))
 }
 
 /// Receives and delivers frames until the connection ends.
@@ -428,12 +435,12 @@ async fn receive<S: FrameSink>(
     from: &PeerInfo,
     mut receiver: FrameReceiver,
     session: &Session,
-    held: &Held,
+    claim_guard: &ClaimGuard,
     capacity: &Event,
 ) -> DownReason {
-    let shard_count = links.registry.greeting().shard_count;
+    let shard_count = links.registry.local_handshake().shard_count;
     let (mut frames, mut bytes) = (0, 0);
-    let mut joiner = Joiner::default();
+    let mut joiner = Reassembler::default();
     loop {
         let mut frame = match receiver.next(session, &links.scratch).await {
             Ok(frame) => frame,
@@ -446,7 +453,7 @@ async fn receive<S: FrameSink>(
             yield_now().await;
         }
         if frame.kind == KIND_KEEPALIVE || !receiver.has_ready() {
-            held.claim.heard(clock::monotonic_ms());
+            claim_guard.claim.on_receive(clock::monotonic_ms());
         }
         match frame.kind {
             KIND_KEEPALIVE => continue,
@@ -454,9 +461,9 @@ async fn receive<S: FrameSink>(
                 session.echo_probe(frame.group);
                 continue;
             }
-            KIND_REFUSAL => return DownReason::RefusedByPeer(Refusal::from_frame(&frame)),
+            KIND_REJECTION => return DownReason::RefusedByPeer(Rejection::from_frame(&frame)),
             KIND_HELLO | KIND_WELCOME => return DownReason::Protocol("a second handshake"),
-            _ if frame.kind > KIND_PIECE => continue,
+            _ if frame.kind > KIND_FRAGMENT => continue,
             _ => {}
         }
         if frame.source_shard != from.source_shard {
@@ -464,8 +471,8 @@ async fn receive<S: FrameSink>(
                 "a frame's source shard differs from the shard named in the handshake",
             );
         }
-        if frame.kind == KIND_PIECE {
-            frame = match joiner.take(frame) {
+        if frame.kind == KIND_FRAGMENT {
+            frame = match joiner.push(frame) {
                 Ok(Some(whole)) => whole,
                 Ok(None) => continue,
                 Err(error) => return error.into(),
@@ -475,7 +482,7 @@ async fn receive<S: FrameSink>(
             links.count(|stats| stats.dropped_no_shard += 1);
             continue;
         }
-        if let Err(reason) = deliver(links, from, frame, session, held, capacity).await {
+        if let Err(reason) = deliver(links, from, frame, session, claim_guard, capacity).await {
             return reason;
         }
     }
@@ -487,23 +494,23 @@ async fn deliver<S: FrameSink>(
     from: &PeerInfo,
     mut frame: Frame,
     session: &Session,
-    held: &Held,
+    claim_guard: &ClaimGuard,
     capacity: &Event,
 ) -> Result<(), DownReason> {
     loop {
         // ORDER: a superseded connection must deliver no more frames. The connection that replaces it starts
         // only after this one has closed.
-        if held.claim.is_superseded() {
+        if claim_guard.claim.is_superseded() {
             return Err(DownReason::Superseded);
         }
         match links.sink.deliver(from, frame) {
             Ok(()) => break,
-            Err(back) => frame = back,
+            Err(returned) => frame = returned,
         }
         if !session.paused.replace(true) {
             links.count(|stats| stats.paused += 1);
         }
-        let _paused = Paused::enter(&links.paused);
+        let _paused = PauseGuard::enter(&links.paused);
         or(capacity.wait(), sleep(SINK_RETRY)).await;
     }
     links.count(|stats| stats.received_frames += 1);
@@ -514,16 +521,16 @@ async fn deliver<S: FrameSink>(
 }
 
 /// Guard that counts a connection as paused until it is dropped.
-struct Paused<'a>(&'a Cell<usize>);
+struct PauseGuard<'a>(&'a Cell<usize>);
 
-impl<'a> Paused<'a> {
+impl<'a> PauseGuard<'a> {
     fn enter(count: &'a Cell<usize>) -> Self {
         count.set(count.get() + 1);
         Self(count)
     }
 }
 
-impl Drop for Paused<'_> {
+impl Drop for PauseGuard<'_> {
     fn drop(&mut self) {
         self.0.set(self.0.get() - 1);
     }
@@ -535,7 +542,7 @@ async fn keep_alive(session: &Session) -> DownReason {
         session.wake_sender.wait().await;
         session.enqueue_keepalive();
         if let Err(error) = session.flush().await {
-            return down(&error);
+            return to_down_reason(&error);
         }
     }
 }

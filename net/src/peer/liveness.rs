@@ -54,7 +54,7 @@ impl Liveness {
     }
 
     /// Restarts the timeout, because data was received or this side was not reading until now.
-    pub fn heard(&mut self, now_ms: u64) {
+    pub fn on_receive(&mut self, now_ms: u64) {
         self.received_ms = now_ms;
     }
 
@@ -96,12 +96,16 @@ mod tests {
 
     const CONFIG: LivenessConfig = LivenessConfig { keepalive_ms: 100, timeout_ms: 450 };
 
-    /// Ticks from `now_ms` until the peer counts as silent, calling `act` at each tick.
-    fn run(liveness: &mut Liveness, mut now_ms: u64, mut act: impl FnMut(&mut Liveness, u64, Due)) -> u64 {
+    /// Ticks from `now_ms` until the peer counts as silent, calling `on_tick` at each tick.
+    fn run(
+        liveness: &mut Liveness,
+        mut now_ms: u64,
+        mut on_tick: impl FnMut(&mut Liveness, u64, Due),
+    ) -> u64 {
         for _ in 0..1_000 {
             now_ms += liveness.pause_ms(now_ms);
             let due = liveness.tick(now_ms);
-            act(liveness, now_ms, due);
+            on_tick(liveness, now_ms, due);
             if due == Due::Silent {
                 return now_ms;
             }
@@ -130,7 +134,7 @@ mod tests {
         let mut keepalives = 0;
         run(&mut liveness, 0, |liveness, now_ms, due| {
             assert!(now_ms - last_ms <= 200, "silent from {last_ms} to {now_ms}");
-            liveness.heard(now_ms);
+            liveness.on_receive(now_ms);
             if due == Due::Keepalive {
                 keepalives += 1;
             }
@@ -149,7 +153,7 @@ mod tests {
         let mut next_ms = 0;
         let end_ms = run(&mut liveness, 0, |liveness, now_ms, _| {
             if now_ms >= next_ms {
-                liveness.heard(now_ms);
+                liveness.on_receive(now_ms);
                 next_ms = now_ms + 350;
             }
         });

@@ -60,8 +60,8 @@ use std::sync::Arc;
 
 use uuid::Uuid;
 
-pub use frame::{Frame, KnownSum};
-pub use handshake::{ClusterId, Members, Refusal, RefusalCode};
+pub use frame::{Frame, KnownChecksum};
+pub use handshake::{ClusterId, Members, Rejection, RejectionCode};
 pub use link::{Link, LinkEvent, LinkStats};
 pub use listener::{FrameSink, IncomingLinks, listen};
 pub use queue::{NotSent, NotSentReason};
@@ -168,10 +168,10 @@ pub enum DownReason {
     Security(String),
     /// The other side refused us.
     #[error("refused by the other side: {0}")]
-    RefusedByPeer(Refusal),
+    RefusedByPeer(Rejection),
     /// We refused the other side.
     #[error("refused: {0}")]
-    RefusedByUs(Refusal),
+    RefusedByUs(Rejection),
     /// The node has a newer connection, or is no longer a cluster member.
     #[error("replaced by a newer connection, or the node is no longer a cluster member")]
     Superseded,
@@ -179,3 +179,6 @@ pub enum DownReason {
     #[error("stopped")]
     Stopped,
 }
+
+#[doc(hidden)]
+pub use crate::former::peer::*;

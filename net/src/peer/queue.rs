@@ -1,9 +1,9 @@
 //! The send queue of a peer connection, bounded in frames and bytes. Pure. Frames are taken in order, except
-//! by `pop_beside`.
+//! by `pop_interleavable`.
 
 use std::collections::VecDeque;
 
-use super::fragments::is_long;
+use super::fragments::needs_fragmentation;
 use super::frame::{Frame, FrameError};
 
 /// A frame that was not queued. It is returned so that the shard can decide what to drop.
@@ -74,10 +74,10 @@ impl SendQueue {
 
     /// Takes the oldest frame that may be interleaved with a large frame of `group`. Such a frame belongs to
     /// another Raft group, is not large itself, and does not follow a large frame of its own group.
-    pub fn pop_beside(&mut self, group: u64) -> Option<Frame> {
+    pub fn pop_interleavable(&mut self, group: u64) -> Option<Frame> {
         let mut blocked = vec![group];
         let index = self.frames.iter().position(|frame| {
-            blocked.extend(is_long(frame).then_some(frame.group));
+            blocked.extend(needs_fragmentation(frame).then_some(frame.group));
             !blocked.contains(&frame.group)
         })?;
         let frame = self.frames.remove(index)?;
@@ -128,8 +128,9 @@ mod tests {
         for (group, bytes) in [(1, 10), (2, 20), (3, 9 << 20), (3, 5), (4, 30), (2, 40)] {
             queue.push(frame(group, bytes), 2).unwrap();
         }
-        let beside: Vec<u64> = std::iter::from_fn(|| queue.pop_beside(1)).map(|frame| frame.group).collect();
-        assert_eq!(beside, [2, 4, 2]);
+        let interleaved: Vec<u64> =
+            std::iter::from_fn(|| queue.pop_interleavable(1)).map(|frame| frame.group).collect();
+        assert_eq!(interleaved, [2, 4, 2]);
         let rest: Vec<u64> = std::iter::from_fn(|| queue.pop()).map(|frame| frame.group).collect();
         assert_eq!((rest, queue.len_bytes()), (vec![1, 3, 3], 0));
     }

@@ -15,14 +15,15 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use uuid::Uuid;
 
 use super::handshake::{
-    ClusterId, HandshakeMessage, Members, Refusal, RefusalCode, VERSION_MAX, VERSION_MIN, judge,
+    ClusterId, HandshakeMessage, Members, Rejection, RejectionCode, VERSION_MAX, VERSION_MIN,
+    validate_handshake,
 };
 use super::security::LinkSecurity;
 use crate::rt::transport::Transport;
 
 /// Maximum number of logged refusals to remember, which limits the memory that unknown nodes can consume.
 /// When the limit is reached, all of them are forgotten and may be logged again.
-const LOGGED_REFUSALS_MAX: usize = 256;
+const LOGGED_REJECTIONS_MAX: usize = 256;
 
 /// A duplicate node id is logged only if it persists for this long. Right after a restart, the apparent
 /// duplicate is the node's previous process, whose connections have not closed yet.
@@ -59,7 +60,7 @@ pub struct Claim {
 
 impl Claim {
     /// Records that data was received from the peer.
-    pub fn heard(&self, now_ms: u64) {
+    pub fn on_receive(&self, now_ms: u64) {
         self.received_ms.store(now_ms, Ordering::Relaxed);
     }
 
@@ -86,7 +87,7 @@ pub enum Admission {
     /// The previous connection has been signalled to close but is still open. The caller should try again.
     Wait,
     /// Another node claims the same id.
-    Refused(Refusal),
+    Refused(Rejection),
 }
 
 impl Claims {
@@ -99,20 +100,20 @@ impl Claims {
         now_ms: u64,
         timeout_ms: u64,
     ) -> Admission {
-        let rival = self.live.values().find(|claim| {
+        let conflicting = self.live.values().find(|claim| {
             let alive = now_ms.saturating_sub(claim.received_ms.load(Ordering::Relaxed)) < timeout_ms;
             let same_node = claim.key.0 == theirs.node;
             let same_directory = claim.directory == theirs.directory;
             alive && (same_node || same_directory) && claim.incarnation != theirs.incarnation
         });
-        if let Some(rival) = rival {
+        if let Some(conflicting) = conflicting {
             let text = format!(
                 "node {} with data directory {} conflicts with an open connection from node {} with \
                  directory {}: give each node its own id and directory (right after a restart, this \
                  resolves itself)",
-                theirs.node, theirs.directory, rival.key.0, rival.directory
+                theirs.node, theirs.directory, conflicting.key.0, conflicting.directory
             );
-            return Admission::Refused(Refusal::new(RefusalCode::DuplicateNode, text));
+            return Admission::Refused(Rejection::new(RejectionCode::DuplicateNode, text));
         }
         let key = (theirs.node, direction, shard);
         if let Some(before) = self.live.get(&key) {
@@ -180,12 +181,12 @@ struct State {
     ours: HandshakeMessage,
     members: Members,
     claims: Claims,
-    logged: BTreeMap<(i32, Direction, RefusalCode), LoggedRefusal>,
+    logged: BTreeMap<(i32, Direction, RejectionCode), LoggedRejection>,
 }
 
 /// When a refusal first occurred, and whether it has been logged.
 #[derive(Clone, Copy, Debug)]
-struct LoggedRefusal {
+struct LoggedRejection {
     first_ms: u64,
     logged: bool,
 }
@@ -235,7 +236,7 @@ impl Registry {
 
     /// Raises the minimum protocol version to `version`. Older nodes are then refused, because they could not
     /// read the cluster's data.
-    pub fn refuse_below(&self, version: u16) {
+    pub fn raise_min_version(&self, version: u16) {
         self.lock().ours.versions.0 = version;
     }
 
@@ -249,7 +250,7 @@ impl Registry {
 
     /// Returns this node's handshake, as the listening side sends it.
     #[must_use]
-    pub fn greeting(&self) -> HandshakeMessage {
+    pub fn local_handshake(&self) -> HandshakeMessage {
         self.lock().ours.clone()
     }
 
@@ -260,22 +261,22 @@ impl Registry {
         transport: &Transport,
         theirs: &HandshakeMessage,
         dialled: Option<&str>,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), Rejection> {
         if !transport.is_secured() {
             return Ok(());
         }
-        let shown = transport.take_peer().flatten().unwrap_or_default();
+        let peer_certificates = transport.take_peer_certificates().flatten().unwrap_or_default();
         let known = self.lock().members.expected_host(theirs);
-        self.security.verify(shown.first(), theirs, known.as_deref(), dialled)?;
+        self.security.verify(peer_certificates.first(), theirs, known.as_deref(), dialled)?;
         if known.is_some() || dialled.is_some() {
             return Ok(());
         }
         self.security.check_new_node_host(theirs, self.lock().members.hosts.values().map(|host| &**host))
     }
 
-    pub(super) fn verify(&self, dialled: Option<i32>, theirs: &HandshakeMessage) -> Result<u16, Refusal> {
+    pub(super) fn verify(&self, dialled: Option<i32>, theirs: &HandshakeMessage) -> Result<u16, Rejection> {
         let state = self.lock();
-        judge(&state.ours, &state.members, dialled, theirs)
+        validate_handshake(&state.ours, &state.members, dialled, theirs)
     }
 
     pub(super) fn admit(
@@ -304,28 +305,34 @@ impl Registry {
     /// Whether to log this refusal. Returns true if it has not been logged since the last established
     /// connection with the node. Each refusal is therefore logged once, rather than by every shard at every
     /// attempt.
-    pub(super) fn should_log(&self, node: i32, direction: Direction, code: RefusalCode, now_ms: u64) -> bool {
-        let wait_ms = if code == RefusalCode::DuplicateNode { DUPLICATE_AFTER_MS } else { 0 };
-        self.should_log_refusal_after(wait_ms, node, direction, code, now_ms)
+    pub(super) fn should_log(
+        &self,
+        node: i32,
+        direction: Direction,
+        code: RejectionCode,
+        now_ms: u64,
+    ) -> bool {
+        let wait_ms = if code == RejectionCode::DuplicateNode { DUPLICATE_AFTER_MS } else { 0 };
+        self.should_log_rejection_after(wait_ms, node, direction, code, now_ms)
     }
 
     /// Like `should_log`, for a refusal that is logged only after it has persisted for `wait_ms`.
-    pub(super) fn should_log_refusal_after(
+    pub(super) fn should_log_rejection_after(
         &self,
         wait_ms: u64,
         node: i32,
         direction: Direction,
-        code: RefusalCode,
+        code: RejectionCode,
         now_ms: u64,
     ) -> bool {
         let mut state = self.lock();
-        if state.logged.len() >= LOGGED_REFUSALS_MAX {
+        if state.logged.len() >= LOGGED_REJECTIONS_MAX {
             state.logged.clear();
         }
         let logged = state
             .logged
             .entry((node, direction, code))
-            .or_insert(LoggedRefusal { first_ms: now_ms, logged: false });
+            .or_insert(LoggedRejection { first_ms: now_ms, logged: false });
         let should_log = !logged.logged && now_ms.saturating_sub(logged.first_ms) >= wait_ms;
         logged.logged |= should_log;
         should_log
@@ -372,13 +379,13 @@ mod tests {
     }
 
     #[test]
-    fn older_node_is_refused_after_the_minimum_version_is_raised() {
+    fn older_node_is_rejected_after_the_minimum_version_is_raised() {
         let registry = open_registry();
         let older = HandshakeMessage { versions: (VERSION_MIN, VERSION_MAX - 1), ..handshake(2, 20, 7) };
         assert_eq!(registry.verify(None, &older), Ok(VERSION_MAX - 1));
-        registry.refuse_below(VERSION_MAX);
+        registry.raise_min_version(VERSION_MAX);
         let rejection = registry.verify(None, &older).unwrap_err();
-        assert!(rejection.code == RefusalCode::Version && rejection.text.contains("upgrade the older one"));
+        assert!(rejection.code == RejectionCode::Version && rejection.text.contains("upgrade the older one"));
         let newer = HandshakeMessage { versions: (VERSION_MIN, VERSION_MAX + 1), ..older };
         assert_eq!(registry.verify(None, &newer), Ok(VERSION_MAX));
     }
@@ -406,17 +413,17 @@ mod tests {
     }
 
     #[test]
-    fn a_second_node_with_the_same_id_or_directory_is_refused_while_the_first_lives() {
+    fn a_second_node_with_the_same_id_or_directory_is_rejected_while_the_first_lives() {
         let mut claims = Claims::default();
         let Admission::Admitted(first) = admit(&mut claims, 0, &handshake(2, 20, 7), 0) else { panic!() };
-        for rival in [handshake(2, 21, 8), handshake(2, 20, 8), handshake(3, 20, 8)] {
-            let Admission::Refused(rejection) = admit(&mut claims, 1, &rival, 499) else {
-                panic!("{rival:?}")
+        for conflicting in [handshake(2, 21, 8), handshake(2, 20, 8), handshake(3, 20, 8)] {
+            let Admission::Refused(rejection) = admit(&mut claims, 1, &conflicting, 499) else {
+                panic!("{conflicting:?}")
             };
-            assert_eq!(rejection.code, RefusalCode::DuplicateNode);
+            assert_eq!(rejection.code, RejectionCode::DuplicateNode);
         }
         assert!(matches!(admit(&mut claims, 0, &handshake(3, 30, 9), 499), Admission::Admitted(_)));
-        first.heard(499);
+        first.on_receive(499);
         assert!(matches!(admit(&mut claims, 0, &handshake(2, 20, 8), 998), Admission::Refused(_)));
         assert!(
             matches!(admit(&mut claims, 0, &handshake(2, 20, 8), 999), Admission::Wait),
@@ -425,7 +432,7 @@ mod tests {
     }
 
     #[test]
-    fn a_former_member_is_cut_off() {
+    fn a_former_member_is_disconnected() {
         let registry = open_registry();
         let claims: Vec<Claim> = [handshake(2, 20, 1), handshake(3, 30, 1), handshake(4, 40, 1)]
             .iter()
@@ -444,20 +451,20 @@ mod tests {
     }
 
     #[test]
-    fn refusal_is_logged_once_until_a_connection_is_established() {
+    fn rejection_is_logged_once_until_a_connection_is_established() {
         let registry = open_registry();
         let should_log = |code| registry.should_log(2, Direction::Out, code, 0);
-        assert!(should_log(RefusalCode::Cluster));
-        assert!(!should_log(RefusalCode::Cluster));
-        assert!(should_log(RefusalCode::Version));
+        assert!(should_log(RejectionCode::Cluster));
+        assert!(!should_log(RejectionCode::Cluster));
+        assert!(should_log(RejectionCode::Version));
         for (now_ms, should_log) in [(0, false), (4_999, false), (5_000, true), (5_001, false)] {
-            let duplicate = registry.should_log(2, Direction::In, RefusalCode::DuplicateNode, now_ms);
+            let duplicate = registry.should_log(2, Direction::In, RejectionCode::DuplicateNode, now_ms);
             assert_eq!(duplicate, should_log, "at {now_ms} ms");
         }
         for (now_ms, should_log) in [(0, false), (99, false), (100, true), (101, false)] {
-            let code = RefusalCode::Untrusted;
+            let code = RejectionCode::Untrusted;
             assert_eq!(
-                registry.should_log_refusal_after(100, 2, Direction::Out, code, now_ms),
+                registry.should_log_rejection_after(100, 2, Direction::Out, code, now_ms),
                 should_log,
                 "at {now_ms} ms"
             );
@@ -467,13 +474,13 @@ mod tests {
         {
             let verification = registry.admit(Direction::Out, 0, &handshake(2, 20, 1), 0, 500);
             let Admission::Admitted(claim) = verification else { panic!() };
-            claim.heard(received_ms);
+            claim.on_receive(received_ms);
             registry.release(&claim);
-            assert_eq!(should_log(RefusalCode::Cluster), should_log_again);
+            assert_eq!(should_log(RejectionCode::Cluster), should_log_again);
         }
         for node in 0..10_000 {
-            registry.should_log(node, Direction::In, RefusalCode::Stranger, 0);
+            registry.should_log(node, Direction::In, RejectionCode::Stranger, 0);
         }
-        assert!(registry.lock().logged.len() <= LOGGED_REFUSALS_MAX);
+        assert!(registry.lock().logged.len() <= LOGGED_REJECTIONS_MAX);
     }
 }

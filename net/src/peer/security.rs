@@ -22,8 +22,8 @@ use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::{ClientConfig, ServerConfig};
 
 use super::DownReason;
-use super::handshake::{HandshakeMessage, Refusal, RefusalCode};
-use super::session::{FrameReceiver, Session, down};
+use super::handshake::{HandshakeMessage, Rejection, RejectionCode};
+use super::session::{FrameReceiver, Session, to_down_reason};
 use crate::rt::rate_limit::LogRateLimit;
 use crate::rt::socket::Socket;
 use crate::rt::transport::{HANDSHAKE_RECORD, TlsFailure, Transport};
@@ -59,14 +59,14 @@ pub type IsForHost = fn(&CertificateDer<'_>, &str) -> bool;
 /// The security settings of a node's peer connections. The default is plaintext.
 #[derive(Default)]
 pub struct LinkSecurity {
-    secured: Option<Secured>,
+    secured: Option<TlsSettings>,
     /// Rate limit for logging peers that are rejected before they have identified themselves.
     unauthenticated_log: LogRateLimit,
     /// Hosts from which new nodes may join.
     joining: Vec<String>,
 }
 
-struct Secured {
+struct TlsSettings {
     mode: LinkMode,
     tls: Mutex<LinkTls>,
     is_for_host: IsForHost,
@@ -82,7 +82,7 @@ impl LinkSecurity {
     /// Creates security settings for `mode`.
     #[must_use]
     pub fn new(mode: LinkMode, tls: LinkTls, is_for_host: IsForHost) -> Self {
-        let secured = Some(Secured { mode, tls: Mutex::new(tls), is_for_host });
+        let secured = Some(TlsSettings { mode, tls: Mutex::new(tls), is_for_host });
         Self { secured, ..Self::default() }
     }
 
@@ -119,13 +119,13 @@ impl LinkSecurity {
 
     /// Selects the listening side's TLS configuration based on the connection's first byte, or `None` for
     /// plaintext.
-    fn choose(&self, first: u8) -> Result<Option<Arc<ServerConfig>>, DownReason> {
+    fn select_server_config(&self, first: u8) -> Result<Option<Arc<ServerConfig>>, DownReason> {
         if first == HANDSHAKE_RECORD {
             let tls = self.tls(LinkMode::Accept).ok_or_else(|| DownReason::Security(TLS_TO_PLAIN.to_owned()));
             return tls.map(|tls| Some(tls.server));
         }
         if self.mode() == LinkMode::Require {
-            let rejection = Refusal::new(RefusalCode::Untrusted, PLAIN_TO_TLS.to_owned());
+            let rejection = Rejection::new(RejectionCode::Untrusted, PLAIN_TO_TLS.to_owned());
             return Err(DownReason::RefusedByUs(rejection));
         }
         Ok(None)
@@ -136,15 +136,15 @@ impl LinkSecurity {
     /// recorded for the node), the host in the handshake, and the dialled host.
     pub(super) fn verify(
         &self,
-        shown: Option<&CertificateDer<'_>>,
+        peer_certificate: Option<&CertificateDer<'_>>,
         theirs: &HandshakeMessage,
         known: Option<&str>,
         dialled: Option<&str>,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), Rejection> {
         let Some(secured) = &self.secured else { return Ok(()) };
         let node = theirs.node;
-        let reject = |text| Err(Refusal::new(RefusalCode::Untrusted, text));
-        let Some(certificate) = shown else {
+        let reject = |text| Err(Rejection::new(RejectionCode::Untrusted, text));
+        let Some(certificate) = peer_certificate else {
             return reject(format!("node {node} presented no certificate: configure one on that node"));
         };
         let Some(host) = known.or_else(|| theirs.address.as_deref().map(host_of)).or(dialled) else {
@@ -167,11 +167,13 @@ impl LinkSecurity {
         &self,
         theirs: &HandshakeMessage,
         mut hosts_of_nodes: impl Iterator<Item = &'a str>,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), Rejection> {
         let host = theirs.address.as_deref().map_or("", host_of).to_ascii_lowercase();
-        let fits =
+        let matches_host =
             |pattern: &String| pattern.strip_prefix('*').map_or(*pattern == host, |end| host.ends_with(end));
-        if self.joining.iter().any(fits) || hosts_of_nodes.any(|known| known.eq_ignore_ascii_case(&host)) {
+        if self.joining.iter().any(matches_host)
+            || hosts_of_nodes.any(|known| known.eq_ignore_ascii_case(&host))
+        {
             return Ok(());
         }
         let text = format!(
@@ -179,7 +181,7 @@ impl LinkSecurity {
              other nodes",
             theirs.node
         );
-        Err(Refusal::new(RefusalCode::Untrusted, text))
+        Err(Rejection::new(RejectionCode::Untrusted, text))
     }
 
     /// On the listening side, reads the first byte to detect whether the peer uses TLS.
@@ -191,11 +193,13 @@ impl LinkSecurity {
     ) -> Result<(), DownReason> {
         let mut first = [0];
         let count = poll_fn(|context| session.socket.poll_read(context, &mut first)).await;
-        if count.map_err(|error| down(&error))? == 0 {
+        if count.map_err(|error| to_down_reason(&error))? == 0 {
             return Err(DownReason::Closed);
         }
-        match self.choose(first[0]) {
-            Ok(Some(config)) => session.socket.secure(config, &first).map_err(|failure| failed(&failure)),
+        match self.select_server_config(first[0]) {
+            Ok(Some(config)) => {
+                session.socket.upgrade_to_tls(config, &first).map_err(|failure| failed(&failure))
+            }
             Ok(None) => {
                 receiver.decoder.feed(&mut &first[..])?;
                 Ok(())
@@ -216,13 +220,13 @@ impl LinkSecurity {
             return Err(DownReason::Security(format!("{host:?} is not a valid host name for a certificate")));
         };
         let transport = Transport::client(socket, tls.client, name).map_err(|failure| failed(&failure))?;
-        match poll_fn(|context| transport.poll_open(context)).await {
+        match poll_fn(|context| transport.poll_handshake(context)).await {
             Ok(()) => Ok(transport),
             Err(error) => Err(match error.kind() {
                 io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset | io::ErrorKind::BrokenPipe => {
                     DownReason::Security(TLS_HANDSHAKE_ABORTED.to_owned())
                 }
-                _ => down(&error),
+                _ => to_down_reason(&error),
             }),
         }
     }

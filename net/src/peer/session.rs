@@ -15,7 +15,7 @@ use std::time::Duration;
 use futures_lite::future::{or, poll_fn};
 
 use super::frame::{CONTROL_VERSION, Decoder, Encoder, Frame};
-use super::handshake::{KIND_KEEPALIVE, KIND_PROBE, Refusal};
+use super::handshake::{KIND_KEEPALIVE, KIND_PROBE, Rejection};
 use super::liveness::{Due, Liveness};
 use super::registry::Claim;
 use super::security::failed;
@@ -36,7 +36,7 @@ pub(super) struct Session {
     liveness: RefCell<Liveness>,
     keepalive_due: Cell<bool>,
     /// Time at which the partially received frame began to arrive.
-    within_since_ms: Cell<Option<u64>>,
+    partial_frame_since_ms: Cell<Option<u64>>,
     /// Whether reading is paused because the shard cannot accept frames. The liveness timeout does not apply
     /// meanwhile.
     pub(super) paused: Cell<bool>,
@@ -59,7 +59,7 @@ impl Session {
             encoder: RefCell::default(),
             liveness: RefCell::new(Liveness::new(config.liveness, clock::monotonic_ms())),
             keepalive_due: Cell::new(false),
-            within_since_ms: Cell::new(None),
+            partial_frame_since_ms: Cell::new(None),
             paused: Cell::new(false),
             wake_sender: Event::new(),
             sent_bytes: Cell::new(0),
@@ -154,7 +154,7 @@ impl Session {
     }
 
     /// Sends the refusal if the socket accepts it without waiting, and closes the connection.
-    pub(super) fn reject(self, rejection: &Refusal) {
+    pub(super) fn reject(self, rejection: &Rejection) {
         self.enqueue_control(rejection.to_frame());
         // Best effort: the connection closes even if the peer does not accept this small frame.
         let _ = self.socket.send(&mut self.out.borrow_mut());
@@ -171,11 +171,11 @@ impl Session {
     fn note_received(&self, count: usize, within_frame: bool, frame_ended: bool) {
         let now_ms = clock::monotonic_ms();
         self.received_bytes.set(self.received_bytes.get() + count as u64);
-        self.liveness.borrow_mut().heard(now_ms);
+        self.liveness.borrow_mut().on_receive(now_ms);
         if !within_frame {
-            self.within_since_ms.set(None);
-        } else if frame_ended || self.within_since_ms.get().is_none() {
-            self.within_since_ms.set(Some(now_ms));
+            self.partial_frame_since_ms.set(None);
+        } else if frame_ended || self.partial_frame_since_ms.get().is_none() {
+            self.partial_frame_since_ms.set(Some(now_ms));
         }
     }
 
@@ -183,15 +183,15 @@ impl Session {
     pub(super) fn resume(&self) {
         self.paused.set(false);
         let now_ms = clock::monotonic_ms();
-        self.liveness.borrow_mut().heard(now_ms);
-        if self.within_since_ms.get().is_some() {
-            self.within_since_ms.set(Some(now_ms));
+        self.liveness.borrow_mut().on_receive(now_ms);
+        if self.partial_frame_since_ms.get().is_some() {
+            self.partial_frame_since_ms.set(Some(now_ms));
         }
     }
 
     /// Schedules keepalives. Returns when the peer times out or stalls partway through a frame, or when a
     /// newer connection replaces this one.
-    pub(super) async fn watch(&self, claim: &Claim) -> DownReason {
+    pub(super) async fn monitor_liveness(&self, claim: &Claim) -> DownReason {
         loop {
             let pause_ms = self.liveness.borrow_mut().pause_ms(clock::monotonic_ms());
             sleep(Duration::from_millis(pause_ms)).await;
@@ -200,7 +200,7 @@ impl Session {
             }
             let now_ms = clock::monotonic_ms();
             if self.paused.get() {
-                self.liveness.borrow_mut().heard(now_ms);
+                self.liveness.borrow_mut().on_receive(now_ms);
             }
             let due = self.liveness.borrow_mut().tick(now_ms);
             match due {
@@ -211,7 +211,7 @@ impl Session {
                 }
                 Due::Nothing => {}
             }
-            let since_ms = self.within_since_ms.get().filter(|_| !self.paused.get());
+            let since_ms = self.partial_frame_since_ms.get().filter(|_| !self.paused.get());
             if since_ms.is_some_and(|since_ms| now_ms.saturating_sub(since_ms) >= self.config.frame_ms) {
                 return DownReason::Stalled;
             }
@@ -287,7 +287,7 @@ impl FrameReceiver {
 }
 
 /// Converts a socket error into a [`DownReason`].
-pub(super) fn down(error: &io::Error) -> DownReason {
+pub(super) fn to_down_reason(error: &io::Error) -> DownReason {
     if let Some(failure) = error.get_ref().and_then(|inner| inner.downcast_ref()) {
         return failed(failure);
     }
@@ -302,18 +302,18 @@ pub(super) fn down(error: &io::Error) -> DownReason {
 fn socket_error(error: &io::Error) -> Result<(), DownReason> {
     match error.kind() {
         io::ErrorKind::Interrupted | io::ErrorKind::WouldBlock => Ok(()),
-        _ => Err(down(error)),
+        _ => Err(to_down_reason(error)),
     }
 }
 
 /// Runs `future` with a timeout of `timeout_ms`.
-pub(super) async fn within<T>(
+pub(super) async fn with_timeout<T>(
     timeout_ms: u64,
     future: impl Future<Output = Result<T, DownReason>>,
 ) -> Result<T, DownReason> {
-    let too_late = async {
+    let timeout_future = async {
         sleep(Duration::from_millis(timeout_ms)).await;
         Err(DownReason::ConnectTimeout)
     };
-    or(future, too_late).await
+    or(future, timeout_future).await
 }

@@ -21,7 +21,7 @@ pub(super) struct Targets {
     pub(super) address: String,
     /// `host:port` from the node file.
     pub(super) alternative: Option<String>,
-    worked: Option<(String, SocketAddr)>,
+    last_successful: Option<(String, SocketAddr)>,
     /// The time of the next warning, and whether a warning has been logged. `None` while the node is
     /// reachable.
     outage: Option<(u64, bool)>,
@@ -29,30 +29,31 @@ pub(super) struct Targets {
 
 impl Targets {
     pub(super) fn new(address: &str) -> Self {
-        Self { address: address.to_owned(), alternative: None, worked: None, outage: None }
+        Self { address: address.to_owned(), alternative: None, last_successful: None, outage: None }
     }
 
     /// Returns the names to try, without duplicates.
     pub(super) fn names(&self) -> Vec<String> {
         let alternative = self.alternative.iter().filter(|name| **name != self.address);
         let mut names: Vec<String> = [&self.address].into_iter().chain(alternative).cloned().collect();
-        names.sort_by_key(|name| self.worked.as_ref().is_none_or(|(worked, _)| worked != name));
+        names.sort_by_key(|name| self.last_successful.as_ref().is_none_or(|(worked, _)| worked != name));
         names
     }
 
     /// Moves the address that worked last to the front.
     pub(super) fn order(&self, addresses: &mut [SocketAddr]) {
-        addresses.sort_by_key(|address| self.worked.as_ref().is_none_or(|(_, worked)| worked != address));
+        addresses
+            .sort_by_key(|address| self.last_successful.as_ref().is_none_or(|(_, worked)| worked != address));
     }
 
     /// Records a successful connection. Returns whether the node had been logged as unreachable.
-    pub(super) fn reached(&mut self, name: String, address: SocketAddr) -> bool {
-        self.worked = Some((name, address));
+    pub(super) fn record_success(&mut self, name: String, address: SocketAddr) -> bool {
+        self.last_successful = Some((name, address));
         self.outage.take().is_some_and(|(_, has_warned)| has_warned)
     }
 
     /// Records that every address has failed. Returns whether a warning is due.
-    pub(super) fn missed(&mut self, now_ms: u64) -> bool {
+    pub(super) fn record_failure(&mut self, now_ms: u64) -> bool {
         let (due_ms, _) = *self.outage.get_or_insert((now_ms + WARN_AFTER_MS, false));
         if due_ms <= now_ms {
             self.outage = Some((now_ms + WARN_EVERY_MS, true));
@@ -91,7 +92,7 @@ mod tests {
         assert_eq!(targets.names(), ["stored:1"]);
         targets.alternative = Some("file:1".into());
         assert_eq!(targets.names(), ["stored:1", "file:1"]);
-        targets.reached("file:1".into(), v4);
+        targets.record_success("file:1".into(), v4);
         let mut addresses = [v6, v4];
         targets.order(&mut addresses);
         assert_eq!((targets.names(), addresses), (vec!["file:1".into(), "stored:1".into()], [v4, v6]));
@@ -101,9 +102,9 @@ mod tests {
     fn an_outage_is_logged_after_three_seconds_and_then_once_a_minute() {
         let mut targets = Targets::new("node:1");
         let address = "127.0.0.1:1".parse().unwrap();
-        assert!(!targets.missed(0) && !targets.reached("node:1".into(), address));
-        let logged: Vec<u64> = (10..100).filter(|second| targets.missed(second * 1_000)).collect();
+        assert!(!targets.record_failure(0) && !targets.record_success("node:1".into(), address));
+        let logged: Vec<u64> = (10..100).filter(|second| targets.record_failure(second * 1_000)).collect();
         assert_eq!(logged, [13, 73]);
-        assert!(targets.reached("node:1".into(), address));
+        assert!(targets.record_success("node:1".into(), address));
     }
 }

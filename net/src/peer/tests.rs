@@ -17,7 +17,7 @@ use uuid::Uuid;
 use super::backoff::BackoffConfig;
 use super::frame::{Decoder, Encoder};
 use super::handshake::{
-    HandshakeMessage, KIND_HELLO, KIND_KEEPALIVE, KIND_PROBE, KIND_REFUSAL, KIND_WELCOME,
+    HandshakeMessage, KIND_HELLO, KIND_KEEPALIVE, KIND_PROBE, KIND_REJECTION, KIND_WELCOME,
 };
 use super::listener::IncomingStats;
 use super::liveness::LivenessConfig;
@@ -74,7 +74,7 @@ impl FrameSink for TestSink {
     }
 }
 
-struct OnShard {
+struct ShardState {
     registry: Arc<Registry>,
     config: PeerConfig,
     incoming: Rc<IncomingLinks<TestSink>>,
@@ -82,7 +82,7 @@ struct OnShard {
     link: Option<Link>,
 }
 
-type Command = Option<Box<dyn FnOnce(&mut OnShard) + Send>>;
+type Command = Option<Box<dyn FnOnce(&mut ShardState) + Send>>;
 
 struct Node {
     address: SocketAddr,
@@ -118,10 +118,10 @@ impl Node {
 
     fn serve(registry: Arc<Registry>, config: PeerConfig, address: SocketAddr) -> Self {
         let (sockets, inbox) = mailbox(1_024).unwrap();
-        let (commands, orders) = mailbox::<Command>(64).unwrap();
-        let seeds = vec![(inbox, orders, registry.clone())];
+        let (commands, command_inbox) = mailbox::<Command>(64).unwrap();
+        let shard_params = vec![(inbox, command_inbox, registry.clone())];
         let body = move |_,
-                         (inbox, orders, registry): (
+                         (inbox, command_inbox, registry): (
             _,
             crate::rt::mailbox::Unbound<Command>,
             Arc<Registry>,
@@ -130,10 +130,10 @@ impl Node {
             let sink = Rc::new(TestSink::default());
             let incoming = IncomingLinks::new(registry.clone(), config, sink.clone());
             spawn(incoming.clone().serve(inbox.bind().unwrap()));
-            let mut shard = OnShard { registry, config, incoming, sink, link: None };
-            let mut orders = orders.bind().unwrap();
-            while let Some(order) = orders.recv().await {
-                order(&mut shard);
+            let mut shard = ShardState { registry, config, incoming, sink, link: None };
+            let mut command_inbox = command_inbox.bind().unwrap();
+            while let Some(command) = command_inbox.recv().await {
+                command(&mut shard);
             }
             shard.incoming.stop();
             if let Some(link) = shard.link {
@@ -141,15 +141,15 @@ impl Node {
             }
             sleep(Duration::from_millis(20)).await;
         };
-        let shards = run_shards(&ShardsConfig::new(1), seeds, body).unwrap();
+        let shards = run_shards(&ShardsConfig::new(1), shard_params, body).unwrap();
         let (acceptor, address) = listen(address, vec![sockets]).unwrap();
         Self { address, registry, acceptor, commands, shards: Some(shards) }
     }
 
-    fn run<R: Send + 'static>(&self, act: impl FnOnce(&mut OnShard) -> R + Send + 'static) -> R {
+    fn run<R: Send + 'static>(&self, action: impl FnOnce(&mut ShardState) -> R + Send + 'static) -> R {
         let (sender, receiver) = mpsc::channel();
-        let order: Command = Some(Box::new(move |shard| sender.send(act(shard)).unwrap()));
-        self.commands.try_send(order).ok().unwrap();
+        let command: Command = Some(Box::new(move |shard| sender.send(action(shard)).unwrap()));
+        self.commands.try_send(command).ok().unwrap();
         receiver.recv_timeout(TIMEOUT).unwrap()
     }
 
@@ -175,7 +175,7 @@ impl Node {
         self.run(|shard| shard.incoming.stats())
     }
 
-    fn wait_for(&self, what: &str, condition: impl Fn(&mut OnShard) -> bool + Clone + Send + 'static) {
+    fn wait_for(&self, what: &str, condition: impl Fn(&mut ShardState) -> bool + Clone + Send + 'static) {
         let deadline = Instant::now() + TIMEOUT;
         while !self.run(condition.clone()) {
             assert!(Instant::now() < deadline, "timed out waiting for this condition: {what}");
@@ -286,9 +286,9 @@ async fn send_many(link: Link, pattern: Bytes, count: u64, length: impl Fn(u64) 
         let payload = pattern.slice(start..start + bytes);
         let mut frame = Frame::new(2, 0, number);
         frame.parts = vec![payload.slice(..bytes / 3), payload.slice(bytes / 3..)];
-        while let Err(back) = link.try_send(frame) {
-            assert_eq!(back.reason, NotSentReason::Full);
-            frame = back.frame;
+        while let Err(not_sent) = link.try_send(frame) {
+            assert_eq!(not_sent.reason, NotSentReason::Full);
+            frame = not_sent.frame;
             sleep(Duration::from_millis(1)).await;
         }
         if number % 100 == 99 {
@@ -320,10 +320,10 @@ fn mixed_length(number: u64) -> usize {
 fn a_hundred_thousand_frames_in_order() {
     const COUNT: u64 = 100_000;
     // A debug build on a shared machine is slow to checksum 32 MiB.
-    let patient = long_timeout_config();
-    let (one, two) = (Node::start(&identity(1), patient), Node::start(&identity(2), patient));
+    let long_timeout = long_timeout_config();
+    let (one, two) = (Node::start(&identity(1), long_timeout), Node::start(&identity(2), long_timeout));
     let pattern = pattern(32 << 20);
-    let (done, all_there) = mpsc::channel();
+    let (done, all_received) = mpsc::channel();
     let expected = pattern.clone();
     two.run(move |shard| {
         let (mut next, mut has_long) = (0, false);
@@ -348,7 +348,7 @@ fn a_hundred_thousand_frames_in_order() {
     let peer = up(&events);
     assert_eq!((peer.node, peer.directory, peer.shard_count), (2, Uuid::from_u128(2), 1));
     one.run(move |shard| spawn(send_many(shard.link.clone().unwrap(), pattern, COUNT, mixed_length)));
-    let result = all_there.recv_timeout(TIMEOUT * 2);
+    let result = all_received.recv_timeout(TIMEOUT * 2);
     let event = events.try_recv();
     let stats = one.run(|shard| shard.link.as_ref().unwrap().stats());
     assert!(
@@ -445,14 +445,14 @@ fn full_sink_causes_backpressure_but_no_liveness_timeout() {
 }
 
 #[test]
-fn refusals_are_reported_on_both_sides() {
+fn rejections_are_reported_on_both_sides() {
     let one = identity(1);
-    let cases: [(i32, Identity, RefusalCode); 5] = [
-        (2, Identity { cluster: ClusterId::new("another"), ..identity(2) }, RefusalCode::Cluster),
-        (2, identity(3), RefusalCode::WrongNode),
-        (2, identity(1), RefusalCode::DuplicateNode),
-        (2, Identity { directory: one.directory, ..identity(2) }, RefusalCode::Directory),
-        (1, one.clone(), RefusalCode::Itself),
+    let cases: [(i32, Identity, RejectionCode); 5] = [
+        (2, Identity { cluster: ClusterId::new("another"), ..identity(2) }, RejectionCode::Cluster),
+        (2, identity(3), RejectionCode::WrongNode),
+        (2, identity(1), RejectionCode::DuplicateNode),
+        (2, Identity { directory: one.directory, ..identity(2) }, RejectionCode::Directory),
+        (1, one.clone(), RejectionCode::Itself),
     ];
     for (dialled, other, code) in cases {
         let dialling = Node::start(&one, config());
@@ -465,17 +465,17 @@ fn refusals_are_reported_on_both_sides() {
 }
 
 #[test]
-fn dialling_side_can_refuse_and_sends_the_reason() {
+fn dialling_side_can_reject_and_sends_the_reason() {
     let (one, two) = (Node::start(&identity(1), config()), Node::start(&identity(2), config()));
     let registered =
         Members { nodes: BTreeMap::from([(2, Some(Uuid::from_u128(99)))]), ..Members::default() };
     one.registry.set_members(registered);
     let events = one.dial(2, &two.address.to_string());
     let DownReason::RefusedByUs(rejection) = down(&events) else { panic!() };
-    assert_eq!(rejection.code, RefusalCode::Directory);
+    assert_eq!(rejection.code, RejectionCode::Directory);
     two.wait_for("the other side receives the refusal", |shard| {
         let ends = shard.sink.ends.borrow();
-        matches!(ends.first(), Some((1, DownReason::RefusedByPeer(r))) if r.code == RefusalCode::Directory)
+        matches!(ends.first(), Some((1, DownReason::RefusedByPeer(r))) if r.code == RejectionCode::Directory)
     });
     // Once the members are corrected, the connection comes up by itself. A node that is no longer a member is
     // disconnected.
@@ -486,27 +486,27 @@ fn dialling_side_can_refuse_and_sends_the_reason() {
 }
 
 #[test]
-fn another_version_is_refused_in_a_frame_that_any_version_reads() {
+fn another_version_is_rejected_in_a_frame_that_any_version_reads() {
     let one = Node::start(&identity(1), config());
     let mut fake = Fake::dial(one.address);
     let response = fake.exchange_handshakes(HandshakeMessage { versions: (90, 91), ..handshake(2) });
-    assert_eq!(response.kind, KIND_REFUSAL);
-    assert_eq!(Refusal::from_frame(&response).code, RefusalCode::Version);
+    assert_eq!(response.kind, KIND_REJECTION);
+    assert_eq!(Rejection::from_frame(&response).code, RejectionCode::Version);
     assert!(fake.receive().is_none());
 }
 
 #[test]
-fn a_second_node_with_an_id_in_use_is_refused_and_a_second_connection_replaces_the_first() {
+fn a_second_node_with_an_id_in_use_is_rejected_and_a_second_connection_replaces_the_first() {
     let one = Node::start(&identity(1), long_timeout_config());
     let mut first = Fake::dial(one.address);
     assert_eq!(first.exchange_handshakes(handshake(2)).kind, KIND_WELCOME);
-    let mut rival = Fake::dial(one.address);
-    let response = rival.exchange_handshakes(HandshakeMessage {
+    let mut duplicate_node = Fake::dial(one.address);
+    let response = duplicate_node.exchange_handshakes(HandshakeMessage {
         incarnation: 6,
         directory: Uuid::from_u128(77),
         ..handshake(2)
     });
-    assert_eq!(Refusal::from_frame(&response).code, RefusalCode::DuplicateNode);
+    assert_eq!(Rejection::from_frame(&response).code, RejectionCode::DuplicateNode);
     let mut second = Fake::dial(one.address);
     assert_eq!(second.exchange_handshakes(handshake(2)).kind, KIND_WELCOME);
     assert!(first.receive().is_none(), "the first connection is still open");
@@ -521,13 +521,13 @@ fn a_connection_that_breaks_the_protocol_is_closed_and_others_are_not_harmed() {
     let good = Frame { source_shard: 1, parts: vec![Bytes::from_static(b"payload")], ..Frame::new(1, 0, 1) };
     let mut corrupt = wire(good.clone(), 1);
     *corrupt.last_mut().unwrap() ^= 1;
-    let breaches: [(Vec<u8>, &str); 4] = [
+    let violations: [(Vec<u8>, &str); 4] = [
         (corrupt, "fails its checksum"),
         (wire(Frame { source_shard: 0, ..good.clone() }, 1), "source shard differs"),
         (wire(good.clone(), 2), "version 2"),
         (wire(handshake(2).to_frame(KIND_HELLO), 0), "second handshake"),
     ];
-    for (bytes, expected) in breaches {
+    for (bytes, expected) in violations {
         let mut fake = Fake::dial(one.address);
         assert_eq!(fake.exchange_handshakes(handshake(2)).kind, KIND_WELCOME);
         fake.stream.write_all(&bytes).unwrap();
@@ -628,7 +628,7 @@ fn probe(node: &Node) -> mpsc::Receiver<Option<()>> {
 }
 
 #[test]
-fn live_node_answers_a_probe_and_disconnect_fails_it() {
+fn live_node_responds_to_a_probe_and_disconnect_fails_it() {
     let one = Node::start(&identity(1), long_timeout_config());
     let two = Node::start(&identity(2), long_timeout_config());
     let events = one.dial(2, &two.address.to_string());
@@ -670,7 +670,7 @@ fn live_node_answers_a_probe_and_disconnect_fails_it() {
 fn throughput() {
     for (bytes, count) in [(0usize, 2_000_000u64), (256, 2_000_000), (64 << 10, 60_000), (1 << 20, 8_000)] {
         let (one, two) = (Node::start(&identity(1), config()), Node::start(&identity(2), config()));
-        let (done, all_there) = mpsc::channel();
+        let (done, all_received) = mpsc::channel();
         two.run(move |shard| {
             let mut left = count;
             *shard.sink.take.borrow_mut() = Some(Box::new(move |_| {
@@ -685,7 +685,7 @@ fn throughput() {
         let (began, cpu_before) = (Instant::now(), (cpu(&one), cpu(&two)));
         let pattern = pattern(bytes);
         one.run(move |shard| spawn(send_many(shard.link.clone().unwrap(), pattern, count, move |_| bytes)));
-        all_there.recv_timeout(TIMEOUT * 4).unwrap();
+        all_received.recv_timeout(TIMEOUT * 4).unwrap();
         let seconds = began.elapsed().as_secs_f64();
         let cpu_us = |now: u64, before: u64| (now - before) as f64 / 1e3 / count as f64;
         let line = format!(

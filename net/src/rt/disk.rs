@@ -20,11 +20,11 @@ pub struct DirectFile(Arc<File>);
 
 /// An operation that was started on a file. It runs to completion even if it is dropped.
 #[must_use = "its end tells whether it succeeded"]
-pub struct Begun(Step);
+pub struct PendingIo(Step);
 
 enum Step {
-    Write(file::Writing),
-    Sync(file::Syncing),
+    Write(file::PendingWrite),
+    Sync(file::PendingSync),
 }
 
 impl DirectFile {
@@ -38,23 +38,23 @@ impl DirectFile {
 
     /// Starts writing all of `bytes` at `position`. The address, length and position must be aligned as the
     /// file system requires.
-    pub fn write(&self, bytes: Bytes, position: u64) -> Begun {
-        Begun(Step::Write(file::begin(&self.0, bytes, position, Durability::None)))
+    pub fn write(&self, bytes: Bytes, position: u64) -> PendingIo {
+        PendingIo(Step::Write(file::start_write(&self.0, bytes, position, Durability::None)))
     }
 
     /// Like `write`, followed by a sync that makes the write durable.
-    pub fn write_durably(&self, bytes: Bytes, position: u64) -> Begun {
-        Begun(Step::Write(file::begin(&self.0, bytes, position, Durability::ThenSync)))
+    pub fn write_durably(&self, bytes: Bytes, position: u64) -> PendingIo {
+        PendingIo(Step::Write(file::start_write(&self.0, bytes, position, Durability::ThenSync)))
     }
 
     /// Starts a write with `RWF_DSYNC`, which makes only these bytes durable.
-    pub fn write_dsync(&self, bytes: Bytes, position: u64) -> Begun {
-        Begun(Step::Write(file::begin(&self.0, bytes, position, Durability::Dsync)))
+    pub fn write_dsync(&self, bytes: Bytes, position: u64) -> PendingIo {
+        PendingIo(Step::Write(file::start_write(&self.0, bytes, position, Durability::Dsync)))
     }
 
     /// Starts a sync that makes all completed writes durable.
-    pub fn sync(&self) -> Begun {
-        Begun(Step::Sync(file::sync(&self.0)))
+    pub fn sync(&self) -> PendingIo {
+        PendingIo(Step::Sync(file::sync(&self.0)))
     }
 }
 
@@ -64,7 +64,7 @@ impl AsFd for DirectFile {
     }
 }
 
-impl Begun {
+impl PendingIo {
     /// Waits for the operation to complete.
     ///
     /// # Errors
@@ -77,3 +77,6 @@ impl Begun {
         }
     }
 }
+
+#[doc(hidden)]
+pub use crate::former::rt_disk::*;

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use crossbeam::channel;
 
-use super::executor::run_anywhere;
+use super::executor::reset_cpu_affinity;
 use super::mailbox::{Full, Sender};
 use super::panics::AbortOnPanic;
 
@@ -89,14 +89,14 @@ impl<R: Send + 'static> HelperPool<R> {
 
 fn work<R: Send>(queue: &channel::Receiver<Job<R>>, results: &Sender<R>) {
     let _guard = AbortOnPanic;
-    run_anywhere();
+    reset_cpu_affinity();
     while let Ok(job) = queue.recv() {
         let mut result = job();
-        while let Err(Full(back)) = results.try_send(result) {
+        while let Err(Full(returned)) = results.try_send(result) {
             if results.is_closed() {
                 return;
             }
-            result = back;
+            result = returned;
             thread::sleep(RESULT_RETRY);
         }
     }

@@ -16,16 +16,16 @@ const RINGS: u64 = 3;
 
 /// Returns how many bytes each of `executors` executors may register.
 pub(super) fn memory_bytes(executors: usize) -> usize {
-    let may_lock_bytes = if is_unlimited() { None } else { getrlimit(Resource::Memlock).current };
-    fitting(executors, may_lock_bytes)
+    let memlock_limit_bytes = if is_unlimited() { None } else { getrlimit(Resource::Memlock).current };
+    memory_bytes_for_limit(executors, memlock_limit_bytes)
 }
 
-/// Like `memory_bytes`, for a locked memory limit of `may_lock_bytes` (`None` for unlimited).
-fn fitting(executors: usize, may_lock_bytes: Option<u64>) -> usize {
+/// Like `memory_bytes`, for a locked memory limit of `memlock_limit_bytes` (`None` for unlimited).
+fn memory_bytes_for_limit(executors: usize, memlock_limit_bytes: Option<u64>) -> usize {
     // Use at most half of the limit, because the rings themselves also count against it, and other processes
     // of the same user may too.
     let wanted = 2 * RINGS * executors as u64 * BYTES as u64;
-    if may_lock_bytes.is_none_or(|bytes| bytes >= wanted) { BYTES } else { BYTES_MIN }
+    if memlock_limit_bytes.is_none_or(|bytes| bytes >= wanted) { BYTES } else { BYTES_MIN }
 }
 
 /// Whether the process is exempt from the locked memory limit because it has CAP_IPC_LOCK. Inside a user
@@ -42,9 +42,9 @@ mod tests {
 
     #[test]
     fn registered_buffers_stay_within_the_limit_of_locked_memory() {
-        assert_eq!(fitting(64, None), BYTES);
-        assert_eq!(fitting(2, Some(48 << 20)), BYTES);
-        assert_eq!(fitting(3, Some(48 << 20)), BYTES_MIN);
-        assert_eq!(fitting(1, Some(8 << 20)), BYTES_MIN, "the default limit on most systems");
+        assert_eq!(memory_bytes_for_limit(64, None), BYTES);
+        assert_eq!(memory_bytes_for_limit(2, Some(48 << 20)), BYTES);
+        assert_eq!(memory_bytes_for_limit(3, Some(48 << 20)), BYTES_MIN);
+        assert_eq!(memory_bytes_for_limit(1, Some(8 << 20)), BYTES_MIN, "the default limit on most systems");
     }
 }

@@ -10,11 +10,11 @@ const SCRATCH_BYTES: usize = 64 << 10;
 pub(crate) struct Scratch(Cell<Vec<u8>>);
 
 impl Scratch {
-    pub(crate) fn with<R>(&self, act: impl FnOnce(&mut [u8]) -> R) -> R {
+    pub(crate) fn with<R>(&self, action: impl FnOnce(&mut [u8]) -> R) -> R {
         let mut buffer = self.0.take();
-        // The buffer is empty only on first use, or if `with` were called again from within `act`.
+        // The buffer is empty only on first use, or if `with` were called again from within `action`.
         buffer.resize(SCRATCH_BYTES, 0);
-        let result = act(&mut buffer);
+        let result = action(&mut buffer);
         self.0.set(buffer);
         result
     }

@@ -123,11 +123,11 @@ impl Socket {
         let timeout = Duration::from_millis(timeout_ms.max(1));
         let socket = match Runtime::current() {
             Runtime::Ring | Runtime::Epoll => {
-                let too_late = async {
+                let timeout_future = async {
                     sleep(timeout).await;
                     Err(io::ErrorKind::TimedOut.into())
                 };
-                Self::Plain(or(PlainSocket::connect(address), too_late).await?)
+                Self::Plain(or(PlainSocket::connect(address), timeout_future).await?)
             }
             Runtime::Glommio => {
                 let stream = TcpStream::connect_timeout(address, timeout).await.map_err(io::Error::from)?;
@@ -161,15 +161,15 @@ impl Socket {
         peeked.is_err_and(|error| error == Errno::AGAIN)
     }
 
-    /// Runs `act` on the descriptor.
-    pub(crate) fn with_descriptor<R>(&self, act: impl FnOnce(BorrowedFd<'_>) -> R) -> R {
+    /// Runs `action` on the descriptor.
+    pub(crate) fn with_descriptor<R>(&self, action: impl FnOnce(BorrowedFd<'_>) -> R) -> R {
         match self {
-            Self::Plain(socket) => act(socket.descriptor.as_fd()),
+            Self::Plain(socket) => action(socket.descriptor.as_fd()),
             Self::Glommio(stream) => {
                 let stream = stream.borrow();
                 // SAFETY: the stream owns the descriptor and is borrowed, hence open, for the length of the
                 // call.
-                act(unsafe { BorrowedFd::borrow_raw(stream.as_raw_fd()) })
+                action(unsafe { BorrowedFd::borrow_raw(stream.as_raw_fd()) })
             }
         }
     }

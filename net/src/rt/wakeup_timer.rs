@@ -26,30 +26,30 @@ pub const QUIET_INTERVAL_MS: u64 = 1_000;
 /// interval. Switching back requires running a task, and a busy shard should not pay that cost for each
 /// request.
 const IDLE_INTERVALS: u32 = 10;
-/// Threshold for `rescues`. A mailbox wake-up is counted if it was signalled more than this long before a
+/// Threshold for `missed_wakeups`. A mailbox wake-up is counted if it was signalled more than this long before a
 /// tick, but was delivered only after that tick.
-const PROMPT_NS: u64 = 1_000_000;
+const MISSED_WAKEUP_THRESHOLD_NS: u64 = 1_000_000;
 
 #[derive(Default)]
-struct Timekeeper {
+struct WakeupTimer {
     outstanding: Cell<usize>,
     /// Set by any activity since the last tick.
     touched: Cell<bool>,
     quiet: Cell<bool>,
     /// Deadline of the current timer, in monotonic nanoseconds.
     due_ns: Cell<u64>,
-    rescues: Cell<u64>,
+    missed_wakeups: Cell<u64>,
     ticks: Cell<u64>,
     worst_tick_late_ns: Cell<u64>,
     restart: Event,
 }
 
 thread_local! {
-    static TIMEKEEPER: RefCell<Option<Rc<Timekeeper>>> = const { RefCell::new(None) };
+    static TIMEKEEPER: RefCell<Option<Rc<WakeupTimer>>> = const { RefCell::new(None) };
 }
 
-fn with<R>(act: impl FnOnce(&Rc<Timekeeper>) -> R) -> Option<R> {
-    TIMEKEEPER.with(|cell| cell.borrow().as_ref().map(act))
+fn with<R>(action: impl FnOnce(&Rc<WakeupTimer>) -> R) -> Option<R> {
+    TIMEKEEPER.with(|cell| cell.borrow().as_ref().map(action))
 }
 
 /// Counters of the shard's safety timer.
@@ -72,10 +72,10 @@ pub fn stats() -> SafetyStats {
     if let Some(worst_tick_late_ns) = event_loop::worst_late_ns() {
         return SafetyStats { worst_tick_late_ns, ..SafetyStats::default() };
     }
-    with(|timekeeper| SafetyStats {
-        ticks: timekeeper.ticks.get(),
-        rescues: timekeeper.rescues.get(),
-        worst_tick_late_ns: timekeeper.worst_tick_late_ns.get(),
+    with(|wakeup_timer| SafetyStats {
+        ticks: wakeup_timer.ticks.get(),
+        rescues: wakeup_timer.missed_wakeups.get(),
+        worst_tick_late_ns: wakeup_timer.worst_tick_late_ns.get(),
     })
     .unwrap_or_default()
 }
@@ -90,20 +90,20 @@ pub struct Outstanding {
 /// flight, an I/O operation, or an awaited reply from another shard.
 #[must_use]
 pub fn outstanding() -> Outstanding {
-    with(|timekeeper| {
-        timekeeper.outstanding.set(timekeeper.outstanding.get() + 1);
-        timekeeper.touch();
+    with(|wakeup_timer| {
+        wakeup_timer.outstanding.set(wakeup_timer.outstanding.get() + 1);
+        wakeup_timer.touch();
     });
     Outstanding { _private: () }
 }
 
 impl Drop for Outstanding {
     fn drop(&mut self) {
-        with(|timekeeper| timekeeper.outstanding.set(timekeeper.outstanding.get().saturating_sub(1)));
+        with(|wakeup_timer| wakeup_timer.outstanding.set(wakeup_timer.outstanding.get().saturating_sub(1)));
     }
 }
 
-impl Timekeeper {
+impl WakeupTimer {
     fn touch(&self) {
         self.touched.set(true);
         if self.quiet.get() {
@@ -114,41 +114,41 @@ impl Timekeeper {
 
 /// Records that a mailbox woke at `now_ns` after being signalled at `signalled_ns`.
 pub(super) fn note_wake(signalled_ns: u64, now_ns: u64) {
-    with(|timekeeper| {
-        timekeeper.touch();
-        let due_ns = timekeeper.due_ns.get();
-        if signalled_ns + PROMPT_NS < due_ns && due_ns <= now_ns {
-            timekeeper.rescues.set(timekeeper.rescues.get() + 1);
+    with(|wakeup_timer| {
+        wakeup_timer.touch();
+        let due_ns = wakeup_timer.due_ns.get();
+        if signalled_ns + MISSED_WAKEUP_THRESHOLD_NS < due_ns && due_ns <= now_ns {
+            wakeup_timer.missed_wakeups.set(wakeup_timer.missed_wakeups.get() + 1);
         }
     });
 }
 
 /// Starts the timer of the calling shard; it ends with the executor.
 pub(super) fn start() {
-    let timekeeper = Rc::new(Timekeeper::default());
-    TIMEKEEPER.with(|cell| *cell.borrow_mut() = Some(timekeeper.clone()));
-    spawn(run(timekeeper));
+    let wakeup_timer = Rc::new(WakeupTimer::default());
+    TIMEKEEPER.with(|cell| *cell.borrow_mut() = Some(wakeup_timer.clone()));
+    spawn(run(wakeup_timer));
 }
 
-async fn run(timekeeper: Rc<Timekeeper>) {
-    let mut calm_intervals = 0;
+async fn run(wakeup_timer: Rc<WakeupTimer>) {
+    let mut idle_intervals = 0;
     loop {
-        let quiet = calm_intervals >= IDLE_INTERVALS;
-        timekeeper.quiet.set(quiet);
+        let quiet = idle_intervals >= IDLE_INTERVALS;
+        wakeup_timer.quiet.set(quiet);
         let interval_ms = if quiet { QUIET_INTERVAL_MS } else { ACTIVE_INTERVAL_MS };
-        timekeeper.due_ns.set(clock::monotonic_ns() + interval_ms * 1_000_000);
+        wakeup_timer.due_ns.set(clock::monotonic_ns() + interval_ms * 1_000_000);
         let tick = async {
             sleep(Duration::from_millis(interval_ms)).await;
         };
         if quiet {
-            future::or(tick, timekeeper.restart.wait()).await;
+            future::or(tick, wakeup_timer.restart.wait()).await;
         } else {
             tick.await;
         }
-        timekeeper.ticks.set(timekeeper.ticks.get() + 1);
-        let late_ns = clock::monotonic_ns().saturating_sub(timekeeper.due_ns.get());
-        timekeeper.worst_tick_late_ns.set(timekeeper.worst_tick_late_ns.get().max(late_ns));
-        let active = timekeeper.touched.take() || timekeeper.outstanding.get() > 0;
-        calm_intervals = if active { 0 } else { calm_intervals.saturating_add(1) };
+        wakeup_timer.ticks.set(wakeup_timer.ticks.get() + 1);
+        let late_ns = clock::monotonic_ns().saturating_sub(wakeup_timer.due_ns.get());
+        wakeup_timer.worst_tick_late_ns.set(wakeup_timer.worst_tick_late_ns.get().max(late_ns));
+        let active = wakeup_timer.touched.take() || wakeup_timer.outstanding.get() > 0;
+        idle_intervals = if active { 0 } else { idle_intervals.saturating_add(1) };
     }
 }

@@ -126,12 +126,12 @@ impl OutQueue {
         if self.origin(first).is_some() { &first[..PROBE_BYTES] } else { first }
     }
 
-    /// Calls `act` with the next bytes as one contiguous slice. A slice of at least `joined_bytes` is passed
+    /// Calls `action` with the next bytes as one contiguous slice. A slice of at least `joined_bytes` is passed
     /// without copying, limited to `max` bytes. Smaller slices are concatenated up to `joined_bytes`.
-    pub(super) fn with_next<R>(&self, joined_bytes: usize, max: usize, act: impl FnOnce(&[u8]) -> R) -> R {
+    pub(super) fn with_next<R>(&self, joined_bytes: usize, max: usize, action: impl FnOnce(&[u8]) -> R) -> R {
         let first = self.first();
         if first.len() >= joined_bytes || self.slices.len() == 1 {
-            return act(&first[..first.len().min(max.max(joined_bytes))]);
+            return action(&first[..first.len().min(max.max(joined_bytes))]);
         }
         let mut joined = Vec::with_capacity(joined_bytes.min(self.bytes));
         for slice in &self.slices {
@@ -141,7 +141,7 @@ impl OutQueue {
                 break;
             }
         }
-        act(&joined)
+        action(&joined)
     }
 
     /// Removes `sent` bytes from the front and drops the fully sent slices.
@@ -182,7 +182,7 @@ pub(super) fn send_up_to(
 ) -> io::Result<usize> {
     let mut total = 0;
     while !queue.is_empty() && total < bytes_max {
-        let (offered, outcome) = offer(socket, queue, bytes_max - total);
+        let (offered, outcome) = send_once(socket, queue, bytes_max - total);
         let sent = match outcome {
             Ok(sent) => sent,
             Err(Errno::INTR) => continue,
@@ -199,10 +199,14 @@ pub(super) fn send_up_to(
 }
 
 /// Makes one system call. Returns how many bytes were offered and how many the kernel accepted.
-fn offer(socket: BorrowedFd<'_>, queue: &OutQueue, bytes_max: usize) -> (usize, rustix::io::Result<usize>) {
+fn send_once(
+    socket: BorrowedFd<'_>,
+    queue: &OutQueue,
+    bytes_max: usize,
+) -> (usize, rustix::io::Result<usize>) {
     let mut flags = SendFlags::DONTWAIT | SendFlags::NOSIGNAL;
     let first = queue.first();
-    if let Some(outcome) = offer_from_file(socket, queue) {
+    if let Some(outcome) = send_once_from_file(socket, queue) {
         return (first.len(), outcome);
     }
     // Most responses are a single small slice. For such a slice, the overhead of a vectored write exceeds the
@@ -227,7 +231,7 @@ fn offer(socket: BorrowedFd<'_>, queue: &OutQueue, bytes_max: usize) -> (usize, 
 }
 
 /// Sends the first slice with `sendfile`. Returns `None` if the slice has to be copied instead.
-fn offer_from_file(socket: BorrowedFd<'_>, queue: &OutQueue) -> Option<rustix::io::Result<usize>> {
+fn send_once_from_file(socket: BorrowedFd<'_>, queue: &OutQueue) -> Option<rustix::io::Result<usize>> {
     let slice = queue.first();
     let (file, mut position) = queue.origin(slice)?;
     // `sendfile` has no non-blocking flag, so make the socket non-blocking.

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
 /// Minimum interval between two warnings.
-const SILENCE_MS: u64 = 10_000;
+const LOG_INTERVAL_MS: u64 = 10_000;
 
 /// The rate limit for one warning.
 #[derive(Debug, Default)]
@@ -26,11 +26,11 @@ impl LogRateLimit {
     /// Like [`Self::is_due`], for code that is given the monotonic time. Use only one of the two on a value.
     pub fn is_due_at(&self, now_ms: u64) -> bool {
         let next_ms = self.next_ms.load(Ordering::Relaxed);
-        let later_ms = now_ms + SILENCE_MS;
-        let spoken = |next_ms, later_ms| {
+        let later_ms = now_ms + LOG_INTERVAL_MS;
+        let try_advance = |next_ms, later_ms| {
             self.next_ms.compare_exchange(next_ms, later_ms, Ordering::Relaxed, Ordering::Relaxed)
         };
-        now_ms >= next_ms && spoken(next_ms, later_ms).is_ok()
+        now_ms >= next_ms && try_advance(next_ms, later_ms).is_ok()
     }
 }
 
@@ -40,8 +40,8 @@ mod tests {
 
     #[test]
     fn allows_the_first_warning_and_then_one_per_interval() {
-        let seldom = LogRateLimit::default();
-        let spoken = (5..30_005).filter(|now_ms| seldom.is_due_at(*now_ms));
-        assert_eq!(spoken.collect::<Vec<u64>>(), [5, 10_005, 20_005]);
+        let rate_limit = LogRateLimit::default();
+        let logged = (5..30_005).filter(|now_ms| rate_limit.is_due_at(*now_ms));
+        assert_eq!(logged.collect::<Vec<u64>>(), [5, 10_005, 20_005]);
     }
 }

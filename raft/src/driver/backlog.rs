@@ -19,7 +19,7 @@ pub(super) struct Round {
     /// The ticks that have been due since the round began.
     ticks: u64,
     /// Whether the last of those ticks were left out.
-    is_held: bool,
+    is_clock_held: bool,
     messages: usize,
     /// The value of the visit counter at which the round's groups have been visited.
     visits_until: u64,
@@ -36,7 +36,7 @@ impl Driver {
         }
         self.round = (queued > 0 || !self.dirty.is_empty()).then(|| Round {
             ticks: 0,
-            is_held: false,
+            is_clock_held: false,
             messages: queued,
             visits_until: self.counters.visits + self.dirty.len() as u64,
         });
@@ -45,7 +45,7 @@ impl Driver {
     /// Returns whether the clock is held. Optional work should then wait for the first step of the next round.
     #[must_use]
     pub fn is_overloaded(&self) -> bool {
-        self.round.is_some_and(|round| round.is_held)
+        self.round.is_some_and(|round| round.is_clock_held)
     }
 
     /// Returns how long the oldest work has been pending at least, or 0 unless the clock is held.
@@ -77,7 +77,7 @@ impl Driver {
         let Some(round) = &mut self.round else { return due };
         let allowed = (self.config.heartbeat_ticks as u64).saturating_sub(round.ticks);
         round.ticks += due;
-        round.is_held = allowed == 0;
+        round.is_clock_held = allowed == 0;
         due.min(allowed)
     }
 }

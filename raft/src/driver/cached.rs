@@ -17,7 +17,7 @@ impl Driver {
     /// process. Ignored unless this replica leads in that term.
     pub fn note_cached(&mut self, from: PeerId, group: RaftGroupId, index: RaftIndex, term: Term) {
         let Some(slot) = self.slot_of(group) else { return };
-        let group = self.at(slot);
+        let group = self.group_at(slot);
         let Leadership::Leader { term: own_term } = group.leadership() else { return };
         let is_own_entry = term == own_term && index <= group.last_index();
         if from == group.peer || !(is_own_entry || is_planted(Bug::CachedInOldTerm)) {
@@ -54,9 +54,9 @@ impl Driver {
     pub fn held_by_all(&self, group: RaftGroupId, own: RaftIndex) -> Option<RaftIndex> {
         let group = self.group(group)?;
         let (raft, configuration) = (&group.node.raft, &group.storage().configuration);
-        let mut settled_at = group.members_stable_at?;
+        let mut stable_at = group.members_stable_at?;
         if is_planted(Bug::EarlyAfterChange) {
-            settled_at = RaftIndex(0);
+            stable_at = RaftIndex(0);
         } else if raft.has_pending_conf() || !configuration.voters_outgoing.is_empty() {
             return None;
         }
@@ -64,7 +64,7 @@ impl Driver {
             let matched = RaftIndex(raft.prs().get(*voter)?.matched);
             let reported = group.cached.iter().find(|(peer, _)| peer.0 == *voter).map(|(_, index)| *index);
             let cached = if *voter == group.peer.0 { own } else { reported.unwrap_or_default() };
-            (matched >= settled_at).then_some(matched.max(cached))
+            (matched >= stable_at).then_some(matched.max(cached))
         };
         let held = configuration.voters.iter().map(held_by);
         if is_planted(Bug::EarlyByMajority) {

@@ -8,11 +8,11 @@ impl Driver {
     /// Records that every WAL write up to `write_number` is durable. The next [`Driver::run_ready`] returns the
     /// messages that waited for these writes and the entries that are committed as a result.
     pub fn on_durable(&mut self, write_number: WalWriteNumber) {
-        while let Some((awaited, group)) = self.awaited.front().copied() {
+        while let Some((awaited, group)) = self.awaited_wal_writes.front().copied() {
             if awaited > write_number {
                 return;
             }
-            self.awaited.pop_front();
+            self.awaited_wal_writes.pop_front();
             if let Some(slot) = self.slot_of(group) {
                 self.group_durable(slot, group, write_number);
             }
@@ -29,7 +29,7 @@ impl Driver {
             let done = group.unpersisted.pop_front().expect("the queue is not empty");
             group.durable_term = group.durable_term.max(done.term);
             group.node.on_persist_ready(done.number);
-            self.sendable_messages.extend(done.held.into_iter().map(|mut message| {
+            self.sendable_messages.extend(done.held_messages.into_iter().map(|mut message| {
                 group.mark_backpressure(&mut message);
                 Outgoing { to: PeerId(message.to), group: id, message }
             }));

@@ -27,7 +27,7 @@ use raft::eraftpb::{Message, MessageType};
 
 use super::Driver;
 use super::election_limit::{Cause, PERMIT_MS};
-use crate::group::peers::{Election, Lost};
+use crate::group::peers::{Election, UnreachablePeer};
 
 /// Maximum number of elections that one tick starts, about a millisecond of work. The rest start in the next
 /// call, after messages have been handled.
@@ -51,14 +51,14 @@ const RETRY_MS: u64 = 15;
 const TRIES_MAX: u32 = 6;
 
 /// The fields of a message that are still needed after raft-rs has consumed it.
-pub(super) struct Seen {
+pub(super) struct MessageSummary {
     from: PeerId,
     kind: MessageType,
     index: u64,
     log_term: u64,
 }
 
-impl Seen {
+impl MessageSummary {
     pub(super) fn of(message: &Message) -> Self {
         let kind = message.get_msg_type();
         Self { from: PeerId(message.from), kind, index: message.index, log_term: message.log_term }
@@ -79,68 +79,75 @@ impl Driver {
     /// leads, the peer does not count towards its quorum until the peer responds again.
     pub fn peer_lost(&mut self, group: RaftGroupId, peer: PeerId, rank: usize, rejected: bool) {
         let Some(slot) = self.slot_of(group) else { return };
-        let group = self.at(slot);
+        let group = self.group_at(slot);
         if peer == group.peer {
             return;
         }
         group.flush_proposals();
-        let led = group.node.raft.leader_id == peer.0;
-        let was_let_go = group.lost.iter().any(|lost| lost.peer == peer && lost.has_led);
-        let lost = Lost { peer, rank, is_gone: rejected, has_led: led || was_let_go };
-        group.note_lost(lost);
+        let is_current_leader = group.node.raft.leader_id == peer.0;
+        let was_former_leader =
+            group.unreachable_peers.iter().any(|lost| lost.peer == peer && lost.was_leader);
+        let lost = UnreachablePeer {
+            peer,
+            rank,
+            is_process_dead: rejected,
+            was_leader: is_current_leader || was_former_leader,
+        };
+        group.mark_unreachable(lost);
         let leads = group.node.raft.state == StateRole::Leader;
         self.mark_dirty(slot);
         if leads {
             self.set_straggler(slot, peer, false);
-        } else if lost.has_led {
+        } else if lost.was_leader {
             self.wake(slot);
         }
-        if lost.has_led {
-            self.leader_lost(slot, lost);
+        if lost.was_leader {
+            self.on_leader_lost(slot, lost);
         }
     }
 
     /// Records that the connection to a peer's node is up again.
     pub fn peer_found(&mut self, group: RaftGroupId, peer: PeerId) {
         let Some(slot) = self.slot_of(group) else { return };
-        self.election_limit.link_up();
+        self.election_limit.on_peer_connected();
         // Keep any scheduled election, because the peer may have restarted and lost its leadership.
-        let group = self.at(slot);
-        group.lost.retain(|lost| lost.peer != peer);
+        let group = self.group_at(slot);
+        group.unreachable_peers.retain(|lost| lost.peer != peer);
         // The peer may lack entries, or may have restarted and not know the leader.
         if group.node.raft.state == StateRole::Leader {
             self.set_straggler(slot, peer, true);
         }
     }
 
-    fn leader_lost(&mut self, slot: usize, lost: Lost) {
+    fn on_leader_lost(&mut self, slot: usize, lost: UnreachablePeer) {
         let now_ms = self.now_ms;
-        let group = self.at(slot);
-        group.let_go(lost.peer);
+        let group = self.group_at(slot);
+        group.forget_leader(lost.peer);
         if group.node.raft.leader_id != raft::INVALID_ID || !group.node.raft.promotable() {
             return;
         }
         let rank = u64::try_from(lost.rank).unwrap_or(u64::MAX).min(64);
-        let doubt_ms = if lost.is_gone { 0 } else { DISCONNECT_GRACE_MS };
-        let due_ms = now_ms + self.config.scaled(doubt_ms + rank * RANK_DELAY_MS) + self.noise_ms(slot, rank);
-        let earlier = self.at(slot).election.map_or(due_ms, |election| election.due_ms.min(due_ms));
+        let grace_ms = if lost.is_process_dead { 0 } else { DISCONNECT_GRACE_MS };
+        let due_ms =
+            now_ms + self.config.scaled(grace_ms + rank * RANK_DELAY_MS) + self.jitter_ms(slot, rank);
+        let earlier = self.group_at(slot).election.map_or(due_ms, |election| election.due_ms.min(due_ms));
         self.schedule(slot, Election { due_ms: earlier, tries: 0 });
     }
 
-    fn noise_ms(&mut self, slot: usize, rank: u64) -> u64 {
+    fn jitter_ms(&mut self, slot: usize, rank: u64) -> u64 {
         // The replica of rank 0 starts immediately. It needs no jitter, because groups differ in timing
         // anyway.
-        if rank == 0 { 0 } else { self.at(slot).noise(JITTER_MS) }
+        if rank == 0 { 0 } else { self.group_at(slot).next_jitter(JITTER_MS) }
     }
 
     fn schedule(&mut self, slot: usize, election: Election) {
         self.cancel_election(slot);
-        self.at(slot).election = Some(election);
+        self.group_at(slot).election = Some(election);
         self.elections.insert((election.due_ms, slot));
     }
 
     pub(super) fn cancel_election(&mut self, slot: usize) {
-        if let Some(election) = self.at(slot).election.take() {
+        if let Some(election) = self.group_at(slot).election.take() {
             self.elections.remove(&(election.due_ms, slot));
         }
     }
@@ -149,10 +156,11 @@ impl Driver {
     /// ([`super::gate`]). If not, the group is queued until it gets a permit. A group that cannot reach a
     /// quorum needs no permit, because it sends nothing.
     pub(super) fn is_admitted(&mut self, slot: usize, cause: Cause) -> bool {
-        if !self.at(slot).has_reachable_quorum() || self.election_limit.admit(slot, cause, self.now_ms) {
+        if !self.group_at(slot).has_reachable_quorum() || self.election_limit.admit(slot, cause, self.now_ms)
+        {
             return true;
         }
-        self.at(slot).hold_timer();
+        self.group_at(slot).hold_timer();
         false
     }
 
@@ -161,10 +169,10 @@ impl Driver {
         self.election_limit.expire(self.now_ms);
         while let Some(slot) = self.election_limit.next(self.now_ms) {
             let is_quiescent = !self.awake.contains(&slot);
-            let group = self.at(slot);
+            let group = self.group_at(slot);
             // The group may have received a message from a leader since it was queued.
             if is_quiescent || !group.is_electable() || !group.is_timer_held() {
-                self.election_limit.ended(slot);
+                self.election_limit.release_permit(slot);
                 continue;
             }
             group.tick();
@@ -173,43 +181,46 @@ impl Driver {
     }
 
     /// Starts a limited number of the elections that are due.
-    pub(super) fn hold_elections(&mut self) {
+    pub(super) fn start_due_elections(&mut self) {
         self.admit_elections();
         for _ in 0..ELECTIONS_PER_TICK_MAX {
             let Some((due_ms, slot)) = self.elections.first().copied() else { return };
             if due_ms > self.now_ms {
                 return;
             }
-            self.hold_election(slot);
+            self.start_election(slot);
         }
     }
 
-    fn hold_election(&mut self, slot: usize) {
-        let Some(election) = self.at(slot).election else { return };
+    fn start_election(&mut self, slot: usize) {
+        let Some(election) = self.group_at(slot).election else { return };
         self.cancel_election(slot);
-        let group = self.at(slot);
+        let group = self.group_at(slot);
         // The leader may have sent messages after its connection failed. It has been silent since then, so
         // forget it again.
-        let silent =
-            group.lost.iter().find(|lost| lost.peer.0 == group.node.raft.leader_id).map(|lost| lost.peer);
+        let silent = group
+            .unreachable_peers
+            .iter()
+            .find(|lost| lost.peer.0 == group.node.raft.leader_id)
+            .map(|lost| lost.peer);
         if let Some(silent) = silent {
-            group.let_go(silent);
+            group.forget_leader(silent);
         }
         if group.node.raft.leader_id != raft::INVALID_ID || !group.node.raft.promotable() {
             return;
         }
-        if !self.is_admitted(slot, Cause::Known) {
+        if !self.is_admitted(slot, Cause::NoLeader) {
             return;
         }
-        let has_started = self.at(slot).stand();
+        let has_started = self.group_at(slot).force_campaign();
         self.counters.elections_begun += u64::from(has_started);
         self.mark_dirty(slot);
         self.schedule_retry(slot, election.tries);
     }
 
     /// Schedules retries after an explicitly requested election.
-    pub(super) fn try_again(&mut self, slot: usize) {
-        if !self.at(slot).is_sole_voter() {
+    pub(super) fn retry_requested_election(&mut self, slot: usize) {
+        if !self.group_at(slot).is_sole_voter() {
             self.schedule_retry(slot, 0);
         }
     }
@@ -217,12 +228,12 @@ impl Driver {
     fn schedule_retry(&mut self, slot: usize, tries: u32) {
         // If responses are slow, wait at least for the lifetime of an election permit, because an earlier
         // retry would gain nothing.
-        let retry_ms = if self.election_limit.is_narrow() {
+        let retry_ms = if self.election_limit.is_window_reduced() {
             PERMIT_MS.max(RETRY_MS << tries)
         } else {
             RETRY_MS << tries
         };
-        let due_ms = self.now_ms + self.config.scaled(retry_ms) + self.at(slot).noise(JITTER_MS);
+        let due_ms = self.now_ms + self.config.scaled(retry_ms) + self.group_at(slot).next_jitter(JITTER_MS);
         if tries + 1 < TRIES_MAX {
             self.schedule(slot, Election { due_ms, tries: tries + 1 });
         }
@@ -230,24 +241,24 @@ impl Driver {
 
     /// Updates the election state after raft-rs has handled a message. Does nothing unless a peer is
     /// unreachable or an election is scheduled.
-    pub(super) fn after_step(&mut self, slot: usize, seen: &Seen) {
+    pub(super) fn after_step(&mut self, slot: usize, summary: &MessageSummary) {
         use MessageType::{MsgAppend, MsgHeartbeat, MsgRequestPreVote, MsgRequestVote, MsgSnapshot};
-        let group = self.at(slot);
-        if group.lost.is_empty() && group.election.is_none() {
+        let group = self.group_at(slot);
+        if group.unreachable_peers.is_empty() && group.election.is_none() {
             return;
         }
-        let lost = group.lost.iter().find(|lost| lost.peer == seen.from).copied();
-        match seen.kind {
-            MsgRequestVote | MsgRequestPreVote => self.saw_candidate(slot, seen),
-            MsgAppend | MsgHeartbeat | MsgSnapshot if group.node.raft.leader_id == seen.from.0 => {
+        let lost = group.unreachable_peers.iter().find(|lost| lost.peer == summary.from).copied();
+        match summary.kind {
+            MsgRequestVote | MsgRequestPreVote => self.on_candidate_seen(slot, summary),
+            MsgAppend | MsgHeartbeat | MsgSnapshot if group.node.raft.leader_id == summary.from.0 => {
                 match lost {
                     None => self.cancel_election(slot),
-                    Some(lost) if lost.is_gone => self.handle_late_leader_message(slot, lost),
+                    Some(lost) if lost.is_process_dead => self.handle_late_leader_message(slot, lost),
                     Some(_) => self.postpone_election(slot),
                 }
             }
             _ => {
-                if let Some(lost) = lost.filter(|lost| lost.is_gone) {
+                if let Some(lost) = lost.filter(|lost| lost.is_process_dead) {
                     group.note_inactive(lost.peer);
                 }
             }
@@ -256,23 +267,23 @@ impl Driver {
 
     /// Handles a late message from a leader whose process is gone. Such a message must not make this replica
     /// follow that leader again.
-    fn handle_late_leader_message(&mut self, slot: usize, lost: Lost) {
-        let has_election = self.at(slot).election.is_some();
-        self.at(slot).let_go(lost.peer);
+    fn handle_late_leader_message(&mut self, slot: usize, lost: UnreachablePeer) {
+        let has_election = self.group_at(slot).election.is_some();
+        self.group_at(slot).forget_leader(lost.peer);
         if !has_election {
-            self.at(slot).note_lost(Lost { has_led: true, ..lost });
-            self.leader_lost(slot, lost);
+            self.group_at(slot).mark_unreachable(UnreachablePeer { was_leader: true, ..lost });
+            self.on_leader_lost(slot, lost);
         }
     }
 
-    fn saw_candidate(&mut self, slot: usize, seen: &Seen) {
+    fn on_candidate_seen(&mut self, slot: usize, summary: &MessageSummary) {
         let now_ms = self.now_ms;
-        let group = self.at(slot);
+        let group = self.group_at(slot);
         let Some(election) = group.election else { return };
         if group.node.raft.leader_id != raft::INVALID_ID {
             return;
         }
-        if group.node.raft.raft_log.is_up_to_date(seen.index, seen.log_term) {
+        if group.node.raft.raft_log.is_up_to_date(summary.index, summary.log_term) {
             self.postpone_election(slot);
         } else if election.due_ms > now_ms && election.tries == 0 {
             self.schedule(slot, Election { due_ms: now_ms, ..election });
@@ -281,9 +292,9 @@ impl Driver {
 
     fn postpone_election(&mut self, slot: usize) {
         let earliest_ms = self.now_ms + self.config.scaled(RANK_DELAY_MS);
-        let group = self.at(slot);
+        let group = self.group_at(slot);
         let Some(election) = group.election else { return };
-        let due_ms = earliest_ms + group.noise(JITTER_MS);
+        let due_ms = earliest_ms + group.next_jitter(JITTER_MS);
         // Every message from the leader postpones the election. Skip changes that are too small to be worth
         // rescheduling.
         if due_ms > election.due_ms + JITTER_MS {

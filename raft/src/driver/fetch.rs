@@ -17,7 +17,7 @@ impl Driver {
     /// follower's next response.
     pub fn on_entries_fetched(&mut self, group: RaftGroupId, low: RaftIndex, entries: Vec<LogEntry>) {
         let Some(slot) = self.slot_of(group) else { return };
-        let group = self.at(slot);
+        let group = self.group_at(slot);
         group.flush_proposals();
         let waiters = group.storage_mut().supply(low, entries);
         for waiter in waiters {
@@ -36,7 +36,7 @@ impl Driver {
     /// If `up_to` is above the applied index. Only committed entries are ever written to the files.
     pub fn release(&mut self, group: RaftGroupId, up_to: RaftIndex) {
         let Some(slot) = self.slot_of(group) else { return };
-        let group = self.at(slot);
+        let group = self.group_at(slot);
         assert!(up_to <= group.applied, "only applied entries are in files");
         if up_to <= group.flushed_to {
             return;
@@ -60,7 +60,7 @@ impl Driver {
     /// log.
     pub fn compact_to(&mut self, group: RaftGroupId, log_start: LogStart, snapshot_data: Bytes) {
         let Some(slot) = self.slot_of(group) else { return };
-        let group = self.at(slot);
+        let group = self.group_at(slot);
         let old = group.log_start();
         assert!(
             log_start.index >= old.index && log_start.offset >= old.offset,
@@ -85,7 +85,7 @@ impl Driver {
     /// contents of the files.
     pub fn evict_to(&mut self, group: RaftGroupId, up_to: RaftIndex) {
         let Some(slot) = self.slot_of(group) else { return };
-        let tail = &mut self.at(slot).storage_mut().tail;
+        let tail = &mut self.group_at(slot).storage_mut().tail;
         tail.evict_to(up_to.min(tail.released()));
         self.count_tail(slot);
     }
@@ -98,7 +98,7 @@ impl Driver {
             }
             let Some((id, up_to)) = self.evictable.pop_front() else { return };
             let Some(slot) = self.slot_of(id) else { continue };
-            let group = self.at(slot);
+            let group = self.group_at(slot);
             let released = group.storage().tail.released();
             group.storage_mut().tail.evict_to(up_to.min(released));
             if up_to > released {
@@ -112,7 +112,7 @@ impl Driver {
     /// queued for eviction again. An idle group would otherwise keep these entries in memory, and Produce
     /// requests would wait for that memory.
     pub(super) fn advance_applied(&mut self, slot: usize) {
-        let group = self.at(slot);
+        let group = self.group_at(slot);
         group.advance_applied();
         let (id, released) = (group.id, group.storage().tail.released());
         let due = group.eviction_held_to.take_if(|up_to| *up_to <= released);

@@ -10,7 +10,7 @@ use raft::eraftpb::ConfState;
 use raft::{Config, RawNode};
 
 use super::Driver;
-use super::memory::Counted;
+use super::memory::MemoryUsage;
 use crate::error::LoadError;
 use crate::group::Group;
 use crate::snapshot;
@@ -69,11 +69,11 @@ impl Driver {
         if configuration.merge_from_bytes(&init.state.configuration).is_err() {
             return Err(LoadError::Configuration(id, "it cannot be decoded"));
         }
-        if let Some(fault) = snapshot::configuration_fault(&configuration) {
-            return Err(LoadError::Configuration(id, fault));
+        if let Some(problem) = snapshot::configuration_error(&configuration) {
+            return Err(LoadError::Configuration(id, problem));
         }
-        let start = start_of(&init);
-        let term_runs = runs_to(&init, start)?;
+        let start = tail_start(&init);
+        let term_runs = term_runs_up_to(&init, start)?;
         let mut storage = GroupStorage::new(Tail::new(start), term_runs, init.state, configuration);
         append_recovered(id, &mut storage, init.entries)?;
         restore_hard_state(id, start, &mut storage);
@@ -108,8 +108,8 @@ impl Driver {
         }
         let voters: Vec<u64> = new.voters.iter().map(|peer| peer.0).collect();
         let configuration = ConfState::from((voters, Vec::new()));
-        if let Some(fault) = snapshot::configuration_fault(&configuration) {
-            return Err(LoadError::Configuration(new.group, fault));
+        if let Some(problem) = snapshot::configuration_error(&configuration) {
+            return Err(LoadError::Configuration(new.group, problem));
         }
         let state = GroupState {
             configuration: encode_configuration(&configuration),
@@ -132,15 +132,15 @@ impl Driver {
         let Some(slot) = self.by_id.remove(&group) else { return false };
         self.cancel_election(slot);
         let removed = self.slots[slot].take().expect("a referenced slot holds a group");
-        self.count_change(removed.counted, Counted::default());
+        self.count_change(removed.memory_usage, MemoryUsage::default());
         self.taken_bytes -= removed.taken_bytes;
-        self.short.remove(&slot);
+        self.backpressured_groups.remove(&slot);
         if removed.is_dirty {
             self.dirty.retain(|dirty| *dirty != slot);
         }
         self.awake.remove(&slot);
         self.stragglers.slots.remove(&slot);
-        self.fresh.remove(&slot);
+        self.newly_woken.remove(&slot);
         self.election_limit.forget(slot);
         self.free_slots.push(slot);
         wal.put_removed(group);
@@ -196,7 +196,7 @@ impl Driver {
 
 /// Returns the position at which the tail begins. This is the end of the partition files, or the log start if
 /// that is later. The log start is later after the files were emptied or a snapshot was installed.
-fn start_of(init: &GroupInit) -> LogPosition {
+fn tail_start(init: &GroupInit) -> LogPosition {
     let (flushed, log_start) = (init.flushed, init.state.log_start);
     if flushed.index > log_start.index {
         LogPosition { index: flushed.index, term: flushed.term, next_offset: flushed.next_offset }
@@ -205,7 +205,7 @@ fn start_of(init: &GroupInit) -> LogPosition {
     }
 }
 
-fn runs_to(init: &GroupInit, start: LogPosition) -> Result<TermRuns, LoadError> {
+fn term_runs_up_to(init: &GroupInit, start: LogPosition) -> Result<TermRuns, LoadError> {
     let log_start = init.state.log_start;
     let mut runs = TermRuns::starting_at(log_start.index, log_start.term);
     let mut last = log_start.term;

@@ -76,13 +76,13 @@ impl Driver {
                 matched: RaftIndex(progress.matched),
                 is_recently_active: match group.stragglers.contains(&PeerId(*id)) {
                     true => group
-                        .responded
+                        .last_response_ms
                         .iter()
                         .any(|(peer, at_ms)| peer.0 == *id && self.now_ms <= at_ms + timeout_ms),
                     false => {
                         *id == group.peer.0
                             || progress.recent_active
-                            || group.is_quiescent() && !group.is_lost(PeerId(*id))
+                            || group.is_quiescent() && !group.is_unreachable(PeerId(*id))
                     }
                 },
             })
@@ -130,18 +130,20 @@ impl Driver {
         change: MemberChange,
     ) -> Result<(RaftIndex, Term), ProposeError> {
         let slot = self.slot_of(group).ok_or(ProposeError::UnknownGroup(group))?;
-        self.at(slot).check_proposable(0)?;
-        if !self.at(slot).storage().configuration.get_voters_outgoing().is_empty() {
+        self.group_at(slot).check_proposable(0)?;
+        if !self.group_at(slot).storage().configuration.get_voters_outgoing().is_empty() {
             // raft-rs normally leaves a joint configuration automatically, but not if the leader has changed
             // in the meantime. Propose the exit explicitly.
             let _ = self.propose_configuration(group, &ConfChangeV2::default());
             return Err(ProposeError::ConfigurationBusy);
         }
-        self.at(slot).check_change(change)?;
+        self.group_at(slot).check_change(change)?;
         let (kind, peer) = match change {
             MemberChange::AddLearner(peer) => (ConfChangeType::AddLearnerNode, peer),
             MemberChange::Promote(peer) => (ConfChangeType::AddNode, peer),
-            MemberChange::Remove(peer) if peer == self.at(slot).peer => return Err(self.hand_over(slot)),
+            MemberChange::Remove(peer) if peer == self.group_at(slot).peer => {
+                return Err(self.transfer_to_best_voter(slot));
+            }
             MemberChange::Remove(peer) => (ConfChangeType::RemoveNode, peer),
         };
         let mut single = ConfChangeSingle::default();
@@ -153,8 +155,8 @@ impl Driver {
     }
 
     /// Transfers leadership to the reachable voter that has replicated the most of the log.
-    fn hand_over(&mut self, slot: usize) -> ProposeError {
-        let group = self.at(slot);
+    fn transfer_to_best_voter(&mut self, slot: usize) -> ProposeError {
+        let group = self.group_at(slot);
         let id = group.id;
         let transfer_target = group.transfer_target();
         match transfer_target {
@@ -195,23 +197,24 @@ impl Group {
         let Some(progress) = self.node.raft.prs().get(peer.0) else { return false };
         // A node that reconnects may have a new, empty disk. Its replica counts as caught up again only after
         // it has responded.
-        let is_there = !self.is_lost(peer) && !self.unheard.contains(&peer);
-        let is_fed = progress.matched > 0 && progress.state != ProgressState::Snapshot && is_there;
-        if !is_fed || progress.matched + CATCH_UP_ENTRIES_MAX < self.last_index().0 {
+        let is_reachable = !self.is_unreachable(peer) && !self.unconfirmed_peers.contains(&peer);
+        let is_replicating =
+            progress.matched > 0 && progress.state != ProgressState::Snapshot && is_reachable;
+        if !is_replicating || progress.matched + CATCH_UP_ENTRIES_MAX < self.last_index().0 {
             return false;
         }
         let tail = &self.storage().tail;
         let (first, end) = (RaftIndex(progress.matched).next(), tail.last_index().next());
-        let lacks_bytes =
+        let lag_bytes =
             |first| tail.entries(first, end, u64::MAX).map(|entry| entry.data.len()).sum::<usize>();
         let is_held_back = self.is_paced(peer) || self.backpressured_peers.contains(&peer);
         let bytes_max = if is_held_back { HELD_BACK_BYTES_MAX } else { CATCH_UP_BYTES_MAX };
-        first >= tail.first_index() && (first >= end || lacks_bytes(first) <= bytes_max)
+        first >= tail.first_index() && (first >= end || lag_bytes(first) <= bytes_max)
     }
 
     fn transfer_target(&self) -> Option<PeerId> {
         let voters = self.storage().configuration.get_voters().iter().map(|id| PeerId(*id));
-        let others = voters.filter(|voter| *voter != self.peer && !self.is_lost(*voter));
+        let others = voters.filter(|voter| *voter != self.peer && !self.is_unreachable(*voter));
         let matched = |peer: &PeerId| self.node.raft.prs().get(peer.0).map_or(0, |progress| progress.matched);
         others.max_by_key(|peer| (matched(peer), std::cmp::Reverse(*peer)))
     }

@@ -36,7 +36,7 @@ pub(crate) const BACKPRESSURE: u64 = 1;
 
 /// The memory that a shard has left for entries from remote leaders.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Room {
+pub struct MemoryCapacity {
     /// Free bytes, as counted by [`chronik_wal::tail::Tail::bytes`].
     pub bytes: u64,
     /// Whether one entry may be accepted even if it exceeds `bytes`.
@@ -59,24 +59,24 @@ impl Driver {
         from: PeerId,
         group: RaftGroupId,
         mut message: Message,
-        capacity: Room,
+        capacity: MemoryCapacity,
     ) -> Result<(), StepError> {
         let is_append = message.get_msg_type() == MessageType::MsgAppend && !message.entries.is_empty();
         let Some(slot) = self.slot_of(group).filter(|_| is_append) else {
             return self.step(from, group, message);
         };
-        let taken_bytes = self.cut_to_fit(slot, &mut message, capacity);
+        let taken_bytes = self.truncate_to_fit(slot, &mut message, capacity);
         let result = self.step(from, group, message);
         if result.is_ok() {
             self.taken_bytes += taken_bytes;
-            self.at(slot).taken_bytes += taken_bytes;
+            self.group_at(slot).taken_bytes += taken_bytes;
         }
         result
     }
 
     /// Drops the entries that do not fit into `capacity`. Returns the size of the new entries that remain.
-    fn cut_to_fit(&mut self, slot: usize, message: &mut Message, capacity: Room) -> usize {
-        let group = self.at(slot);
+    fn truncate_to_fit(&mut self, slot: usize, message: &mut Message, capacity: MemoryCapacity) -> usize {
+        let group = self.group_at(slot);
         let log = &group.node.raft.raft_log;
         // Entries that are already in the log need no memory, and the leader must get an acknowledgement for
         // them.
@@ -94,9 +94,9 @@ impl Driver {
         if kept == message.entries.len() {
             return bytes;
         }
-        cut(message, kept);
-        group.is_short = true;
-        self.short.insert(slot);
+        truncate_append(message, kept);
+        group.is_out_of_memory = true;
+        self.backpressured_groups.insert(slot);
         self.counters.appends_cut += 1;
         bytes
     }
@@ -104,15 +104,15 @@ impl Driver {
     /// Returns whether any group on this shard is signalling to its leader that it has no memory for more
     /// entries.
     #[must_use]
-    pub fn is_short(&self) -> bool {
-        !self.short.is_empty()
+    pub fn has_backpressure(&self) -> bool {
+        !self.backpressured_groups.is_empty()
     }
 
     /// Clears the backpressure flag of all groups, because memory is available again. Each leader resumes
     /// sending when it receives the next response from its follower on this shard.
-    pub fn room_again(&mut self) {
-        for slot in std::mem::take(&mut self.short) {
-            self.at(slot).is_short = false;
+    pub fn clear_backpressure(&mut self) {
+        for slot in std::mem::take(&mut self.backpressured_groups) {
+            self.group_at(slot).is_out_of_memory = false;
         }
     }
 
@@ -136,22 +136,22 @@ impl Driver {
 
     /// Returns whether any group is waiting for a WAL write.
     #[must_use]
-    pub fn awaits_turn(&self) -> bool {
-        !self.awaited.is_empty() || self.taken_bytes > 0
+    pub fn awaits_wal_write(&self) -> bool {
+        !self.awaited_wal_writes.is_empty() || self.taken_bytes > 0
     }
 
     /// Updates the memory totals for a group. Must be called after every change to the group's tail or role.
     pub(super) fn count_tail(&mut self, slot: usize) {
-        let group = self.at(slot);
-        let old = group.counted;
+        let group = self.group_at(slot);
+        let old = group.memory_usage;
         let leads = group.node.raft.state == StateRole::Leader;
         let uncommitted_bytes = if leads { group.node.raft.uncommitted_size() } else { 0 };
-        let new = Counted { bytes: group.storage().tail.bytes(), uncommitted_bytes, leads };
-        group.counted = new;
+        let new = MemoryUsage { bytes: group.storage().tail.bytes(), uncommitted_bytes, leads };
+        group.memory_usage = new;
         self.count_change(old, new);
     }
 
-    pub(super) fn count_change(&mut self, old: Counted, new: Counted) {
+    pub(super) fn count_change(&mut self, old: MemoryUsage, new: MemoryUsage) {
         self.tail_bytes = self.tail_bytes + new.bytes - old.bytes;
         self.led_bytes = self.led_bytes + new.led_bytes() - old.led_bytes();
         self.uncommitted_bytes = self.uncommitted_bytes + new.uncommitted_bytes - old.uncommitted_bytes;
@@ -160,24 +160,24 @@ impl Driver {
 
 /// A group's contribution to the memory totals when it was last counted.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Counted {
+pub(crate) struct MemoryUsage {
     pub bytes: usize,
     pub uncommitted_bytes: usize,
     pub leads: bool,
 }
 
-impl Counted {
+impl MemoryUsage {
     fn led_bytes(self) -> usize {
         if self.leads { self.bytes } else { 0 }
     }
 }
 
 /// Truncates an append to its first `kept` entries.
-fn cut(message: &mut Message, kept: usize) {
+fn truncate_append(message: &mut Message, kept: usize) {
     let bytes_of = |message: &Message| message.entries.iter().map(|entry| entry.data.len()).sum::<usize>();
-    let whole = bytes_of(message);
+    let total_bytes = bytes_of(message);
     message.entries.truncate(kept);
-    if bytes_of(message) * 2 < whole {
+    if bytes_of(message) * 2 < total_bytes {
         // The payloads of an append share one buffer. If only a small part of them remains, copy that part.
         // It would otherwise keep the whole buffer in memory, although only the part is counted.
         for entry in message.entries.iter_mut() {
@@ -190,7 +190,7 @@ impl Group {
     /// Sets the backpressure flag in a response to the leader if this follower cannot accept more entries.
     pub(crate) fn mark_backpressure(&self, message: &mut Message) {
         use MessageType::{MsgAppendResponse, MsgHeartbeatResponse};
-        let has_capacity = !self.is_short && !self.is_held;
+        let has_capacity = !self.is_out_of_memory && !self.is_throttled;
         if !has_capacity && matches!(message.get_msg_type(), MsgAppendResponse | MsgHeartbeatResponse) {
             message.commit_term = BACKPRESSURE;
         }
@@ -210,21 +210,22 @@ impl Group {
 
     /// Handles a response from a member that is out of memory or throttled, without sending it more entries.
     /// A member that is out of memory gets no entries until it responds without the backpressure flag. A
-    /// throttled member gets none until [`Driver::feed`] is called.
+    /// throttled member gets none until [`Driver::send_paced_append`] is called.
     pub(crate) fn step_throttled_response(&mut self, message: Message) -> raft::Result<()> {
-        let (from, kind, is_short) = (message.from, message.get_msg_type(), has_backpressure_flag(&message));
+        let (from, kind, has_backpressure) =
+            (message.from, message.get_msg_type(), has_backpressure_flag(&message));
         if kind == MessageType::MsgAppendResponse {
             // The appends that raft-rs generates here are discarded, so do not read their entries from files.
             self.storage_mut().suppresses_fetches = true;
             let result = self.step(message);
             self.storage_mut().suppresses_fetches = false;
             result?;
-            let is_in_vain = |message: &Message| {
+            let is_futile_append = |message: &Message| {
                 message.to == from
                     && message.get_msg_type() == MessageType::MsgAppend
                     && !message.entries.is_empty()
             };
-            self.node.raft.msgs.retain(|message| !is_in_vain(message));
+            self.node.raft.msgs.retain(|message| !is_futile_append(message));
         } else if let Some(progress) = self.node.raft.mut_prs().get_mut(from) {
             // Update the progress as raft-rs does for a heartbeat response, but send nothing to the member.
             progress.recent_active = true;
@@ -232,11 +233,11 @@ impl Group {
         }
         // A throttled member is already paused, except while the entries for its next append are being read.
         // A plain heartbeat response must not pause it during that read.
-        if is_short || kind == MessageType::MsgAppendResponse {
+        if has_backpressure || kind == MessageType::MsgAppendResponse {
             self.pause(PeerId(from));
         }
-        self.update_pace_state(PeerId(from), kind, is_short);
-        if is_short && !self.backpressured_peers.contains(&PeerId(from)) {
+        self.update_pace_state(PeerId(from), kind, has_backpressure);
+        if has_backpressure && !self.backpressured_peers.contains(&PeerId(from)) {
             self.backpressured_peers.push(PeerId(from));
         }
         Ok(())

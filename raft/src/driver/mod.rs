@@ -62,7 +62,7 @@ use crate::group::Group;
 use crate::leadership::Leadership;
 pub use load::{GroupInit, NewGroup};
 pub use members::{MemberChange, MemberProgress};
-pub use memory::{Room, entry_bytes};
+pub use memory::{MemoryCapacity, entry_bytes};
 pub use output::{Committed, Compacted, DriverCounters, DriverOutput, EntryFetch, Installed, Outgoing};
 pub use propose::Proposal;
 
@@ -133,12 +133,12 @@ pub struct Driver {
     /// Slots of the groups that are awake, which means that they tick.
     awake: BTreeSet<usize>,
     /// Groups that have woken since the last call to `tick`. They get no ticks for the time before they woke.
-    fresh: BTreeSet<usize>,
+    newly_woken: BTreeSet<usize>,
     stragglers: stragglers::Stragglers,
-    /// Groups in which a quorum has confirmed this replica's leadership after `ask_quorum`.
-    contacts: Vec<RaftGroupId>,
+    /// Groups in which a quorum has confirmed this replica's leadership after `request_quorum_check`.
+    quorum_confirmed: Vec<RaftGroupId>,
     /// WAL writes that groups are waiting for, oldest first.
-    awaited: VecDeque<(WalWriteNumber, RaftGroupId)>,
+    awaited_wal_writes: VecDeque<(WalWriteNumber, RaftGroupId)>,
     /// Messages that were waiting for a WAL write and can be sent, because that write is durable.
     sendable_messages: Vec<Outgoing>,
     /// Groups and the index up to which their entries may be evicted, oldest first.
@@ -152,15 +152,15 @@ pub struct Driver {
     /// not visited their groups.
     taken_bytes: usize,
     /// Groups that have signalled to their leader that they have no memory for more entries.
-    short: BTreeSet<usize>,
+    backpressured_groups: BTreeSet<usize>,
     last_tick_ms: Option<u64>,
     /// `None` if the last shard step left no work.
     round: Option<backlog::Round>,
     /// The latest known time.
     now_ms: u64,
-    /// Time (ms) until which only responses to `ask_quorum` count as contact with the quorum. It is set after
+    /// Time (ms) until which only responses to `request_quorum_check` count as contact with the quorum. It is set after
     /// the process was paused, because the inbox may still hold responses from before the pause.
-    trust_from_ms: u64,
+    trust_responses_from_ms: u64,
     /// Scheduled elections, as due time and group slot.
     elections: BTreeSet<(u64, usize)>,
     /// Limits the number of concurrent elections.
@@ -174,7 +174,7 @@ impl Driver {
     /// Creates a driver without groups.
     #[must_use]
     pub fn new(config: DriverConfig) -> Self {
-        let gate = election_limit::ElectionLimit::new(config.scaled(election_limit::PERMIT_MS));
+        let limit = election_limit::ElectionLimit::new(config.scaled(election_limit::PERMIT_MS));
         Self {
             config,
             logger: crate::logger::raft_logger(),
@@ -183,24 +183,24 @@ impl Driver {
             by_id: RaftGroupMap::default(),
             dirty: VecDeque::new(),
             awake: BTreeSet::new(),
-            fresh: BTreeSet::new(),
+            newly_woken: BTreeSet::new(),
             stragglers: Default::default(),
-            contacts: Vec::new(),
-            awaited: VecDeque::new(),
+            quorum_confirmed: Vec::new(),
+            awaited_wal_writes: VecDeque::new(),
             sendable_messages: Vec::new(),
             evictable: VecDeque::new(),
             tail_bytes: 0,
             led_bytes: 0,
             uncommitted_bytes: 0,
             taken_bytes: 0,
-            short: BTreeSet::new(),
+            backpressured_groups: BTreeSet::new(),
             last_tick_ms: None,
             round: None,
             now_ms: 0,
-            trust_from_ms: 0,
+            trust_responses_from_ms: 0,
             elections: BTreeSet::new(),
-            election_limit: gate,
-            visits_max: ready::VISITS_PER_CALL_MAX,
+            election_limit: limit,
+            visits_max: ready::GROUPS_PER_CALL_MAX,
             counters: DriverCounters::default(),
         }
     }
@@ -311,7 +311,7 @@ impl Driver {
     /// Returns whether [`Driver::run_ready`] has anything to do.
     #[must_use]
     pub fn has_work(&self) -> bool {
-        !self.dirty.is_empty() || !self.sendable_messages.is_empty() || !self.contacts.is_empty()
+        !self.dirty.is_empty() || !self.sendable_messages.is_empty() || !self.quorum_confirmed.is_empty()
     }
 
     fn group(&self, group: RaftGroupId) -> Option<&Group> {
@@ -323,7 +323,7 @@ impl Driver {
     }
 
     /// Returns the group in this slot.
-    fn at(&mut self, slot: usize) -> &mut Group {
+    fn group_at(&mut self, slot: usize) -> &mut Group {
         self.slots[slot].as_mut().expect("a referenced slot holds a group")
     }
 
@@ -341,14 +341,17 @@ impl Driver {
 
     /// Updates whether the group ticks. Quiescent groups and groups with no other member do not tick.
     fn update_awake(&mut self, slot: usize) {
-        let group = self.at(slot);
+        let group = self.group_at(slot);
         if group.is_only_member() || group.is_quiescent() {
             self.awake.remove(&slot);
         } else if self.awake.insert(slot) {
-            self.fresh.insert(slot);
+            self.newly_woken.insert(slot);
         }
     }
 }
 
 #[cfg(test)]
 mod tests;
+
+#[doc(hidden)]
+pub use crate::former::driver::*;

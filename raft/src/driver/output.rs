@@ -84,7 +84,7 @@ pub struct DriverOutput {
     /// Leadership changes. If a group has several, the last one is current.
     pub leadership: Vec<(RaftGroupId, Leadership)>,
     /// Groups in which a quorum has confirmed this replica's leadership
-    /// ([`crate::driver::Driver::ask_quorum`]).
+    /// ([`crate::driver::Driver::request_quorum_check`]).
     pub contacts: Vec<RaftGroupId>,
     /// Entries to read from files.
     pub fetches: Vec<EntryFetch>,

@@ -49,7 +49,7 @@ impl Driver {
             }
         }
         let slot = self.slot_of(group).ok_or(ProposeError::UnknownGroup(group))?;
-        let result = self.at(slot).propose(kind, data);
+        let result = self.group_at(slot).propose(kind, data);
         match result {
             Ok(_) => {
                 self.counters.proposals += 1;
@@ -85,7 +85,7 @@ impl Driver {
         change: &ConfChangeV2,
     ) -> Result<(RaftIndex, Term), ProposeError> {
         let slot = self.slot_of(group).ok_or(ProposeError::UnknownGroup(group))?;
-        let group = self.at(slot);
+        let group = self.group_at(slot);
         group.check_proposable(0)?;
         group.flush_proposals();
         let is_joint = !group.storage().configuration.get_voters_outgoing().is_empty();
@@ -106,7 +106,7 @@ impl Driver {
     /// membership change is always announced.
     pub fn set_announces_commits(&mut self, group: RaftGroupId, announces: bool) {
         if let Some(slot) = self.slot_of(group) {
-            self.at(slot).node.skip_bcast_commit(!announces);
+            self.group_at(slot).node.skip_bcast_commit(!announces);
         }
     }
 
@@ -114,14 +114,14 @@ impl Driver {
     /// transfer completes or an election timeout has passed. Returns whether the transfer has started.
     pub fn transfer_leader(&mut self, group: RaftGroupId, to: PeerId) -> bool {
         let Some(slot) = self.slot_of(group) else { return false };
-        let group = self.at(slot);
+        let group = self.group_at(slot);
         // A leader whose disk hangs may never apply an entry of its term, and must still be able to resign.
         let raft = &group.node.raft;
         if raft.state != raft::StateRole::Leader || raft.lead_transferee.is_some() || to == group.peer {
             return false;
         }
         self.wake(slot);
-        let group = self.at(slot);
+        let group = self.group_at(slot);
         group.flush_proposals();
         group.node.transfer_leader(to.0);
         group.seed_election_timeout();
@@ -137,13 +137,13 @@ impl Driver {
     pub fn campaign(&mut self, group: RaftGroupId) -> bool {
         let Some(slot) = self.slot_of(group) else { return false };
         self.wake(slot);
-        if self.at(slot).is_electable() && !self.is_admitted(slot, Cause::Known) {
+        if self.group_at(slot).is_electable() && !self.is_admitted(slot, Cause::NoLeader) {
             return false;
         }
-        let has_started = self.at(slot).campaign();
+        let has_started = self.group_at(slot).campaign();
         self.mark_dirty(slot);
         if has_started {
-            self.try_again(slot);
+            self.retry_requested_election(slot);
         }
         has_started
     }

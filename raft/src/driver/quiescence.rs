@@ -55,7 +55,7 @@ use crate::group::peers::{QuorumCheck, Received};
 use crate::group::quiescence::Quiescence;
 
 /// The Raft role before a message was handled, and the fields of the message that matter for quiescence.
-pub(super) struct Before {
+pub(super) struct PreStepState {
     role: (u64, StateRole, u64),
     from: PeerId,
     kind: MessageType,
@@ -63,11 +63,11 @@ pub(super) struct Before {
     commit: u64,
     /// The round number, if the message offers or accepts quiescence.
     mark: Option<u64>,
-    /// The message context, which identifies the `ask_quorum` request that the message responds to.
+    /// The message context, which identifies the `request_quorum_check` request that the message responds to.
     context: Bytes,
 }
 
-impl Before {
+impl PreStepState {
     pub(super) fn of(group: &Group, message: &Message) -> Self {
         Self {
             role: role(group),
@@ -89,14 +89,14 @@ fn role(group: &Group) -> (u64, StateRole, u64) {
 impl Driver {
     /// Returns whether the group is quiescent or has no other member. Such a group costs no CPU time.
     #[must_use]
-    pub fn is_resting(&self, group: RaftGroupId) -> bool {
+    pub fn is_quiescent(&self, group: RaftGroupId) -> bool {
         self.slot_of(group)
             .is_some_and(|slot| !self.awake.contains(&slot) && !self.stragglers.slots.contains(&slot))
     }
 
     /// Returns the number of groups that are quiescent or have no other member.
     #[must_use]
-    pub fn resting_count(&self) -> usize {
+    pub fn quiescent_count(&self) -> usize {
         self.by_id.len() - self.awake.len() - self.stragglers.slots.len()
     }
 
@@ -106,7 +106,7 @@ impl Driver {
     ///
     /// The result is false for a leader that has been quiescent for an election timeout. It is also false for
     /// a short time after the leader was busy or suspended for long. In these cases call
-    /// [`Driver::ask_quorum`].
+    /// [`Driver::request_quorum_check`].
     #[must_use]
     pub fn has_quorum_contact(&self, group: RaftGroupId, now_ms: u64) -> bool {
         let Some(group) = self.group(group) else { return false };
@@ -122,10 +122,10 @@ impl Driver {
     ///
     /// Returns whether a new confirmation was started. Returns false if an earlier confirmation is still
     /// pending. The responses to that confirmation may be older than this call.
-    pub fn ask_quorum(&mut self, group: RaftGroupId) -> bool {
+    pub fn request_quorum_check(&mut self, group: RaftGroupId) -> bool {
         let Some(slot) = self.slot_of(group) else { return false };
         self.wake(slot);
-        let group = self.at(slot);
+        let group = self.group_at(slot);
         if group.node.raft.state != StateRole::Leader || group.quorum_check.is_some() {
             return false;
         }
@@ -134,22 +134,22 @@ impl Driver {
         group.quorum_check = Some(QuorumCheck { number: group.quorum_check_count, responded: Vec::new() });
         group.node.raft.ping();
         if group.is_quorum(|id| id == group.peer.0) {
-            self.contacted(slot);
+            self.on_quorum_confirmed(slot);
         }
         self.mark_dirty(slot);
         true
     }
 
-    fn contacted(&mut self, slot: usize) {
-        let group = self.at(slot);
+    fn on_quorum_confirmed(&mut self, slot: usize) {
+        let group = self.group_at(slot);
         group.quorum_check = None;
         let id = group.id;
-        self.contacts.push(id);
+        self.quorum_confirmed.push(id);
     }
 
     /// Makes a quiescent group tick again, and withdraws any offer to quiesce.
     pub(super) fn wake(&mut self, slot: usize) {
-        let group = self.at(slot);
+        let group = self.group_at(slot);
         let was_quiescent = group.is_quiescent();
         group.quiescence = Quiescence::AWAKE;
         group.stragglers.clear();
@@ -165,10 +165,10 @@ impl Driver {
     }
 
     /// Updates the quiescence state after raft-rs has handled a message.
-    pub(super) fn update_quiescence(&mut self, slot: usize, before: &Before) {
+    pub(super) fn update_quiescence(&mut self, slot: usize, before: &PreStepState) {
         let now_ms = self.now_ms;
-        let is_trusted = now_ms >= self.trust_from_ms;
-        let group = self.at(slot);
+        let is_trusted = now_ms >= self.trust_responses_from_ms;
+        let group = self.group_at(slot);
         if role(group) != before.role {
             return self.wake(slot);
         }
@@ -181,24 +181,24 @@ impl Driver {
                 is_trusted,
             };
             if group.note_response(&received, now_ms) {
-                self.contacted(slot);
+                self.on_quorum_confirmed(slot);
             }
             return self.update_leader_quiescence(slot, before);
         }
         use MessageType::{MsgAppend, MsgHeartbeat, MsgRequestPreVote, MsgRequestVote, MsgSnapshot};
-        let asks_for_votes = matches!(before.kind, MsgRequestPreVote | MsgRequestVote);
-        if asks_for_votes && group.node.raft.leader_id == before.from.0 {
+        let is_vote_request = matches!(before.kind, MsgRequestPreVote | MsgRequestVote);
+        if is_vote_request && group.node.raft.leader_id == before.from.0 {
             return self.wake(slot);
         }
-        let is_leaders = matches!(before.kind, MsgAppend | MsgHeartbeat | MsgSnapshot)
+        let is_from_leader = matches!(before.kind, MsgAppend | MsgHeartbeat | MsgSnapshot)
             && group.node.raft.leader_id == before.from.0
             && group.node.raft.term == before.term;
-        if !is_leaders {
+        if !is_from_leader {
             return;
         }
         let offer = before.mark.filter(|_| before.kind == MsgHeartbeat);
         match offer {
-            Some(round) if group.is_quiet_follower(before.from, before.term, before.commit) => {
+            Some(round) if group.is_idle_follower(before.from, before.term, before.commit) => {
                 group.quiesce_round = u32::try_from(round).unwrap_or(0);
                 self.quiesce(slot);
             }
@@ -206,8 +206,8 @@ impl Driver {
         }
     }
 
-    fn update_leader_quiescence(&mut self, slot: usize, before: &Before) {
-        let group = self.at(slot);
+    fn update_leader_quiescence(&mut self, slot: usize, before: &PreStepState) {
+        let group = self.group_at(slot);
         if group.node.raft.prs().get(before.from.0).is_none() {
             return;
         }
@@ -233,7 +233,7 @@ impl Driver {
     }
 
     fn quiesce(&mut self, slot: usize) {
-        let group = self.at(slot);
+        let group = self.group_at(slot);
         if group.is_quiescent() {
             return;
         }

@@ -15,10 +15,10 @@ use crate::snapshot;
 
 /// Maximum number of groups that one call to [`Driver::run_ready`] visits. This many visits take at most a
 /// few milliseconds, so the shard soon returns to serving its connections.
-pub(super) const VISITS_PER_CALL_MAX: usize = 1024;
+pub(super) const GROUPS_PER_CALL_MAX: usize = 1024;
 
 /// Minimum for the visit limit, so that each call makes progress even on a slow machine.
-const VISITS_PER_CALL_MIN: usize = 32;
+const GROUPS_PER_CALL_MIN: usize = 32;
 
 /// Maximum payload bytes written or returned as committed per call. This is about the size of one WAL write.
 const BYTES_PER_CALL_MAX: usize = 16 << 20;
@@ -34,7 +34,7 @@ impl Driver {
         for outgoing in self.sendable_messages.drain(..) {
             send(out, outgoing);
         }
-        out.contacts.append(&mut self.contacts);
+        out.contacts.append(&mut self.quorum_confirmed);
         let mut bytes = 0;
         for _ in 0..self.visits_max {
             if bytes >= BYTES_PER_CALL_MAX {
@@ -51,7 +51,7 @@ impl Driver {
     /// adjusts this limit to the measured duration of shard steps. On an overloaded machine, a thousand
     /// visits would take so long that peers time out waiting for a heartbeat.
     pub fn set_visits_max(&mut self, visits_max: usize) {
-        self.visits_max = visits_max.clamp(VISITS_PER_CALL_MIN, VISITS_PER_CALL_MAX);
+        self.visits_max = visits_max.clamp(GROUPS_PER_CALL_MIN, GROUPS_PER_CALL_MAX);
     }
 
     /// Returns how many groups one call to [`Self::run_ready`] may visit.
@@ -64,17 +64,17 @@ impl Driver {
     /// committed.
     fn process(&mut self, slot: usize, wal: &mut dyn LogSink, out: &mut DriverOutput) -> usize {
         self.counters.visits += 1;
-        let group = self.at(slot);
+        let group = self.group_at(slot);
         group.is_dirty = false;
         let taken_bytes = std::mem::take(&mut group.taken_bytes);
         group.flush_proposals();
-        let bytes = if group.node.has_ready() { self.serve_ready(slot, wal, out) } else { 0 };
+        let bytes = if group.node.has_ready() { self.handle_ready(slot, wal, out) } else { 0 };
         self.advance_applied(slot);
         self.compact(slot, wal, out);
         self.taken_bytes -= taken_bytes;
         self.count_tail(slot);
 
-        let group = self.at(slot);
+        let group = self.group_at(slot);
         while let Some(range) = group.storage_mut().take_requested_range() {
             let (low, high, bytes_max) = (range.low, range.high, range.bytes_max);
             out.fetches.push(EntryFetch { group: group.id, low, high, bytes_max });
@@ -91,10 +91,10 @@ impl Driver {
         bytes
     }
 
-    fn serve_ready(&mut self, slot: usize, wal: &mut dyn LogSink, out: &mut DriverOutput) -> usize {
+    fn handle_ready(&mut self, slot: usize, wal: &mut dyn LogSink, out: &mut DriverOutput) -> usize {
         self.counters.readies += 1;
         let (ready_bytes, entries, states, needs_disk, committed) = {
-            let group = self.at(slot);
+            let group = self.group_at(slot);
             let mut ready = group.node.ready();
             let mut writes = Writes { bytes: 0, entries: 0, states: 0, needs_disk: ready.must_sync() };
             if !ready.snapshot().is_empty() {
@@ -113,28 +113,28 @@ impl Driver {
         self.counters.entries_written += entries;
         self.counters.states_written += states;
         if needs_disk {
-            let id = self.at(slot).id;
+            let id = self.group_at(slot).id;
             self.await_wal_write((wal.filling_turn(), id));
         }
         self.update_awake(slot);
-        ready_bytes + self.hand_out(slot, committed, wal, out)
+        ready_bytes + self.emit_committed(slot, committed, wal, out)
     }
 
     /// Records that a group is waiting for a WAL write, unless the last queue entry already has the same
     /// group and write.
     fn await_wal_write(&mut self, awaited: (WalWriteNumber, RaftGroupId)) {
-        if self.awaited.back() != Some(&awaited) {
+        if self.awaited_wal_writes.back() != Some(&awaited) {
             assert!(
-                self.awaited.back().is_none_or(|(turn, _)| *turn <= awaited.0),
+                self.awaited_wal_writes.back().is_none_or(|(turn, _)| *turn <= awaited.0),
                 "WAL writes are filled in order"
             );
-            self.awaited.push_back(awaited);
+            self.awaited_wal_writes.push_back(awaited);
         }
     }
 
     /// Returns committed entries to the shard, after which they count as applied. Applies any configuration
     /// changes among them.
-    fn hand_out(
+    fn emit_committed(
         &mut self,
         slot: usize,
         committed: Vec<Entry>,
@@ -144,7 +144,7 @@ impl Driver {
         if committed.is_empty() {
             return 0;
         }
-        let group = self.at(slot);
+        let group = self.group_at(slot);
         let mut entries: Vec<LogEntry> = Vec::with_capacity(committed.len());
         let mut first_change = None;
         let mut bytes = 0;
@@ -182,9 +182,10 @@ impl Driver {
     /// Performs a requested move of the log start, once the applied index of raft-rs has reached the new log
     /// start.
     fn compact(&mut self, slot: usize, wal: &mut dyn LogSink, out: &mut DriverOutput) {
-        let group = self.at(slot);
-        let reach = group.raft_applied();
-        let Some((log_start, data)) = group.compaction.take_if(|(log_start, _)| log_start.index <= reach)
+        let group = self.group_at(slot);
+        let applied_index = group.raft_applied();
+        let Some((log_start, data)) =
+            group.compaction.take_if(|(log_start, _)| log_start.index <= applied_index)
         else {
             return;
         };
@@ -201,7 +202,7 @@ impl Driver {
     }
 
     fn report_leadership(&mut self, slot: usize, out: &mut DriverOutput) {
-        let group = self.at(slot);
+        let group = self.group_at(slot);
         let leadership = group.leadership();
         if group.reported == Some(leadership) {
             return;
@@ -210,10 +211,10 @@ impl Driver {
         out.leadership.push((group.id, leadership));
         let is_follower = group.node.raft.state == StateRole::Follower;
         match leadership {
-            Leadership::Elected { .. } => self.election_limit.won(slot),
+            Leadership::Elected { .. } => self.election_limit.on_election_won(slot),
             Leadership::Leader { .. } | Leadership::Follower { .. } => self.election_limit.forget(slot),
             // Another replica is about to win.
-            Leadership::Unknown { .. } if is_follower => self.election_limit.ended(slot),
+            Leadership::Unknown { .. } if is_follower => self.election_limit.release_permit(slot),
             Leadership::Unknown { .. } => {}
         }
         self.counters.leadership_changes += 1;
@@ -327,7 +328,12 @@ fn route_messages(
     }
     let number = ready.number();
     if writes.needs_disk {
-        group.unpersisted.push_back(Unpersisted { number, write_number: wal.filling_turn(), term, held });
+        group.unpersisted.push_back(Unpersisted {
+            number,
+            write_number: wal.filling_turn(),
+            term,
+            held_messages: held,
+        });
         return None;
     }
     if let Some(last) = group.unpersisted.back_mut() {
@@ -335,8 +341,8 @@ fn route_messages(
         for message in held {
             // Messages that are repeated anyway must not pile up while the disk hangs.
             let fields = |of: &Message| (of.get_msg_type(), of.to, of.index, of.reject);
-            last.held.retain(|older| !older.entries.is_empty() || fields(older) != fields(&message));
-            last.held.push(message);
+            last.held_messages.retain(|older| !older.entries.is_empty() || fields(older) != fields(&message));
+            last.held_messages.push(message);
         }
         return None;
     }

@@ -5,8 +5,8 @@ use raft::SnapshotStatus;
 use raft::eraftpb::{Message, MessageType};
 
 use super::Driver;
-use super::elections::Seen;
-use super::quiescence::Before;
+use super::elections::MessageSummary;
+use super::quiescence::PreStepState;
 use crate::error::StepError;
 use crate::guard;
 
@@ -31,13 +31,13 @@ impl Driver {
 
     fn step_checked(&mut self, from: PeerId, group: RaftGroupId, message: Message) -> Result<(), StepError> {
         let slot = self.slot_of(group).ok_or(StepError::UnknownGroup)?;
-        let group = self.at(slot);
+        let group = self.group_at(slot);
         // Pass the pending proposals to raft-rs first, because the guard compares the message with the end of
         // the log in raft-rs.
         group.flush_proposals();
         guard::check(group, from, &message)?;
-        let seen = Seen::of(&message);
-        let before = Before::of(group, &message);
+        let summary = MessageSummary::of(&message);
+        let before = PreStepState::of(group, &message);
         if message.get_msg_type() == MessageType::MsgAppendResponse {
             group.backpressured_peers.retain(|peer| *peer != from);
         }
@@ -49,10 +49,10 @@ impl Driver {
         let term = Term(group.node.raft.term);
         self.counters.term_max = self.counters.term_max.max(term);
         self.mark_dirty(slot);
-        if seen.is_vote() {
+        if summary.is_vote() {
             self.election_limit.on_response(slot);
         }
-        self.after_step(slot, &seen);
+        self.after_step(slot, &summary);
         self.update_quiescence(slot, &before);
         result
     }
@@ -73,7 +73,7 @@ impl Driver {
     fn report(&mut self, group: RaftGroupId, report: impl FnOnce(&mut crate::group::Group)) {
         let Some(slot) = self.slot_of(group) else { return };
         self.wake(slot);
-        let group = self.at(slot);
+        let group = self.group_at(slot);
         group.flush_proposals();
         report(group);
         group.seed_election_timeout();

@@ -31,7 +31,7 @@ impl Driver {
     /// the peer has nothing to say. The connection to that node may still be up.
     pub fn peer_silent(&mut self, group: RaftGroupId, peer: PeerId) {
         let Some(slot) = self.slot_of(group) else { return };
-        let raft = &self.at(slot).node.raft;
+        let raft = &self.group_at(slot).node.raft;
         if raft.state == StateRole::Leader {
             self.set_straggler(slot, peer, true);
         } else if raft.leader_id == peer.0 {
@@ -41,12 +41,12 @@ impl Driver {
 
     /// Records whether a leader must contact a member. Wakes the group unless the other members form a quorum.
     pub(super) fn set_straggler(&mut self, slot: usize, peer: PeerId, is_straggler: bool) {
-        let group = self.at(slot);
+        let group = self.group_at(slot);
         group.stragglers.retain(|other| *other != peer);
-        if is_straggler && !group.is_lost(peer) && group.node.raft.prs().get(peer.0).is_some() {
+        if is_straggler && !group.is_unreachable(peer) && group.node.raft.prs().get(peer.0).is_some() {
             group.stragglers.push(peer);
         }
-        let is_quiescent = |id| !group.is_lost(PeerId(id)) && !group.stragglers.contains(&PeerId(id));
+        let is_quiescent = |id| !group.is_unreachable(PeerId(id)) && !group.stragglers.contains(&PeerId(id));
         if !group.is_quiescent() || !group.is_quorum(is_quiescent) {
             self.wake(slot);
         } else if group.stragglers.is_empty() {
@@ -67,8 +67,8 @@ impl Driver {
         let due: Vec<usize> = slots.range(*next..).chain(slots.range(..*next)).take(count).copied().collect();
         (*next, *elapsed_ticks, *caught_up) = (due.last().map_or(0, |slot| slot + 1), 0, 0);
         for slot in due {
-            match self.at(slot).is_quiet_leader() {
-                true => self.at(slot).send_to_stragglers(),
+            match self.group_at(slot).is_idle_leader() {
+                true => self.group_at(slot).send_to_stragglers(),
                 // A straggler needs a snapshot, whose retries depend on ticks.
                 false => self.wake(slot),
             }

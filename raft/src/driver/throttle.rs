@@ -2,12 +2,12 @@
 //! when the shard allows it, one append at a time.
 //!
 //! Normally, when a member responds, raft-rs sends it all entries that it lacks. A paced member is instead
-//! treated like a member that is out of memory (`memory.rs`). It gets only heartbeats until [`Driver::feed`]
+//! treated like a member that is out of memory (`memory.rs`). It gets only heartbeats until [`Driver::send_paced_append`]
 //! sends it one append. Once the member has responded to that append, it is ready for the next one. This
 //! module has no clock, so an append without a response counts as lost after a fixed number of heartbeat
 //! responses. Pacing ends when this replica stops leading.
 //!
-//! A follower can also throttle its leader ([`Driver::hold_leader`]). To do so, it sets the backpressure flag
+//! A follower can also throttle its leader ([`Driver::throttle_leader`]). To do so, it sets the backpressure flag
 //! (`BACKPRESSURE`) in its responses, as if it were out of memory.
 
 use chronik_wal::types::{PeerId, RaftGroupId};
@@ -25,7 +25,7 @@ const LOST_AFTER_HEARTBEATS: u8 = 16;
 
 /// A member whose replication is throttled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Paced {
+pub(crate) struct PacedMember {
     peer: PeerId,
     pace_state: PaceState,
 }
@@ -37,21 +37,21 @@ enum PaceState {
     /// An append is in flight. The value counts the heartbeat responses received since it was sent.
     AppendInFlight(u8),
     /// The member has signalled that it cannot accept more entries.
-    Short,
+    Backpressured,
 }
 
 impl Driver {
-    /// Turns pacing on or off for a member. A paced member is sent entries only by [`Driver::feed`]. Does
+    /// Turns pacing on or off for a member. A paced member is sent entries only by [`Driver::send_paced_append`]. Does
     /// nothing if this replica does not lead.
     pub fn set_paced(&mut self, group: RaftGroupId, peer: PeerId, is_paced: bool) {
         let Some(slot) = self.slot_of(group) else { return };
-        let group = self.at(slot);
+        let group = self.group_at(slot);
         if group.node.raft.state != StateRole::Leader || group.is_paced(peer) == is_paced {
             return;
         }
         group.flush_proposals();
         if is_paced {
-            group.paced.push(Paced { peer, pace_state: PaceState::ReadyForAppend });
+            group.paced.push(PacedMember { peer, pace_state: PaceState::ReadyForAppend });
             group.pause(peer);
         } else {
             group.paced.retain(|paced| paced.peer != peer);
@@ -63,23 +63,24 @@ impl Driver {
 
     /// Returns whether a paced member lacks entries and has responded to the previous append.
     #[must_use]
-    pub fn is_hungry(&self, group: RaftGroupId, peer: PeerId) -> bool {
+    pub fn needs_paced_append(&self, group: RaftGroupId, peer: PeerId) -> bool {
         let Some(group) = self.group(group) else { return false };
-        let is_hungry = |paced: &Paced| paced.peer == peer && paced.pace_state == PaceState::ReadyForAppend;
+        let is_ready_for_append =
+            |paced: &PacedMember| paced.peer == peer && paced.pace_state == PaceState::ReadyForAppend;
         let lacks_entries = |id: u64| {
             let progress = group.node.raft.prs().get(id);
             progress.is_some_and(|progress| {
                 progress.state != ProgressState::Snapshot && progress.matched < group.last_index().0
             })
         };
-        group.paced.iter().any(is_hungry) && !group.is_lost(peer) && lacks_entries(peer.0)
+        group.paced.iter().any(is_ready_for_append) && !group.is_unreachable(peer) && lacks_entries(peer.0)
     }
 
     /// Sends a paced member one append with the next entries that it lacks. If the entries must first be read
     /// from the partition files, the append is sent when the read completes.
-    pub fn feed(&mut self, group: RaftGroupId, peer: PeerId) {
+    pub fn send_paced_append(&mut self, group: RaftGroupId, peer: PeerId) {
         let Some(slot) = self.slot_of(group) else { return };
-        let group = self.at(slot);
+        let group = self.group_at(slot);
         let Some(paced) = group.paced.iter_mut().find(|paced| paced.peer == peer) else { return };
         paced.pace_state = PaceState::AppendInFlight(0);
         group.flush_proposals();
@@ -90,15 +91,15 @@ impl Driver {
 
     /// Sends the next append to each voter that has set the backpressure flag, because commits may be waiting
     /// for that voter. Call this after a membership change.
-    pub fn hurry_voters(&mut self, group: RaftGroupId) {
+    pub fn resume_backpressured_voters(&mut self, group: RaftGroupId) {
         let Some(slot) = self.slot_of(group) else { return };
-        let group = self.at(slot);
+        let group = self.group_at(slot);
         let voters = group.storage().configuration.get_voters().to_vec();
-        let hurried = group.backpressured_peers.extract_if(.., |peer| voters.contains(&peer.0));
-        let hurried: Vec<PeerId> = hurried.collect();
-        if !hurried.is_empty() {
+        let resumed = group.backpressured_peers.extract_if(.., |peer| voters.contains(&peer.0));
+        let resumed: Vec<PeerId> = resumed.collect();
+        if !resumed.is_empty() {
             group.flush_proposals();
-            hurried.into_iter().for_each(|peer| group.resume_sending(peer));
+            resumed.into_iter().for_each(|peer| group.resume_sending(peer));
             group.seed_election_timeout();
             self.mark_dirty(slot);
         }
@@ -106,16 +107,16 @@ impl Driver {
 
     /// Signals the group's leader to stop sending entries, or to resume. The signal to resume is sent
     /// immediately.
-    pub fn hold_leader(&mut self, group: RaftGroupId, is_held: bool) {
+    pub fn throttle_leader(&mut self, group: RaftGroupId, is_throttled: bool) {
         let Some(slot) = self.slot_of(group) else { return };
-        if is_held {
-            self.short.remove(&slot);
+        if is_throttled {
+            self.backpressured_groups.remove(&slot);
         }
-        let group = self.at(slot);
-        if is_held {
-            group.is_short = false;
+        let group = self.group_at(slot);
+        if is_throttled {
+            group.is_out_of_memory = false;
         }
-        if std::mem::replace(&mut group.is_held, is_held) && !is_held {
+        if std::mem::replace(&mut group.is_throttled, is_throttled) && !is_throttled {
             let response = group.unsolicited_heartbeat_response();
             self.sendable_messages.extend(response);
         }
@@ -128,10 +129,10 @@ impl Group {
     }
 
     /// Updates a paced member's state from its response.
-    pub(super) fn update_pace_state(&mut self, peer: PeerId, kind: MessageType, is_short: bool) {
+    pub(super) fn update_pace_state(&mut self, peer: PeerId, kind: MessageType, has_backpressure: bool) {
         let Some(paced) = self.paced.iter_mut().find(|paced| paced.peer == peer) else { return };
         paced.pace_state = match paced.pace_state {
-            _ if is_short => PaceState::Short,
+            _ if has_backpressure => PaceState::Backpressured,
             PaceState::AppendInFlight(responses)
                 if kind == MessageType::MsgHeartbeatResponse && responses < LOST_AFTER_HEARTBEATS =>
             {
@@ -166,7 +167,7 @@ impl Group {
     fn unsolicited_heartbeat_response(&self) -> Option<Outgoing> {
         let raft = &self.node.raft;
         let follows = raft.state == StateRole::Follower && raft.leader_id != raft::INVALID_ID;
-        if !follows || self.durable_term.0 != raft.term || self.is_short {
+        if !follows || self.durable_term.0 != raft.term || self.is_out_of_memory {
             return None;
         }
         let mut message = Message::default();

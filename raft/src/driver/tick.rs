@@ -36,14 +36,14 @@ impl Driver {
     pub fn tick(&mut self, now_ms: u64) {
         let last = *self.last_tick_ms.get_or_insert(now_ms);
         let due = now_ms.saturating_sub(last) / self.config.tick_ms;
-        let fresh = std::mem::take(&mut self.fresh);
+        let fresh = std::mem::take(&mut self.newly_woken);
         self.now_ms = self.now_ms.max(now_ms);
         if due > 0 {
             self.last_tick_ms = Some(last + due * self.config.tick_ms);
             let timeout = self.config.election_ticks as u64;
             let allowed = self.allowed_ticks(due);
             if due.max(self.round_ticks()) >= timeout {
-                self.trust_from_ms = now_ms + timeout * self.config.tick_ms;
+                self.trust_responses_from_ms = now_ms + timeout * self.config.tick_ms;
             }
             let ticks = if due >= PAUSE_ELECTION_TIMEOUTS * timeout { due } else { allowed };
             if ticks > 0 {
@@ -58,17 +58,17 @@ impl Driver {
             }
         }
         if !self.is_overloaded() {
-            self.hold_elections();
+            self.start_due_elections();
         }
     }
 
     fn tick_group(&mut self, slot: usize, due: u64) {
-        let rounds = self.rounds_of(slot, due);
+        let rounds = self.ticks_for_group(slot, due);
         if self.advance_timer_only(slot, rounds) {
             return;
         }
-        let rest_ticks = self.config.rest_ticks;
-        let group = self.at(slot);
+        let quiesce_after_ticks = self.config.rest_ticks;
+        let group = self.group_at(slot);
         let mut ticked = 0;
         for _ in 0..rounds {
             if !group.tick() {
@@ -77,7 +77,7 @@ impl Driver {
             ticked += 1;
         }
         if ticked > 0 {
-            group.consider_quiescing(rest_ticks);
+            group.consider_quiescing(quiesce_after_ticks);
         }
         let has_work = group.node.has_ready();
         self.counters.group_ticks += ticked;
@@ -90,14 +90,14 @@ impl Driver {
     /// if it did. That is possible if the ticks only advance the election timer, or if the timer fires but
     /// the election has to wait for a permit (`election_limit.rs`).
     fn advance_timer_only(&mut self, slot: usize, rounds: u64) -> bool {
-        let group = self.at(slot);
+        let group = self.group_at(slot);
         if group.node.raft.state == StateRole::Leader || !group.may_elect() {
             return false;
         }
         if group.is_timer_held() && self.election_limit.is_waiting_for_permit(slot) {
             return true;
         }
-        let group = self.at(slot);
+        let group = self.group_at(slot);
         let rounds = usize::try_from(rounds).unwrap_or(usize::MAX);
         let elapsed = group.node.raft.election_elapsed.saturating_add(rounds);
         if elapsed < group.node.raft.randomized_election_timeout() {
@@ -115,12 +115,12 @@ impl Driver {
     }
 
     /// Returns how many of the due ticks the group gets.
-    fn rounds_of(&mut self, slot: usize, due: u64) -> u64 {
+    fn ticks_for_group(&mut self, slot: usize, due: u64) -> u64 {
         let timeout = self.config.election_ticks as u64;
         let heartbeats = 2 * self.config.heartbeat_ticks as u64;
-        let raft = &self.at(slot).node.raft;
+        let raft = &self.group_at(slot).node.raft;
         let elapsed = raft.election_elapsed as u64;
-        let made_up_max = if raft.state != StateRole::Leader {
+        let catch_up_ticks_max = if raft.state != StateRole::Leader {
             (raft.randomized_election_timeout() as u64).saturating_sub(elapsed + 1)
         } else if due >= PAUSE_ELECTION_TIMEOUTS * timeout {
             CATCH_UP_ELECTION_TIMEOUTS * timeout
@@ -129,7 +129,7 @@ impl Driver {
             // heartbeat that the replayed ticks send.
             timeout.saturating_sub(elapsed + heartbeats)
         };
-        due.min(made_up_max.max(1))
+        due.min(catch_up_ticks_max.max(1))
     }
 
     /// Returns the time at which [`Driver::tick`] should next be called, or `None` if no group is ticking and

@@ -6,22 +6,22 @@ use raft::eraftpb::{Entry, EntryType, Message, MessageType};
 use zerocopy::{FromBytes, IntoBytes};
 
 use super::layout::{
-    CONTEXT_BYTES_MAX, ENTRIES_MAX, EntryHead, FORM_APPEND, Fields, PAYLOAD_PARTS_MAX, Small,
+    CONTEXT_BYTES_MAX, ENTRIES_MAX, EntryHeader, FORM_APPEND, Fields, MessageHeader, PAYLOAD_PARTS_MAX,
 };
-use super::{Encoded, FrameFault, fields_of, kind_of, message_of, small_of};
+use super::{Encoded, FrameFault, fields_of, header_of, kind_of, message_of};
 
 pub(super) fn encode_append(message: &mut Message) -> Encoded {
     let mut entries = message.take_entries().into_vec();
     entries.truncate(ENTRIES_MAX);
-    let head_bytes = size_of::<Fields>() + entries.len() * size_of::<EntryHead>();
+    let head_bytes = size_of::<Fields>() + entries.len() * size_of::<EntryHeader>();
     let mut heads = BytesMut::with_capacity(head_bytes);
     heads.extend_from_slice(fields_of(message).as_bytes());
-    let small = small_of(message, FORM_APPEND, entries.len());
+    let small = header_of(message, FORM_APPEND, entries.len());
     let mut parts = Vec::with_capacity(1 + entries.len().min(PAYLOAD_PARTS_MAX));
     parts.push(Bytes::new());
     let mut joined = BytesMut::new();
     for entry in entries {
-        heads.extend_from_slice(head_of(&entry).as_bytes());
+        heads.extend_from_slice(entry_header_of(&entry).as_bytes());
         if entry.data.is_empty() {
             continue;
         }
@@ -38,10 +38,10 @@ pub(super) fn encode_append(message: &mut Message) -> Encoded {
     Encoded { small, parts }
 }
 
-fn head_of(entry: &Entry) -> EntryHead {
+fn entry_header_of(entry: &Entry) -> EntryHeader {
     let mut context = [0; CONTEXT_BYTES_MAX];
     context[..entry.context.len()].copy_from_slice(&entry.context);
-    EntryHead {
+    EntryHeader {
         index: entry.index.into(),
         term: entry.term.into(),
         payload_bytes: u32::try_from(entry.data.len()).expect("checked by fits_head").into(),
@@ -51,14 +51,14 @@ fn head_of(entry: &Entry) -> EntryHead {
     }
 }
 
-pub(super) fn decode_append(small: &Small, parts: Vec<Bytes>) -> Result<Message, FrameFault> {
+pub(super) fn decode_append(small: &MessageHeader, parts: Vec<Bytes>) -> Result<Message, FrameFault> {
     if kind_of(small.kind)? != MessageType::MsgAppend {
         return Err(FrameFault::Kind(small.kind));
     }
     let mut parts = parts.into_iter();
     let first = parts.next().ok_or(FrameFault::Length)?;
     let (fields, heads) = Fields::read_from_prefix(&first).map_err(|_| FrameFault::Length)?;
-    let heads = <[EntryHead]>::ref_from_bytes(heads).map_err(|_| FrameFault::Length)?;
+    let heads = <[EntryHeader]>::ref_from_bytes(heads).map_err(|_| FrameFault::Length)?;
     if heads.len() > ENTRIES_MAX || heads.len() != small.count.get() as usize {
         return Err(FrameFault::Length);
     }
@@ -67,10 +67,10 @@ pub(super) fn decode_append(small: &Small, parts: Vec<Bytes>) -> Result<Message,
     let entries: Result<Vec<Entry>, FrameFault> =
         heads.iter().map(|head| entry_of(head, &mut payloads)).collect();
     message.set_entries(entries?.into());
-    if payloads.is_used_up() { Ok(message) } else { Err(FrameFault::Length) }
+    if payloads.is_exhausted() { Ok(message) } else { Err(FrameFault::Length) }
 }
 
-fn entry_of(head: &EntryHead, payloads: &mut Payloads) -> Result<Entry, FrameFault> {
+fn entry_of(head: &EntryHeader, payloads: &mut Payloads) -> Result<Entry, FrameFault> {
     let mut entry = Entry::default();
     let kind = EntryType::from_i32(i32::from(head.entry_type)).ok_or(FrameFault::Kind(head.entry_type))?;
     entry.set_entry_type(kind);
@@ -101,7 +101,7 @@ impl Payloads {
         if bytes > self.current.len() { Err(FrameFault::Length) } else { Ok(self.current.split_to(bytes)) }
     }
 
-    fn is_used_up(&mut self) -> bool {
+    fn is_exhausted(&mut self) -> bool {
         self.current.is_empty() && self.rest.next().is_none()
     }
 }

@@ -44,7 +44,7 @@ pub(super) const PROTOBUF_BYTES_MAX: usize = 64 << 10;
 
 #[derive(Clone, Copy, Debug, FromBytes, IntoBytes, KnownLayout, Immutable, Unaligned)]
 #[repr(C)]
-pub(super) struct Small {
+pub(super) struct MessageHeader {
     pub(super) version: u8,
     pub(super) form: u8,
     pub(super) kind: u8,
@@ -68,7 +68,7 @@ pub(super) struct Fields {
 
 #[derive(Clone, Copy, Debug, FromBytes, IntoBytes, KnownLayout, Immutable, Unaligned)]
 #[repr(C)]
-pub(super) struct EntryHead {
+pub(super) struct EntryHeader {
     pub(super) index: U64,
     pub(super) term: U64,
     pub(super) payload_bytes: U32,
@@ -79,7 +79,7 @@ pub(super) struct EntryHead {
 
 #[derive(Clone, Copy, Debug, FromBytes, IntoBytes, KnownLayout, Immutable, Unaligned)]
 #[repr(C)]
-pub(super) struct Row {
+pub(super) struct HeartbeatRow {
     pub(super) group: U64,
     pub(super) from: U64,
     pub(super) to: U64,
@@ -94,5 +94,6 @@ pub(super) struct Row {
 /// Maximum size of an entry's context within its header. chronik's contexts are one byte long (`convert.rs`).
 pub(super) const CONTEXT_BYTES_MAX: usize = 2;
 
-const _: () = assert!(size_of::<Small>() == SMALL_BYTES);
-const _: () = assert!(size_of::<Fields>() == 56 && size_of::<EntryHead>() == 24 && size_of::<Row>() == 48);
+const _: () = assert!(size_of::<MessageHeader>() == SMALL_BYTES);
+const _: () =
+    assert!(size_of::<Fields>() == 56 && size_of::<EntryHeader>() == 24 && size_of::<HeartbeatRow>() == 48);

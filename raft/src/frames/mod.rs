@@ -36,7 +36,8 @@ use zerocopy::{FromBytes, IntoBytes};
 use self::append::{decode_append, encode_append};
 use self::layout::{
     CONTEXT_BYTES_MAX, FLAG_BACKPRESSURE, FLAG_REJECT, FORM_APPEND, FORM_FIXED, FORM_HEARTBEATS,
-    FORM_PROTOBUF, FORM_SNAPSHOT, Fields, PROTOBUF_BYTES_MAX, Row, SMALL_BYTES, Small, VERSION,
+    FORM_PROTOBUF, FORM_SNAPSHOT, Fields, HeartbeatRow, MessageHeader, PROTOBUF_BYTES_MAX, SMALL_BYTES,
+    VERSION,
 };
 pub use self::layout::{ENTRIES_MAX, HEARTBEATS_MAX};
 use crate::driver::memory::BACKPRESSURE;
@@ -96,7 +97,7 @@ pub fn encode(mut message: Message) -> Encoded {
     if !message.context.is_empty() {
         parts.push(std::mem::take(&mut message.context));
     }
-    Encoded { small: small_of(&message, FORM_FIXED, 0), parts }
+    Encoded { small: header_of(&message, FORM_FIXED, 0), parts }
 }
 
 /// Decodes a message. `group` comes from the peer connection's frame and is used only to log decoding errors.
@@ -108,7 +109,7 @@ pub fn decode(
     small: &[u8; SMALL_BYTES],
     parts: Vec<Bytes>,
 ) -> Result<Message, FrameFault> {
-    let small = read_small(small)?;
+    let small = read_header(small)?;
     let result = match small.form {
         FORM_FIXED => decode_fixed(&small, parts),
         FORM_APPEND => decode_append(&small, parts),
@@ -127,12 +128,13 @@ pub fn decode(
 #[must_use]
 pub fn encode_heartbeats(heartbeats: &[(RaftGroupId, Message)]) -> Vec<Encoded> {
     let frame_of = |chunk: &[(RaftGroupId, Message)]| {
-        let mut rows = BytesMut::with_capacity(size_of_val(chunk).min(chunk.len() * size_of::<Row>()));
+        let mut rows =
+            BytesMut::with_capacity(size_of_val(chunk).min(chunk.len() * size_of::<HeartbeatRow>()));
         for (group, message) in chunk {
             rows.extend_from_slice(row_of(*group, message).as_bytes());
         }
         let count = u32::try_from(chunk.len()).expect("a chunk is bounded");
-        let small = Small {
+        let small = MessageHeader {
             version: VERSION,
             form: FORM_HEARTBEATS,
             kind: 0,
@@ -154,12 +156,12 @@ pub fn decode_heartbeats(
     small: &[u8; SMALL_BYTES],
     parts: &[Bytes],
 ) -> Result<Vec<(RaftGroupId, Message)>, FrameFault> {
-    let small = read_small(small)?;
+    let small = read_header(small)?;
     if small.form != FORM_HEARTBEATS {
         return Err(FrameFault::Form(small.form));
     }
     let [part] = parts else { return Err(FrameFault::Length) };
-    let rows = <[Row]>::ref_from_bytes(part).map_err(|_| FrameFault::Length)?;
+    let rows = <[HeartbeatRow]>::ref_from_bytes(part).map_err(|_| FrameFault::Length)?;
     if rows.len() > HEARTBEATS_MAX || rows.len() != small.count.get() as usize {
         return Err(FrameFault::Length);
     }
@@ -188,8 +190,8 @@ fn fits_head(entry: &Entry) -> bool {
         && u32::try_from(entry.data.len()).is_ok()
 }
 
-fn small_of(message: &Message, form: u8, count: usize) -> [u8; SMALL_BYTES] {
-    let small = Small {
+fn header_of(message: &Message, form: u8, count: usize) -> [u8; SMALL_BYTES] {
+    let small = MessageHeader {
         version: VERSION,
         form,
         kind: kind_byte(message.get_msg_type()),
@@ -201,8 +203,8 @@ fn small_of(message: &Message, form: u8, count: usize) -> [u8; SMALL_BYTES] {
     zerocopy::transmute!(small)
 }
 
-fn read_small(small: &[u8; SMALL_BYTES]) -> Result<Small, FrameFault> {
-    let small: Small = zerocopy::transmute!(*small);
+fn read_header(small: &[u8; SMALL_BYTES]) -> Result<MessageHeader, FrameFault> {
+    let small: MessageHeader = zerocopy::transmute!(*small);
     if small.version == VERSION { Ok(small) } else { Err(FrameFault::Version(small.version)) }
 }
 
@@ -226,7 +228,7 @@ fn fields_of(message: &Message) -> Fields {
     }
 }
 
-fn message_of(small: &Small, fields: &Fields) -> Result<Message, FrameFault> {
+fn message_of(small: &MessageHeader, fields: &Fields) -> Result<Message, FrameFault> {
     let mut message = Message::default();
     message.set_msg_type(kind_of(small.kind)?);
     message.from = small.from.get();
@@ -242,7 +244,7 @@ fn message_of(small: &Small, fields: &Fields) -> Result<Message, FrameFault> {
     Ok(message)
 }
 
-fn decode_fixed(small: &Small, mut parts: Vec<Bytes>) -> Result<Message, FrameFault> {
+fn decode_fixed(small: &MessageHeader, mut parts: Vec<Bytes>) -> Result<Message, FrameFault> {
     let context = if parts.len() == 2 { parts.pop() } else { None };
     let [part] = parts.as_slice() else { return Err(FrameFault::Length) };
     let fields = Fields::read_from_bytes(part).map_err(|_| FrameFault::Length)?;
@@ -261,10 +263,10 @@ fn encode_snapshot(message: &mut Message) -> Encoded {
     let fields = Bytes::copy_from_slice(fields_of(message).as_bytes());
     let meta = snapshot.take_metadata().write_to_bytes().expect("metadata has no required fields");
     let data = std::mem::take(&mut snapshot.data);
-    Encoded { small: small_of(message, FORM_SNAPSHOT, 0), parts: vec![fields, meta.into(), data] }
+    Encoded { small: header_of(message, FORM_SNAPSHOT, 0), parts: vec![fields, meta.into(), data] }
 }
 
-fn decode_snapshot(small: &Small, parts: Vec<Bytes>) -> Result<Message, FrameFault> {
+fn decode_snapshot(small: &MessageHeader, parts: Vec<Bytes>) -> Result<Message, FrameFault> {
     if kind_of(small.kind)? != MessageType::MsgSnapshot {
         return Err(FrameFault::Kind(small.kind));
     }
@@ -283,10 +285,10 @@ fn decode_snapshot(small: &Small, parts: Vec<Bytes>) -> Result<Message, FrameFau
 
 fn encode_protobuf(message: &Message) -> Encoded {
     let part = message.write_to_bytes().expect("encoding cannot fail without required fields");
-    Encoded { small: small_of(message, FORM_PROTOBUF, 0), parts: vec![part.into()] }
+    Encoded { small: header_of(message, FORM_PROTOBUF, 0), parts: vec![part.into()] }
 }
 
-fn decode_protobuf(small: &Small, parts: Vec<Bytes>) -> Result<Message, FrameFault> {
+fn decode_protobuf(small: &MessageHeader, parts: Vec<Bytes>) -> Result<Message, FrameFault> {
     let [part] = parts.as_slice() else { return Err(FrameFault::Length) };
     if part.len() > PROTOBUF_BYTES_MAX {
         return Err(FrameFault::Length);
@@ -299,12 +301,12 @@ fn decode_protobuf(small: &Small, parts: Vec<Bytes>) -> Result<Message, FrameFau
     Ok(message)
 }
 
-fn row_of(group: RaftGroupId, message: &Message) -> Row {
+fn row_of(group: RaftGroupId, message: &Message) -> HeartbeatRow {
     debug_assert!(
         message.context.is_empty() && message.entries.is_empty(),
         "batched heartbeats have no context or entries"
     );
-    Row {
+    HeartbeatRow {
         group: group.0.into(),
         from: message.from.into(),
         to: message.to.into(),
@@ -318,7 +320,7 @@ fn row_of(group: RaftGroupId, message: &Message) -> Row {
     }
 }
 
-fn heartbeat_of(row: &Row) -> Result<(RaftGroupId, Message), FrameFault> {
+fn heartbeat_of(row: &HeartbeatRow) -> Result<(RaftGroupId, Message), FrameFault> {
     let kind = kind_of(row.kind)?;
     if !matches!(kind, MessageType::MsgHeartbeat | MessageType::MsgHeartbeatResponse) {
         return Err(FrameFault::Kind(row.kind));

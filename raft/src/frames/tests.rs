@@ -193,7 +193,7 @@ fn heartbeats_are_cut_into_frames() {
 }
 
 #[test]
-fn other_versions_and_forms_are_refused() {
+fn other_versions_and_forms_are_rejected() {
     let Encoded { mut small, parts } = encode(append());
     small[0] = 2;
     assert_eq!(decode(GROUP, &small, parts.clone()), Err(FrameFault::Version(2)));
@@ -205,7 +205,7 @@ fn other_versions_and_forms_are_refused() {
 }
 
 #[test]
-fn lengths_that_do_not_fit_are_refused() {
+fn lengths_that_do_not_fit_are_rejected() {
     let good = encode(append());
     let faulty = |change: &dyn Fn(&mut Encoded)| {
         let mut bad = good.clone();

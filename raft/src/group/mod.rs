@@ -18,8 +18,8 @@ use raft::{ProgressState, RawNode, SnapshotStatus, StateRole};
 
 use crate::convert;
 use crate::driver::DriverConfig;
-use crate::driver::memory::Counted;
-use crate::driver::throttle::Paced;
+use crate::driver::memory::MemoryUsage;
+use crate::driver::throttle::PacedMember;
 use crate::error::ProposeError;
 use crate::leadership::Leadership;
 use crate::snapshot;
@@ -35,7 +35,7 @@ pub(crate) struct Unpersisted {
     /// The Raft term at the time of the `Ready`.
     pub term: Term,
     /// Messages that may be sent only after the WAL write is durable.
-    pub held: Vec<Message>,
+    pub held_messages: Vec<Message>,
 }
 
 /// A Raft group on this shard.
@@ -73,19 +73,19 @@ pub(crate) struct Group {
     pub reported: Option<Leadership>,
     pub is_dirty: bool,
     /// Peers whose nodes cannot be reached.
-    pub lost: Vec<peers::Lost>,
+    pub unreachable_peers: Vec<peers::UnreachablePeer>,
     /// On the leader: peers that have not responded since their node was last unreachable.
-    pub unheard: Vec<PeerId>,
+    pub unconfirmed_peers: Vec<PeerId>,
     /// The election that this replica has scheduled. It is also in the driver's queue.
     pub election: Option<peers::Election>,
     /// Bytes of entries received from the leader since the group was last visited.
     pub taken_bytes: usize,
     /// Whether the leader must stop sending entries because this replica has no memory for them.
-    pub is_short: bool,
+    pub is_out_of_memory: bool,
     /// Whether the leader must stop sending entries because the shard is throttling this replica.
-    pub is_held: bool,
+    pub is_throttled: bool,
     /// On the leader: members that are sent entries only when the shard allows it.
-    pub paced: Vec<Paced>,
+    pub paced: Vec<PacedMember>,
     /// On the leader: members that cannot accept more entries. A member is added when it sets the
     /// backpressure flag, and removed when it sends an append response without the flag.
     pub backpressured_peers: Vec<PeerId>,
@@ -96,7 +96,7 @@ pub(crate) struct Group {
     /// that has synced this entry recovers the current membership after a restart.
     pub members_stable_at: Option<RaftIndex>,
     /// This group's contribution to the driver's memory totals.
-    pub counted: Counted,
+    pub memory_usage: MemoryUsage,
     /// Quiescence state.
     pub quiescence: quiescence::Quiescence,
     /// On a quiescent leader: the reachable members that are not quiescent.
@@ -105,15 +105,15 @@ pub(crate) struct Group {
     /// number of the offer that it accepted.
     pub quiesce_round: u32,
     /// On the leader: the time of each peer's last response in the current term.
-    pub responded: Vec<(PeerId, u64)>,
-    /// On the leader: the pending leadership confirmation (`ask_quorum`), with the peers that have responded.
+    pub last_response_ms: Vec<(PeerId, u64)>,
+    /// On the leader: the pending leadership confirmation (`request_quorum_check`), with the peers that have responded.
     pub quorum_check: Option<peers::QuorumCheck>,
     /// Number of leadership confirmations started so far.
     pub quorum_check_count: u64,
     /// Followers that were waiting for a snapshot at the leader's last check.
     snapshots_waiting: Vec<u64>,
     seed: u64,
-    noise_draws: u64,
+    jitter_draws: u64,
     draws: u64,
     /// The value of `draws`, which counts the random election timeouts chosen so far, when `election_timeout`
     /// was last computed.
@@ -154,26 +154,26 @@ impl Group {
             eviction_held_to: None,
             reported: None,
             is_dirty: false,
-            lost: Vec::new(),
-            unheard: Vec::new(),
+            unreachable_peers: Vec::new(),
+            unconfirmed_peers: Vec::new(),
             election: None,
             taken_bytes: 0,
-            is_short: false,
-            is_held: false,
+            is_out_of_memory: false,
+            is_throttled: false,
             paced: Vec::new(),
             backpressured_peers: Vec::new(),
             cached: Vec::new(),
             members_stable_at: None,
-            counted: Counted::default(),
+            memory_usage: MemoryUsage::default(),
             quiescence: quiescence::Quiescence::AWAKE,
             stragglers: Vec::new(),
             quiesce_round: 0,
-            responded: Vec::new(),
+            last_response_ms: Vec::new(),
             quorum_check: None,
             quorum_check_count: 0,
             snapshots_waiting: Vec::new(),
             seed: config.seed,
-            noise_draws: 0,
+            jitter_draws: 0,
             draws: 0,
             drawn: None,
             election_timeout: 0,
@@ -376,10 +376,10 @@ impl Group {
         self.flush_proposals();
         let elapsed = self.node.raft.election_elapsed;
         self.node.tick();
-        let has_turned = self.node.raft.election_elapsed <= elapsed;
-        if has_turned && is_leader {
+        let has_timer_reset = self.node.raft.election_elapsed <= elapsed;
+        if has_timer_reset && is_leader {
             self.retry_snapshots();
-        } else if has_turned {
+        } else if has_timer_reset {
             self.draws += 1;
         }
         self.seed_election_timeout();
@@ -452,9 +452,9 @@ impl Group {
     /// Returns the randomized election timeout in ticks. It depends only on the seed, the group, the replica
     /// and the number of timeouts chosen so far.
     fn draw_election_timeout(&self) -> usize {
-        let noise =
+        let random_bits =
             mix(self.seed ^ mix(self.id.0) ^ mix(self.peer.0 << 32) ^ mix(self.draws.rotate_left(17)));
-        let spread = noise % self.election_ticks as u64;
+        let spread = random_bits % self.election_ticks as u64;
         self.election_ticks
             + usize::try_from(spread).expect("the remainder is less than election_ticks, which is a usize")
     }
@@ -468,8 +468,8 @@ impl Group {
         let role = (raft.term, raft.state, raft.leader_id);
         if role != self.role {
             if role.1 != self.role.1 {
-                self.responded.clear();
-                self.unheard.clear();
+                self.last_response_ms.clear();
+                self.unconfirmed_peers.clear();
                 self.quorum_check = None;
                 self.paced.clear();
                 self.backpressured_peers.clear();

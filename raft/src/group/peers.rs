@@ -10,15 +10,15 @@ use super::{Group, mix};
 
 /// A peer whose node cannot be reached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Lost {
+pub(crate) struct UnreachablePeer {
     pub peer: PeerId,
     /// This replica's position among the remaining replicas. Replicas with a lower rank start their election
     /// sooner.
     pub rank: usize,
     /// Whether the peer's process is known to be gone, and not just silent.
-    pub is_gone: bool,
+    pub is_process_dead: bool,
     /// Whether the peer was the leader when it became unreachable.
-    pub has_led: bool,
+    pub was_leader: bool,
 }
 
 /// An election that this replica has scheduled.
@@ -32,15 +32,15 @@ pub(crate) struct Election {
 impl Group {
     /// Records that a peer is unreachable. On the leader, the peer counts as inactive until it responds
     /// again.
-    pub(crate) fn note_lost(&mut self, lost: Lost) {
-        self.lost.retain(|other| other.peer != lost.peer);
-        self.lost.push(lost);
+    pub(crate) fn mark_unreachable(&mut self, lost: UnreachablePeer) {
+        self.unreachable_peers.retain(|other| other.peer != lost.peer);
+        self.unreachable_peers.push(lost);
         if self.node.raft.state != StateRole::Leader {
             return;
         }
         self.cached.retain(|(peer, _)| *peer != lost.peer);
-        if !self.unheard.contains(&lost.peer) {
-            self.unheard.push(lost.peer);
+        if !self.unconfirmed_peers.contains(&lost.peer) {
+            self.unconfirmed_peers.push(lost.peer);
         }
         let progress = self.node.raft.prs().get(lost.peer.0).map(|progress| progress.state);
         match progress {
@@ -69,7 +69,7 @@ impl Group {
 
     /// Forgets the current leader if it is `leader`. This replica then grants votes and no longer reports
     /// that peer as the leader.
-    pub(crate) fn let_go(&mut self, leader: PeerId) {
+    pub(crate) fn forget_leader(&mut self, leader: PeerId) {
         let raft = &mut self.node.raft;
         if raft.state == StateRole::Follower && raft.leader_id == leader.0 {
             raft.leader_id = raft::INVALID_ID;
@@ -80,9 +80,9 @@ impl Group {
     /// Starts an election with a pre-vote, even if the previous pre-vote has had no response yet. Does
     /// nothing if the replica has already passed the pre-vote and is a candidate. Returns whether an election
     /// started.
-    pub(crate) fn stand(&mut self) -> bool {
-        let may = self.may_elect() && self.node.raft.promotable() && !self.is_sole_voter();
-        if !may || !matches!(self.node.raft.state, StateRole::Follower | StateRole::PreCandidate) {
+    pub(crate) fn force_campaign(&mut self) -> bool {
+        let may_campaign = self.may_elect() && self.node.raft.promotable() && !self.is_sole_voter();
+        if !may_campaign || !matches!(self.node.raft.state, StateRole::Follower | StateRole::PreCandidate) {
             return false;
         }
         self.flush_proposals();
@@ -102,7 +102,7 @@ impl Group {
 
     /// Returns whether enough voters are reachable for an election to succeed.
     pub(crate) fn has_reachable_quorum(&self) -> bool {
-        self.is_quorum(|id| !self.is_lost(PeerId(id)))
+        self.is_quorum(|id| !self.is_unreachable(PeerId(id)))
     }
 
     /// Sets the election timer to its expiry without starting an election. This replica then grants votes
@@ -118,9 +118,9 @@ impl Group {
     }
 
     /// Returns the next seeded pseudo-random number below `bound`.
-    pub(crate) fn noise(&mut self, bound: u64) -> u64 {
-        self.noise_draws += 1;
-        mix(self.seed ^ mix(self.id.0) ^ mix(self.peer.0 << 32) ^ mix(!self.noise_draws)) % bound
+    pub(crate) fn next_jitter(&mut self, bound: u64) -> u64 {
+        self.jitter_draws += 1;
+        mix(self.seed ^ mix(self.id.0) ^ mix(self.peer.0 << 32) ^ mix(!self.jitter_draws)) % bound
     }
 }
 
@@ -164,27 +164,27 @@ impl Group {
         if !is_response || received.term != self.node.raft.term {
             return false;
         }
-        self.unheard.retain(|other| *other != peer);
+        self.unconfirmed_peers.retain(|other| *other != peer);
         let is_requested =
-            self.quorum_check.as_ref().is_some_and(|requesting| received.context == requesting.context());
+            self.quorum_check.as_ref().is_some_and(|check| received.context == check.context());
         if received.is_trusted || is_requested {
-            match self.responded.iter_mut().find(|(other, _)| *other == peer) {
+            match self.last_response_ms.iter_mut().find(|(other, _)| *other == peer) {
                 Some((_, at_ms)) => *at_ms = now_ms,
-                None => self.responded.push((peer, now_ms)),
+                None => self.last_response_ms.push((peer, now_ms)),
             }
         }
-        let Some(requesting) = self.quorum_check.as_mut().filter(|_| is_requested) else { return false };
-        if !requesting.responded.contains(&peer) {
-            requesting.responded.push(peer);
+        let Some(check) = self.quorum_check.as_mut().filter(|_| is_requested) else { return false };
+        if !check.responded.contains(&peer) {
+            check.responded.push(peer);
         }
-        let Some(requesting) = &self.quorum_check else { return false };
-        self.is_quorum(|id| id == self.peer.0 || requesting.responded.contains(&PeerId(id)))
+        let Some(check) = &self.quorum_check else { return false };
+        self.is_quorum(|id| id == self.peer.0 || check.responded.contains(&PeerId(id)))
     }
 
     /// Returns whether a quorum has responded after `since_ms`.
     pub(crate) fn has_quorum_responded(&self, since_ms: u64) -> bool {
-        let has_heard =
-            |id: u64| self.responded.iter().any(|(peer, at_ms)| peer.0 == id && *at_ms > since_ms);
-        self.is_quorum(|id| id == self.peer.0 || has_heard(id))
+        let has_responded =
+            |id: u64| self.last_response_ms.iter().any(|(peer, at_ms)| peer.0 == id && *at_ms > since_ms);
+        self.is_quorum(|id| id == self.peer.0 || has_responded(id))
     }
 }

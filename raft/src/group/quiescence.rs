@@ -27,15 +27,15 @@ impl Group {
         self.quiescence == Quiescence::Quiescent
     }
 
-    /// Counts a leader's idle ticks, and starts offering to quiesce after `rest_ticks` of them.
-    pub(crate) fn consider_quiescing(&mut self, rest_ticks: usize) {
-        if !self.is_quiet_leader() {
+    /// Counts a leader's idle ticks, and starts offering to quiesce after `quiesce_after_ticks` of them.
+    pub(crate) fn consider_quiescing(&mut self, quiesce_after_ticks: usize) {
+        if !self.is_idle_leader() {
             self.quiescence = Quiescence::AWAKE;
             return;
         }
         if let Quiescence::Awake { idle_ticks } = &mut self.quiescence {
             *idle_ticks += 1;
-            if *idle_ticks >= rest_ticks {
+            if *idle_ticks >= quiesce_after_ticks {
                 // Each offer has its own round number, so that responses to earlier offers are ignored.
                 self.quiesce_round = self.quiesce_round.wrapping_add(1);
                 self.quiescence = Quiescence::Offering { rested: Vec::new() };
@@ -44,20 +44,19 @@ impl Group {
     }
 
     /// Returns whether this replica is a leader with no pending work, either locally or for its quorum.
-    pub(crate) fn is_quiet_leader(&self) -> bool {
+    pub(crate) fn is_idle_leader(&self) -> bool {
         let raft = &self.node.raft;
-        let is_quiet = raft.state == StateRole::Leader
+        let is_idle = raft.state == StateRole::Leader
             && raft.apply_to_current_term()
             && raft.lead_transferee.is_none()
             && self.quorum_check.is_none()
             && !raft.has_pending_conf()
-            && self.is_settled();
-        is_quiet
+            && self.is_fully_applied();
+        is_idle
             && self.is_quorum(|id| self.has_whole_log(id))
-            && raft
-                .prs()
-                .iter()
-                .all(|(id, progress)| progress.state != ProgressState::Snapshot || self.is_lost(PeerId(*id)))
+            && raft.prs().iter().all(|(id, progress)| {
+                progress.state != ProgressState::Snapshot || self.is_unreachable(PeerId(*id))
+            })
     }
 
     /// Returns whether this leader knows that a member has its whole log.
@@ -83,18 +82,18 @@ impl Group {
 
     /// Returns whether this follower is idle and has its leader's whole log. `commit` is the commit index in
     /// the leader's offer to quiesce, which is also the end of the leader's log.
-    pub(crate) fn is_quiet_follower(&self, leader: PeerId, term: u64, commit: u64) -> bool {
+    pub(crate) fn is_idle_follower(&self, leader: PeerId, term: u64, commit: u64) -> bool {
         let raft = &self.node.raft;
         raft.state == StateRole::Follower
             && raft.term == term
             && raft.leader_id == leader.0
             && raft.raft_log.committed == commit
             && self.election.is_none()
-            && self.is_settled()
+            && self.is_fully_applied()
     }
 
     /// Returns whether the whole log is durable, committed and applied, and nothing is pending.
-    fn is_settled(&self) -> bool {
+    fn is_fully_applied(&self) -> bool {
         let log = &self.node.raft.raft_log;
         let last = log.last_index();
         let is_joint = !self.storage().configuration.get_voters_outgoing().is_empty();
@@ -122,7 +121,7 @@ impl Group {
         let mut others: Vec<PeerId> =
             members.filter(|member| *member != self.peer && !rested.contains(member)).collect();
         others.sort_unstable();
-        (self.is_quorum(|id| !others.contains(&PeerId(id))) && self.is_quiet_leader()).then_some(others)
+        (self.is_quorum(|id| !others.contains(&PeerId(id))) && self.is_idle_leader()).then_some(others)
     }
 
     /// Returns whether the voters for which `holds` is true form a quorum, in both halves of a joint
@@ -135,8 +134,8 @@ impl Group {
         has_majority(configuration.get_voters()) && has_majority(configuration.get_voters_outgoing())
     }
 
-    pub(crate) fn is_lost(&self, peer: PeerId) -> bool {
-        self.lost.iter().any(|lost| lost.peer == peer)
+    pub(crate) fn is_unreachable(&self, peer: PeerId) -> bool {
+        self.unreachable_peers.iter().any(|lost| lost.peer == peer)
     }
 
     /// Adds the offer to quiesce to an outgoing heartbeat, or the acceptance of the offer to a heartbeat
@@ -144,9 +143,9 @@ impl Group {
     /// that number.
     pub(crate) fn mark_heartbeat(&self, message: &mut Message) {
         if message.get_msg_type() == MessageType::MsgHeartbeat
-            && let Some(requesting) = &self.quorum_check
+            && let Some(check) = &self.quorum_check
         {
-            message.context = requesting.context();
+            message.context = check.context();
         }
         let is_marked = match message.get_msg_type() {
             MessageType::MsgHeartbeat => {

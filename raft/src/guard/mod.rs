@@ -116,11 +116,11 @@ fn check_append_response(group: &Group, message: &Message) -> Result<(), StepErr
         return Err(StepError::Kind);
     }
     let raft = &group.node.raft;
-    let hint_is_odd = message.reject && message.reject_hint > message.index;
+    let is_hint_invalid = message.reject && message.reject_hint > message.index;
     // Only a leader processes this response, so only a leader checks it. A former leader may have lost its
     // unsynced entries in a crash, and may still receive valid responses about those entries.
-    let is_looked_at = message.term == raft.term && raft.state == StateRole::Leader;
-    if is_looked_at && (message.index > group.last_index().0 || hint_is_odd) {
+    let is_processed = message.term == raft.term && raft.state == StateRole::Leader;
+    if is_processed && (message.index > group.last_index().0 || is_hint_invalid) {
         return Err(StepError::PastEnd);
     }
     Ok(())

@@ -37,7 +37,7 @@ const WAITERS_MAX: usize = 8;
 
 /// A range of entries that raft-rs has requested and that exists only in files.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct WantedRange {
+pub(crate) struct FetchRange {
     pub low: RaftIndex,
     pub high: RaftIndex,
     pub bytes_max: u64,
@@ -45,8 +45,8 @@ pub(crate) struct WantedRange {
 
 #[derive(Debug)]
 struct RangeRequest {
-    range: WantedRange,
-    handed_out: bool,
+    range: FetchRange,
+    is_dispatched: bool,
     waiters: Vec<GetEntriesContext>,
 }
 
@@ -122,9 +122,9 @@ impl GroupStorage {
     }
 
     /// Returns the next range to read from files. Each range is returned once.
-    pub(crate) fn take_requested_range(&mut self) -> Option<WantedRange> {
-        let wanted = self.requested.get_mut().values_mut().find(|wanted| !wanted.handed_out)?;
-        wanted.handed_out = true;
+    pub(crate) fn take_requested_range(&mut self) -> Option<FetchRange> {
+        let wanted = self.requested.get_mut().values_mut().find(|wanted| !wanted.is_dispatched)?;
+        wanted.is_dispatched = true;
         Some(wanted.range)
     }
 
@@ -174,14 +174,14 @@ impl GroupStorage {
         (!entries.is_empty()).then_some(entries)
     }
 
-    fn request_range(&self, range: WantedRange, context: GetEntriesContext) {
+    fn request_range(&self, range: FetchRange, context: GetEntriesContext) {
         let mut all = self.requested.borrow_mut();
         if !all.contains_key(&range.low) && all.len() >= FETCHES_MAX {
             return;
         }
         let wanted = all.entry(range.low).or_insert_with(|| RangeRequest {
             range,
-            handed_out: false,
+            is_dispatched: false,
             waiters: Vec::new(),
         });
         if wanted.waiters.len() < WAITERS_MAX {
@@ -227,7 +227,7 @@ impl Storage for GroupStorage {
         }
         if !self.suppresses_fetches {
             let high = high.min(self.tail.first_index());
-            self.request_range(WantedRange { low, high, bytes_max }, context);
+            self.request_range(FetchRange { low, high, bytes_max }, context);
         }
         Err(Error::Store(StorageError::LogTemporarilyUnavailable))
     }

@@ -68,8 +68,8 @@ fn entries_below_the_tail_are_fetched_once_and_supplied() {
     let mut storage = storage();
     assert_eq!(read(&storage, 2, 7, 999, true), Err(StorageError::LogTemporarilyUnavailable));
     assert_eq!(read(&storage, 2, 7, 999, true), Err(StorageError::LogTemporarilyUnavailable));
-    let fetch_params = WantedRange { low: RaftIndex(2), high: RaftIndex(4), bytes_max: 999 };
-    assert_eq!(storage.take_requested_range(), Some(fetch_params));
+    let expected_range = FetchRange { low: RaftIndex(2), high: RaftIndex(4), bytes_max: 999 };
+    assert_eq!(storage.take_requested_range(), Some(expected_range));
     assert_eq!(storage.take_requested_range(), None);
     let waiters = storage.supply(RaftIndex(2), vec![entry(2, 1), entry(3, 2)]);
     assert_eq!(waiters.len(), 2);
@@ -102,8 +102,8 @@ fn fetch_requests_and_waiters_are_bounded() {
             assert!(read(&storage, low, 7, 9, true).is_err());
         }
     }
-    let wishes: Vec<_> = std::iter::from_fn(|| storage.take_requested_range()).collect();
-    assert_eq!(wishes.len(), 6);
+    let requested_ranges: Vec<_> = std::iter::from_fn(|| storage.take_requested_range()).collect();
+    assert_eq!(requested_ranges.len(), 6);
     assert_eq!(storage.supply(RaftIndex(3), vec![entry(3, 2)]).len(), WAITERS_MAX);
 }
 
@@ -118,10 +118,10 @@ fn snapshot_is_at_the_log_start_with_the_newest_configuration() {
         LogStart { index: RaftIndex(3), term: Term(2), offset: KafkaOffset(3), base_offset: KafkaOffset(3) };
     storage.compact_to(log_start, Bytes::from_static(b"state"));
     storage.set_configuration(ConfState::from((vec![1, 2, 3], vec![])), RaftIndex(5));
-    let created = storage.snapshot(0, 2).unwrap();
-    assert_eq!((created.get_metadata().index, created.get_metadata().term), (3, 2));
-    assert_eq!(created.get_metadata().get_conf_state().get_voters(), [1, 2, 3]);
-    let content = snapshot::read(&created).unwrap();
+    let built_snapshot = storage.snapshot(0, 2).unwrap();
+    assert_eq!((built_snapshot.get_metadata().index, built_snapshot.get_metadata().term), (3, 2));
+    assert_eq!(built_snapshot.get_metadata().get_conf_state().get_voters(), [1, 2, 3]);
+    let content = snapshot::read(&built_snapshot).unwrap();
     assert_eq!((content.log_start, content.configuration_index), (log_start, RaftIndex(5)));
     assert_eq!(storage.first_index().unwrap(), 4);
     assert_eq!(read(&storage, 3, 4, 9, true), Err(StorageError::Compacted));

@@ -9,7 +9,7 @@ fn quiescent_cluster(seed: u64) -> Cluster {
     for round in 0..600 {
         cluster.step();
         if round == 300 {
-            GROUPS.into_iter().for_each(|group| cluster.propose_somewhere(group));
+            GROUPS.into_iter().for_each(|group| cluster.propose_on_leaders(group));
         }
     }
     for group in GROUPS {
@@ -33,7 +33,7 @@ fn idle_cluster_neither_ticks_nor_sends() {
         assert!(cluster.nodes[..3].iter().all(|node| node.driver.next_wake_ms().is_none()), "seed {seed}");
         // A single proposal wakes the group.
         let before = cluster.committed_len(GROUPS[0]);
-        cluster.propose_somewhere(GROUPS[0]);
+        cluster.propose_on_leaders(GROUPS[0]);
         (0..50).for_each(|_| cluster.step());
         assert!(cluster.committed_len(GROUPS[0]) > before, "seed {seed}");
     }
@@ -49,7 +49,7 @@ fn new_leader_is_elected_soon_after_the_leader_process_dies() {
         if seed % 2 == 0 {
             // The cluster is busy when the leader dies, so the replicas' logs differ in length.
             for _ in 0..20 {
-                GROUPS.into_iter().for_each(|group| cluster.propose_somewhere(group));
+                GROUPS.into_iter().for_each(|group| cluster.propose_on_leaders(group));
                 cluster.step();
             }
         }
@@ -83,7 +83,7 @@ fn a_stall_deposes_no_leader() {
             let stalled = cluster.random.random_range(0..3);
             // Keep all replicas awake and busy.
             for _ in 0..20 {
-                GROUPS.into_iter().for_each(|group| cluster.propose_somewhere(group));
+                GROUPS.into_iter().for_each(|group| cluster.propose_on_leaders(group));
                 cluster.step();
             }
             // Followers time out 300 ms after the leader's last message. Heartbeats are sent every 60 ms and
@@ -105,7 +105,7 @@ fn partitioned_quiescent_leader_is_replaced_and_then_follows() {
         let mut cluster = quiescent_cluster(seed);
         let group = GROUPS[1];
         let old = cluster.leader_of(group).unwrap();
-        cluster.sides[old] = 1;
+        cluster.partition_sides[old] = 1;
         let new = loop {
             cluster.step();
             let others = (0..3).filter(|number| *number != old);
@@ -115,10 +115,10 @@ fn partitioned_quiescent_leader_is_replaced_and_then_follows() {
             }
             assert!(cluster.now_ms < 20_000, "seed {seed}: no other leader");
         };
-        cluster.propose_somewhere(group);
+        cluster.propose_on_leaders(group);
         (0..300).for_each(|_| cluster.step());
         assert!(!cluster.leads(old, group), "seed {seed}: the old leader has stepped down");
-        cluster.sides = [0; NODES];
+        cluster.partition_sides = [0; NODES];
         (0..300).for_each(|_| cluster.step());
         assert_eq!(
             cluster.leader_of(group),
@@ -160,7 +160,7 @@ fn quorum_becomes_quiescent_without_a_member_that_is_down() {
         let down = (0..3).find(|number| *number != leader).unwrap();
         cluster.crash(down);
         (0..20).for_each(|_| cluster.step());
-        GROUPS.into_iter().for_each(|group| cluster.propose_somewhere(group));
+        GROUPS.into_iter().for_each(|group| cluster.propose_on_leaders(group));
         (0..500).for_each(|_| cluster.step());
         assert_eq!(cluster.awake_members(group), [down], "seed {seed}");
         cluster.restart(down);

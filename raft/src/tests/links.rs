@@ -31,13 +31,14 @@ impl Cluster {
     fn step_link(&mut self, from: usize, to: usize) {
         let mut link = self.nodes[from].links[to];
         let is_alive = self.nodes[to].is_up;
-        let is_same_life = is_alive && self.nodes[to].restarts == link.restarts;
-        let is_silent = self.sides[from] != self.sides[to] || self.is_stalled(to);
-        let is_right = if link.is_up { is_same_life && !is_silent } else { !is_alive || is_silent };
-        if is_right {
+        let is_same_incarnation = is_alive && self.nodes[to].restarts == link.restarts;
+        let is_silent = self.partition_sides[from] != self.partition_sides[to] || self.is_stalled(to);
+        let is_state_accurate =
+            if link.is_up { is_same_incarnation && !is_silent } else { !is_alive || is_silent };
+        if is_state_accurate {
             link.change_due_ms = None;
         } else {
-            let after_ms = match (link.is_up, is_same_life) {
+            let after_ms = match (link.is_up, is_same_incarnation) {
                 (true, true) => 500..700,
                 (true, false) => 0..10,
                 (false, _) => 5..100,

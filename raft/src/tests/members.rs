@@ -71,7 +71,7 @@ fn members_change_one_by_one_while_nodes_crash() {
                 let group = GROUPS[cluster.random.random_range(0..GROUPS.len())];
                 match cluster.random.random_range(0..100) {
                     0..=9 => cluster.drive(group, target),
-                    10..=17 => cluster.propose_somewhere(group),
+                    10..=17 => cluster.propose_on_leaders(group),
                     18 => cluster.move_log_start(group),
                     19 if cluster.random.random_bool(0.2) => cluster.crash_or_restart_one(),
                     20..=23 => {
@@ -103,7 +103,7 @@ fn removed_replica_does_not_disturb_the_group() {
         let group = GROUPS[0];
         let leader = cluster.leader_of(group).unwrap();
         let removed = (0..3).find(|number| *number != leader).unwrap();
-        cluster.sides[removed] = 1;
+        cluster.partition_sides[removed] = 1;
         (0..200).for_each(|_| cluster.step());
         let target: Vec<u64> = (1..=3).filter(|id| *id != removed as u64 + 1).collect();
         while !cluster.has_reached(group, &target) {
@@ -113,7 +113,7 @@ fn removed_replica_does_not_disturb_the_group() {
         }
         (0..300).for_each(|_| cluster.step());
         let leadership = cluster.nodes[leader].driver.leadership(group);
-        cluster.sides = [0; NODES];
+        cluster.partition_sides = [0; NODES];
         (0..1000).for_each(|_| cluster.step());
         assert_eq!(cluster.nodes[leader].driver.leadership(group), leadership, "seed {seed}");
         assert_eq!(cluster.awake_members(group), [], "seed {seed}: the members stay quiescent");

@@ -86,7 +86,7 @@ struct Cluster {
     nodes: Vec<Node>,
     network: BTreeMap<(u64, u64), InTransit>,
     /// The side of the network partition that each node is on.
-    sides: [u8; NODES],
+    partition_sides: [u8; NODES],
     loss: f64,
     history: History,
 }
@@ -100,7 +100,7 @@ impl Cluster {
             sent: 0,
             nodes: Vec::new(),
             network: BTreeMap::new(),
-            sides: [0; NODES],
+            partition_sides: [0; NODES],
             loss: 0.0,
             history: History::default(),
         };
@@ -141,7 +141,7 @@ impl Cluster {
     fn deliver(&mut self) {
         let later = self.network.split_off(&(self.now_ms + 1, 0));
         for (_, transit) in std::mem::replace(&mut self.network, later) {
-            let is_cut = self.sides[transit.from] != self.sides[transit.to];
+            let is_cut = self.partition_sides[transit.from] != self.partition_sides[transit.to];
             let node = &mut self.nodes[transit.to];
             if is_cut || !node.is_up {
                 continue;
@@ -184,7 +184,7 @@ impl Cluster {
             self.history.fetches_served += 1;
         }
         self.run(number);
-        self.check_contact(number);
+        self.check_quorum_contact(number);
         let node = &mut self.nodes[number];
         if node.sink.submit().is_some() {
             node.disk_done_ms = self.now_ms + self.random.random_range(1..25);
@@ -206,7 +206,7 @@ impl Cluster {
     /// Checks that a leader that reports quorum contact is not stale. The contact is less than an election
     /// timeout old (300 ms, plus 60 ms for the slowest message). No newer leader can have been ready to serve
     /// before that contact.
-    fn check_contact(&mut self, number: usize) {
+    fn check_quorum_contact(&mut self, number: usize) {
         for group in GROUPS {
             let driver = &self.nodes[number].driver;
             let Some(Leadership::Leader { term }) = driver.leadership(group) else { continue };
@@ -303,11 +303,11 @@ impl Cluster {
         if let Some(offset) = log_start {
             let old = node.driver.log_start(group).unwrap();
             let all = &self.history.committed[&group];
-            let reach = node.driver.applied(group).unwrap().min(all.last().unwrap().index);
-            let new = log_start_at(old, all, offset, reach);
+            let index_max = node.driver.applied(group).unwrap().min(all.last().unwrap().index);
+            let new = log_start_at(old, all, offset, index_max);
             if let Some(index) = node.driver.position_before(group, new.offset)
                 && index.index > old.index
-                && index.index <= reach
+                && index.index <= index_max
             {
                 assert_eq!(
                     (index.index, index.term, index.next_offset),
@@ -319,12 +319,12 @@ impl Cluster {
     }
 
     /// Performs one random action: a client request, an operator action or a fault.
-    fn disturb(&mut self, is_calm: bool) {
+    fn random_action(&mut self, is_idle_phase: bool) {
         let number = self.random.random_range(0..NODES);
         let group = GROUPS[self.random.random_range(0..GROUPS.len())];
-        let first = if is_calm { 75 } else { 0 };
+        let first = if is_idle_phase { 75 } else { 0 };
         match self.random.random_range(first..100) {
-            0..=59 => self.propose_somewhere(group),
+            0..=59 => self.propose_on_leaders(group),
             60..=66 => self.move_log_start(group),
             67..=74 => self.change_configuration(group),
             75..=77 => {
@@ -335,8 +335,8 @@ impl Cluster {
             }
             78..=84 if self.nodes[number].is_up => self.crash(number),
             85..=89 if !self.nodes[number].is_up => self.restart(number),
-            90..=91 => self.sides = std::array::from_fn(|_| u8::from(self.random.random_bool(0.4))),
-            92..=94 => self.sides = [0; NODES],
+            90..=91 => self.partition_sides = std::array::from_fn(|_| u8::from(self.random.random_bool(0.4))),
+            92..=94 => self.partition_sides = [0; NODES],
             95 => self.loss = self.random.random_range(0.0..0.3),
             96 => self.nodes[number].stalled_until_ms = self.now_ms + self.random.random_range(100..900),
             _ if self.nodes[number].is_up => self.flush(number, group),
@@ -359,12 +359,12 @@ impl Cluster {
         let members = self.nodes[leader].driver.progress(group).into_iter();
         let numbers = members.map(|member| usize::try_from(member.peer.0).unwrap() - 1);
         let is_awake =
-            |number: &usize| !self.nodes[*number].is_up || !self.nodes[*number].driver.is_resting(group);
+            |number: &usize| !self.nodes[*number].is_up || !self.nodes[*number].driver.is_quiescent(group);
         numbers.filter(is_awake).collect()
     }
 
     /// Proposes some records on every node that believes it leads, including stale leaders.
-    fn propose_somewhere(&mut self, group: RaftGroupId) {
+    fn propose_on_leaders(&mut self, group: RaftGroupId) {
         for number in 0..NODES {
             let count = self.random.random_range(1..4);
             let node = &mut self.nodes[number];
@@ -465,7 +465,7 @@ impl Cluster {
     }
 
     fn heal(&mut self) {
-        self.sides = [0; NODES];
+        self.partition_sides = [0; NODES];
         self.loss = 0.0;
         for number in 0..NODES {
             if !self.nodes[number].is_up {
@@ -483,7 +483,7 @@ impl Cluster {
             self.step();
             if round % 50 == 0 {
                 for group in GROUPS {
-                    self.propose_somewhere(group);
+                    self.propose_on_leaders(group);
                 }
             }
         }
@@ -585,14 +585,14 @@ fn create_missing(node: &mut Node, number: usize) {
 /// Runs one simulation. Returns its history, so that runs can be compared.
 fn run_seed(seed: u64, steps: usize) -> History {
     let mut cluster = Cluster::new(seed);
-    let mut is_calm = false;
+    let mut is_idle_phase = false;
     for step in 0..steps {
         cluster.step();
         if step % 100 == 0 {
-            is_calm = cluster.random.random_bool(0.3);
+            is_idle_phase = cluster.random.random_bool(0.3);
         }
-        if cluster.random.random_bool(if is_calm { 0.02 } else { 0.15 }) {
-            cluster.disturb(is_calm);
+        if cluster.random.random_bool(if is_idle_phase { 0.02 } else { 0.15 }) {
+            cluster.random_action(is_idle_phase);
         }
     }
     cluster.check_liveness();
@@ -616,22 +616,25 @@ fn simulated_clusters_stay_safe_and_live() {
     let first: u64 = std::env::var("CHRONIK_SEED").ok().and_then(|seed| seed.parse().ok()).unwrap_or(0);
     let count: u64 = std::env::var("CHRONIK_SEEDS").ok().and_then(|count| count.parse().ok()).unwrap_or(100);
     let mut total = (0usize, 0u64, 0u64, 0u64, 0usize);
-    let mut rests = 0;
+    let mut quiesce_count = 0;
     for seed in first..first + count {
-        let truth = run_named(seed, 1500);
-        total.0 += truth.committed.values().map(Vec::len).sum::<usize>();
-        total.1 += truth.snapshots_installed;
-        total.2 += truth.fetches_served;
-        total.3 += truth.configurations;
-        total.4 += truth.leaders.len();
-        rests += truth.quiescent_count;
+        let run_history = run_named(seed, 1500);
+        total.0 += run_history.committed.values().map(Vec::len).sum::<usize>();
+        total.1 += run_history.snapshots_installed;
+        total.2 += run_history.fetches_served;
+        total.3 += run_history.configurations;
+        total.4 += run_history.leaders.len();
+        quiesce_count += run_history.quiescent_count;
     }
     let (entries, snapshots, fetches, configurations, leaders) = total;
     tracing::info!(entries, snapshots, fetches, configurations, leaders, "clusters done");
     // Check that the simulation exercised enough events to be meaningful.
     assert!(entries as u64 > 100 * count, "{total:?}");
     assert!(count < 50 || (snapshots > 10 && fetches > 10 && configurations > 10), "{total:?}");
-    assert!(leaders as u64 > 3 * count && rests > 10 * count, "{total:?}, {rests} transitions to quiescence");
+    assert!(
+        leaders as u64 > 3 * count && quiesce_count > 10 * count,
+        "{total:?}, {quiesce_count} transitions to quiescence"
+    );
 }
 
 #[test]

@@ -78,8 +78,8 @@ fn main() {
     if groups(&plan).is_empty() {
         reject("no scenario group has this name; see --help");
     }
-    let _machine = lock::alone();
-    leave_nothing_behind();
+    let _machine = lock::machine_exclusive();
+    clean_up_on_exit();
     let table = execute(&plan, report);
     // If standard output is closed, nobody is reading the table, so the error is ignored.
     let _ = std::io::stdout().write_all(format!("\n{}", table.markdown()).as_bytes());
@@ -94,7 +94,7 @@ fn main() {
 /// A failure ends the run with a panic, and a release build does not unwind, so no destructors run. Instead,
 /// a panic hook deletes the data, and the kernel kills the brokers when this process exits. The data of an
 /// interrupted run is deleted at the next start.
-fn leave_nothing_behind() {
+fn clean_up_on_exit() {
     let scratch = paths::own_scratch("compare");
     let clear = move || drop(std::fs::remove_dir_all(scratch));
     clear();

@@ -184,7 +184,7 @@ impl Cluster {
 
     /// Assigns new ports to all nodes in all node files, effective at the next start. Does not work with
     /// proxies.
-    pub fn move_all(&mut self) {
+    pub fn reassign_ports(&mut self) {
         let addresses: BTreeMap<_, _> =
             self.nodes.keys().map(|id| (*id, NodeAddresses::choose(false))).collect();
         self.nodes.values_mut().for_each(|node| node.set_addresses(addresses.clone()));
@@ -208,7 +208,7 @@ impl Cluster {
     /// Returns the ids of the running nodes, including paused ones.
     #[must_use]
     pub fn running(&self) -> Vec<i32> {
-        self.nodes.values().filter(|node| node.runs()).map(|node| node.id).collect()
+        self.nodes.values().filter(|node| node.is_running()).map(|node| node.id).collect()
     }
 
     fn node(&self, id: i32) -> &Node {
@@ -238,8 +238,8 @@ impl Cluster {
     }
 
     /// Sets extra lines at the end of a node file, effective at the next start.
-    pub fn set_more(&mut self, id: i32, lines: &str) {
-        self.node_mut(id).set_more(lines);
+    pub fn set_extra_config(&mut self, id: i32, lines: &str) {
+        self.node_mut(id).set_extra_config(lines);
     }
 
     /// Kills a node with SIGKILL.
@@ -250,10 +250,10 @@ impl Cluster {
     /// Returns whether a node is not running, also if it has exited by itself.
     pub fn has_exited(&mut self, id: i32) -> bool {
         let node = self.node_mut(id);
-        if node.left().is_some() {
-            node.end();
+        if node.unexpected_exit().is_some() {
+            node.kill_if_running();
         }
-        !node.runs()
+        !node.is_running()
     }
 
     /// Pauses a node with SIGSTOP. The process stays alive but does not respond.
@@ -363,9 +363,9 @@ impl Cluster {
     pub fn describe(&self) -> String {
         let mut text = String::new();
         for node in self.nodes.values() {
-            let state = if node.runs() { "runs" } else { "is not running" };
+            let state = if node.is_running() { "runs" } else { "is not running" };
             text += &format!("=== node {} {state}\n", node.id);
-            if node.runs() {
+            if node.is_running() {
                 text += &format!("health: {:?}\nview: {:?}\n", self.health(node.id), self.view(node.id));
             }
             text += &format!("{}\n", node.log_tail(40));
@@ -384,13 +384,13 @@ impl Drop for Cluster {
     fn drop(&mut self) {
         let failing = std::thread::panicking();
         for node in self.nodes.values_mut() {
-            node.end();
+            node.kill_if_running();
             if failing {
                 eprintln!("--- log of node {} ---\n{}\n--- end ---", node.id, node.log_tail(60));
             }
         }
         if failing {
-            keep(&self.directory);
+            save_artifacts(&self.directory);
         } else {
             self.check_logs();
         }
@@ -399,7 +399,7 @@ impl Drop for Cluster {
 
 /// Copies the server logs and data of a failed test to the directory named by `CHRONIK_KEEP_FAILED`, if it is
 /// set.
-fn keep(directory: &TempDir) {
+fn save_artifacts(directory: &TempDir) {
     let Some(target) = std::env::var_os("CHRONIK_KEEP_FAILED") else { return };
     let mut copy = std::process::Command::new("cp");
     let copied = copy.args(["-r", "--sparse=always"]).arg(directory.path()).arg(&target).status();

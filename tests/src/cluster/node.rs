@@ -49,7 +49,7 @@ pub(super) struct Node {
     data: PathBuf,
     addresses: BTreeMap<i32, NodeAddresses>,
     config: String,
-    more: String,
+    extra_config: String,
     process: Option<Process>,
 }
 
@@ -64,12 +64,20 @@ impl Node {
         std::fs::create_dir_all(home).expect("a node's directory can be created");
         let data = options.data_dirs.get(&id).cloned().unwrap_or_else(|| home.join("data"));
         let config = config_text(id, shards, &data, &addresses, options);
-        Self { id, home: home.to_path_buf(), data, addresses, config, more: String::new(), process: None }
+        Self {
+            id,
+            home: home.to_path_buf(),
+            data,
+            addresses,
+            config,
+            extra_config: String::new(),
+            process: None,
+        }
     }
 
     /// Sets extra lines at the end of the node file, effective at the next start.
-    pub(super) fn set_more(&mut self, more: &str) {
-        self.more = more.to_owned();
+    pub(super) fn set_extra_config(&mut self, extra_config: &str) {
+        self.extra_config = extra_config.to_owned();
     }
 
     /// Sets the addresses of all nodes in the node file, effective at the next start.
@@ -90,7 +98,7 @@ impl Node {
         self.data.clone()
     }
 
-    pub(super) fn runs(&self) -> bool {
+    pub(super) fn is_running(&self) -> bool {
         self.process.is_some()
     }
 
@@ -101,7 +109,7 @@ impl Node {
     pub(super) fn spawn(&mut self, binary: &Path) {
         assert!(self.process.is_none(), "node {} is already running", self.id);
         let config = self.home.join("node.toml");
-        std::fs::write(&config, format!("{}{}", self.config, self.more))
+        std::fs::write(&config, format!("{}{}", self.config, self.extra_config))
             .expect("the node file can be written");
         let mut command = Command::new(binary);
         command.current_dir(&self.home).arg("start").arg("--config").arg(config);
@@ -110,7 +118,7 @@ impl Node {
     }
 
     /// Returns the exit status if the node should be running but has exited.
-    pub(super) fn left(&mut self) -> Option<ExitStatus> {
+    pub(super) fn unexpected_exit(&mut self) -> Option<ExitStatus> {
         self.process.as_mut().and_then(Process::exited)
     }
 
@@ -120,7 +128,7 @@ impl Node {
     }
 
     /// Kills the node if it is running.
-    pub(super) fn end(&mut self) {
+    pub(super) fn kill_if_running(&mut self) {
         self.process = None;
     }
 

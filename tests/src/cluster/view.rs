@@ -22,7 +22,7 @@ pub struct PartitionView {
     /// All replicas.
     pub replicas: Vec<i32>,
     /// The ISR.
-    pub in_sync: Vec<i32>,
+    pub isr: Vec<i32>,
 }
 
 impl PartitionView {
@@ -34,7 +34,7 @@ impl PartitionView {
             ids.sort_unstable();
             ids
         };
-        self.error == ErrorCode::None && self.leader >= 0 && sorted(&self.replicas) == sorted(&self.in_sync)
+        self.error == ErrorCode::None && self.leader >= 0 && sorted(&self.replicas) == sorted(&self.isr)
     }
 }
 
@@ -74,7 +74,7 @@ impl View {
                     leader: listing.leader_id,
                     epoch: listing.leader_epoch,
                     replicas: listing.replicas.clone(),
-                    in_sync: listing.in_sync_replicas.clone(),
+                    isr: listing.in_sync_replicas.clone(),
                 };
                 (listing.partition, view)
             });

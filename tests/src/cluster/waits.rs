@@ -11,16 +11,21 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 impl Cluster {
-    /// Waits until `holds` returns true. Panics with the last server log lines after `timeout`, or as soon as
+    /// Waits until `condition` returns true. Panics with the last server log lines after `timeout`, or as soon as
     /// a node exits unexpectedly.
-    pub fn wait(&mut self, what: &str, timeout: Duration, mut holds: impl FnMut(&Self) -> bool) -> Duration {
+    pub fn wait(
+        &mut self,
+        what: &str,
+        timeout: Duration,
+        mut condition: impl FnMut(&Self) -> bool,
+    ) -> Duration {
         let started = Instant::now();
         loop {
-            if holds(self) {
+            if condition(self) {
                 return started.elapsed();
             }
             for node in self.nodes.values_mut() {
-                if let Some(status) = node.left() {
+                if let Some(status) = node.unexpected_exit() {
                     panic!(
                         "node {} exited with {status} while waiting for: {what}\n{}",
                         node.id,

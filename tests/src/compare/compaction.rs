@@ -5,7 +5,7 @@
 
 use super::one::at;
 use super::side::Side;
-use super::{Figure, Plan, Target};
+use super::{Metric, Plan, Target};
 use crate::records::now_ms;
 use crate::topics::alter;
 use crate::wire::Connection;
@@ -23,11 +23,11 @@ const VALUE_BYTES: usize = 1_000;
 const RECORDS_PER_BATCH: u64 = 500;
 /// Compaction is considered finished when the topic's size has not changed for this long. The size also stays
 /// constant between two compaction rounds, while the broker reads the next keys.
-const STILL: Duration = Duration::from_secs(30);
+const STABLE_TIME: Duration = Duration::from_secs(30);
 const TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Fills a topic, enables compaction on it, and produces to a second topic while the compaction runs.
-pub fn run(side: &mut Side, plan: &Plan) -> Vec<Figure> {
+pub fn run(side: &mut Side, plan: &Plan) -> Vec<Metric> {
     side.create(TOPIC, 1, &[("segment.bytes", "67108864")]);
     side.create("beside", 6, &[]);
     let address = side.addresses().remove(0);
@@ -37,17 +37,23 @@ pub fn run(side: &mut Side, plan: &Plan) -> Vec<Figure> {
     assert!(filled > 0, "the filled topic must not be empty");
     alter(&mut connection, TOPIC, &[("min.cleanable.dirty.ratio", "0.01"), ("cleanup.policy", "compact")]);
     let started = Instant::now();
-    let (took, beside) = std::thread::scope(|scope| {
+    let (took, concurrent_report) = std::thread::scope(|scope| {
         let watcher = scope.spawn(|| wait_until_size_is_stable(&address, started, filled));
-        let beside = side.bench("beside", "-c 200 -s 256 --rate-limit 5000 --acks all -w 1s -d 8s");
-        (watcher.join().expect("the thread that polls the size does not panic"), beside)
+        let concurrent_report =
+            side.bench("beside", "-c 200 -s 256 --rate-limit 5000 --acks all -w 1s -d 8s");
+        (watcher.join().expect("the thread that polls the size does not panic"), concurrent_report)
     });
     #[allow(clippy::cast_precision_loss, reason = "far below 2^52")]
     let rate = filled as f64 / 1e6 / took.as_secs_f64();
     vec![
-        Figure::new(SCENARIO, "compaction throughput", "MB/s", rate).targets(Target::AtLeast(1.0)),
-        Figure::new(SCENARIO, "p99 produce latency during compaction", "ms", at(&beside, "/latency/p99_ms"))
-            .targets(Target::AtMost(0.5)),
+        Metric::new(SCENARIO, "compaction throughput", "MB/s", rate).targets(Target::AtLeast(1.0)),
+        Metric::new(
+            SCENARIO,
+            "p99 produce latency during compaction",
+            "ms",
+            at(&concurrent_report, "/latency/p99_ms"),
+        )
+        .targets(Target::AtMost(0.5)),
     ]
 }
 
@@ -70,7 +76,7 @@ fn fill(connection: &mut Connection, records: u64) {
 fn wait_until_size_is_stable(address: &str, started: Instant, filled: i64) -> Duration {
     let mut connection = Connection::open(address);
     let (mut last, mut changed) = (filled, started);
-    while last == filled || changed.elapsed() < STILL {
+    while last == filled || changed.elapsed() < STABLE_TIME {
         assert!(started.elapsed() < TIMEOUT, "compaction did not finish within {TIMEOUT:?}");
         std::thread::sleep(Duration::from_millis(20));
         let now = size(&mut connection);

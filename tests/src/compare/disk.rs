@@ -1,7 +1,7 @@
 //! Measures the raw disk, without a broker, by writing and syncing one block at a time with direct I/O. The
 //! results are an upper bound for any broker that syncs its writes.
 
-use super::Figure;
+use super::Metric;
 use crate::paths;
 use chronik_wal::disk::{AlignedBuffer, BLOCK_BYTES};
 use std::fs::{File, OpenOptions};
@@ -50,7 +50,7 @@ pub(super) fn rate() -> f64 {
 }
 
 /// Repeatedly writes and syncs one block until `time` has elapsed, and returns the latency percentiles.
-pub(super) fn measure(time: Duration) -> Vec<Figure> {
+pub(super) fn measure(time: Duration) -> Vec<Metric> {
     let directory = paths::scratch("compare-disk");
     let file = written_file(directory.path());
     let block = AlignedBuffer::new(BLOCK_BYTES).expect("memory");
@@ -66,12 +66,12 @@ pub(super) fn measure(time: Duration) -> Vec<Figure> {
         std::thread::sleep(PAUSE);
     }
     took_ms.sort_by(f64::total_cmp);
-    let at = |per_myriad: usize| took_ms[(took_ms.len() - 1) * per_myriad / 10_000];
-    let figure = |measure, value| Figure::new(SCENARIO, measure, "ms", value);
+    let at = |basis_points: usize| took_ms[(took_ms.len() - 1) * basis_points / 10_000];
+    let metric = |measure, value| Metric::new(SCENARIO, measure, "ms", value);
     vec![
-        figure("p50", at(5_000)),
-        figure("p99", at(9_900)),
-        figure("p99.9", at(9_990)),
-        figure("max", at(10_000)),
+        metric("p50", at(5_000)),
+        metric("p99", at(9_900)),
+        metric("p99.9", at(9_990)),
+        metric("max", at(10_000)),
     ]
 }

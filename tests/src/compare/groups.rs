@@ -13,9 +13,9 @@ use std::time::{Duration, Instant};
 use chronik_net::codec::modern::{ConsumerHeartbeat, ModernRequest, ModernResponse};
 
 use super::side::Side;
-use super::{Figure, Plan, Target};
-use crate::groups::{ACCEPT, FROM_START, ShareTestMember, following, init_share_group, joining};
-use crate::process::soon;
+use super::{Metric, Plan, Target};
+use crate::groups::{ACCEPT, FROM_START, ShareTestMember, init_share_group, join_heartbeat, next_heartbeat};
+use crate::process::poll_until;
 use crate::topics::alter_group;
 use crate::transactions::find_coordinator;
 use crate::wire::Connection;
@@ -33,9 +33,9 @@ struct MemberPool {
     topic: &'static str,
     group_size: usize,
     /// Number of partitions assigned to each member.
-    shares: Vec<AtomicUsize>,
+    assigned_counts: Vec<AtomicUsize>,
     /// Number of members that have left their group. These are always the lowest-numbered members.
-    away: AtomicUsize,
+    absent_count: AtomicUsize,
     has_ended: AtomicBool,
 }
 
@@ -48,21 +48,21 @@ impl MemberPool {
         connections: usize,
         watch: impl FnOnce(&Self) -> T,
     ) -> T {
-        let crowd = &Self {
+        let pool = &Self {
             topic,
             group_size,
-            shares: (0..count).map(|_| 0.into()).collect(),
-            away: 0.into(),
+            assigned_counts: (0..count).map(|_| 0.into()).collect(),
+            absent_count: 0.into(),
             has_ended: false.into(),
         };
         let of_thread = |_| (0..connections / THREADS).map(|_| Connection::open(address)).collect();
         let connections: Vec<Vec<Connection>> = (0..THREADS).map(of_thread).collect();
         scope(|scope| {
             for (first, own) in connections.into_iter().enumerate() {
-                scope.spawn(move || crowd.heartbeat(own, first));
+                scope.spawn(move || pool.heartbeat(own, first));
             }
-            let seen = watch(crowd);
-            crowd.has_ended.store(true, Relaxed);
+            let seen = watch(pool);
+            pool.has_ended.store(true, Relaxed);
             seen
         })
     }
@@ -70,21 +70,22 @@ impl MemberPool {
     /// Runs the members of one thread. Their first heartbeats are spread evenly over one interval.
     fn heartbeat(&self, mut connections: Vec<Connection>, first: usize) {
         let join = |number: usize| {
-            joining(
+            join_heartbeat(
                 &format!("{}-{}", self.topic, number / self.group_size),
                 &format!("member-{number}"),
                 self.topic,
             )
         };
-        let begins = |number: usize| Instant::now() + HEARTBEAT * number as u32 / self.shares.len() as u32;
-        let mut members: Vec<_> = (first..self.shares.len())
+        let first_heartbeat_at =
+            |number: usize| Instant::now() + HEARTBEAT * number as u32 / self.assigned_counts.len() as u32;
+        let mut members: Vec<_> = (first..self.assigned_counts.len())
             .step_by(THREADS)
-            .map(|number| (number, join(number), begins(number)))
+            .map(|number| (number, join(number), first_heartbeat_at(number)))
             .collect();
         while !self.has_ended.load(Relaxed) {
-            let mut wakes = Instant::now() + Duration::from_millis(50);
+            let mut wake_at = Instant::now() + Duration::from_millis(50);
             for (number, heartbeat, due) in &mut members {
-                let leaves = *number < self.away.load(Relaxed);
+                let leaves = *number < self.absent_count.load(Relaxed);
                 while if leaves { heartbeat.member_epoch > 0 } else { *due <= Instant::now() } {
                     let index = *number / THREADS % connections.len();
                     let request = ConsumerHeartbeat {
@@ -97,9 +98,9 @@ impl MemberPool {
                         unreachable!("the response is decoded as a ConsumerGroupHeartbeat")
                     };
                     let stays = response.fault.is_none() && !leaves;
-                    *heartbeat = if stays { following(heartbeat, &response) } else { join(*number) };
+                    *heartbeat = if stays { next_heartbeat(heartbeat, &response) } else { join(*number) };
                     if let Some(owned) = &heartbeat.owned {
-                        self.shares[*number]
+                        self.assigned_counts[*number]
                             .store(owned.iter().map(|row| row.partitions.len()).sum(), Relaxed);
                     }
                     let wait_ms = if stays && heartbeat.owned.is_some() {
@@ -109,23 +110,23 @@ impl MemberPool {
                     };
                     *due = Instant::now() + Duration::from_millis(wait_ms.unsigned_abs().into());
                 }
-                wakes = if leaves { wakes } else { wakes.min(*due) };
+                wake_at = if leaves { wake_at } else { wake_at.min(*due) };
             }
-            sleep(wakes.saturating_duration_since(Instant::now()));
+            sleep(wake_at.saturating_duration_since(Instant::now()));
         }
     }
 
-    /// Makes the first `away` members leave and the others join. Returns the seconds until `partitions`
+    /// Makes the first `absent_count` members leave and the others join. Returns the seconds until `partitions`
     /// partitions are evenly assigned.
-    fn settle(&self, away: usize, partitions: usize) -> f64 {
-        let (started, present) = (Instant::now(), &self.shares[away..]);
-        self.away.store(away, Relaxed);
+    fn rebalance_until_stable(&self, absent_count: usize, partitions: usize) -> f64 {
+        let (started, present) = (Instant::now(), &self.assigned_counts[absent_count..]);
+        self.absent_count.store(absent_count, Relaxed);
         let shares = || present.iter().map(|share| share.load(Relaxed));
-        let is_settled = soon(Duration::from_secs(120), || {
+        let is_stable = poll_until(Duration::from_secs(120), || {
             shares().sum::<usize>() == partitions && shares().all(|share| share >= partitions / present.len())
         });
-        self.has_ended.store(!is_settled, Relaxed);
-        assert!(is_settled, "the groups did not reach an even assignment");
+        self.has_ended.store(!is_stable, Relaxed);
+        assert!(is_stable, "the groups did not reach an even assignment");
         started.elapsed().as_secs_f64()
     }
 }
@@ -138,48 +139,49 @@ fn create_after_offsets(side: &Side, topic: &str, partitions: i32) {
 }
 
 /// Measures rebalances of a large consumer group.
-pub fn rebalance(side: &mut Side, _: &Plan) -> Vec<Figure> {
+pub fn rebalance(side: &mut Side, _: &Plan) -> Vec<Metric> {
     const SCENARIO: &str =
         "stable group of 1,000 members, 5,000 partitions: time until every partition is assigned";
     create_after_offsets(side, "wide", 5_000);
-    let [gone, back] = MemberPool::watch(&side.addresses()[0], "wide", (1_000, 1_000), THREADS, |crowd| {
-        for away in [0, 100, 0, 100, 0] {
-            crowd.settle(away, 5_000);
-        }
-        sleep(STABLE_TIME);
-        [100, 0].map(|away| crowd.settle(away, 5_000))
-    });
+    let [after_leave, after_rejoin] =
+        MemberPool::watch(&side.addresses()[0], "wide", (1_000, 1_000), THREADS, |pool| {
+            for absent_count in [0, 100, 0, 100, 0] {
+                pool.rebalance_until_stable(absent_count, 5_000);
+            }
+            sleep(STABLE_TIME);
+            [100, 0].map(|absent_count| pool.rebalance_until_stable(absent_count, 5_000))
+        });
     vec![
-        Figure::new(SCENARIO, "after 10% of the members leave", "s", gone),
-        Figure::new(SCENARIO, "after these members rejoin", "s", back),
-        Figure::new(SCENARIO, "total", "s", gone + back).targets(Target::AtMost(0.5)),
+        Metric::new(SCENARIO, "after 10% of the members leave", "s", after_leave),
+        Metric::new(SCENARIO, "after these members rejoin", "s", after_rejoin),
+        Metric::new(SCENARIO, "total", "s", after_leave + after_rejoin).targets(Target::AtMost(0.5)),
     ]
 }
 
 /// Measures the broker's CPU use for the heartbeats of many stable consumer groups.
-pub fn heartbeats(side: &mut Side, plan: &Plan) -> Vec<Figure> {
+pub fn heartbeats(side: &mut Side, plan: &Plan) -> Vec<Metric> {
     let methods = [
         ("narrow", THREADS, "broker CPU, 100 connections"),
         ("apart", 10_000, "broker CPU, one connection per member"),
     ];
     let measure = |(topic, connections, what)| {
         create_after_offsets(side, topic, 100);
-        let percent = MemberPool::watch(&side.addresses()[0], topic, (10_000, 100), connections, |crowd| {
-            crowd.settle(0, 10_000);
+        let percent = MemberPool::watch(&side.addresses()[0], topic, (10_000, 100), connections, |pool| {
+            pool.rebalance_until_stable(0, 10_000);
             // Wait longer than a session timeout, so that the previous run's members have expired.
             for _ in 0..3 {
                 report(&format!("warming up: {:.1} %", side.idle_percent(STABLE_TIME)));
             }
             side.idle_percent(plan.idle)
         });
-        Figure::new("heartbeats of 10,000 members in 100 stable groups", what, "% of a core", percent)
+        Metric::new("heartbeats of 10,000 members in 100 stable groups", what, "% of a core", percent)
             .targets(Target::AtMost(0.3))
     };
     methods.map(measure).into()
 }
 
 /// Measures a share group that consumes a backlog.
-pub fn queue(side: &mut Side, plan: &Plan) -> Vec<Figure> {
+pub fn queue(side: &mut Side, plan: &Plan) -> Vec<Metric> {
     side.create("jobs", 1, &[]);
     let (mut connection, batch) =
         (Connection::open(&side.addresses()[0]), records::batch(&[[b'j'; 100]; 100]));
@@ -191,7 +193,7 @@ pub fn queue(side: &mut Side, plan: &Plan) -> Vec<Figure> {
             assert_eq!(connection.produce_response(header).expect("a response").error.code(), 0)
         });
     }
-    let mut figures = Vec::new();
+    let mut metrics = Vec::new();
     for (scenario, max_records) in [
         ("share group of 50 members, one partition, 100 B records, 500 records per fetch", 500),
         ("share group of 50 members, one partition, 100 B records, 10 records per fetch", 10),
@@ -210,13 +212,13 @@ pub fn queue(side: &mut Side, plan: &Plan) -> Vec<Figure> {
         report(&format!("{scenario}: {runs:.2?}"));
         let [rate, cpu] =
             [0, 1].map(|index| runs.iter().rev().take(4).map(|run| run[index]).sum::<f64>() / 4.0);
-        figures.push(
-            Figure::new(scenario, "records acknowledged per second", "/s", rate)
+        metrics.push(
+            Metric::new(scenario, "records acknowledged per second", "/s", rate)
                 .targets(Target::AtLeast(2.0)),
         );
-        figures.push(Figure::new(scenario, "broker CPU per record", "µs", cpu));
+        metrics.push(Metric::new(scenario, "broker CPU per record", "µs", cpu));
     }
-    figures
+    metrics
 }
 
 /// Consumes the backlog with a new share group. Returns the number of records acknowledged per second, and
@@ -254,7 +256,7 @@ fn consume_backlog(side: &mut Side, group: &str, max_records: i32, time: Duratio
         }
         sleep(Duration::from_millis(500));
         let (started, before, cpu) = (Instant::now(), done.load(Relaxed), side.cpu_seconds());
-        soon(time, || done.load(Relaxed) > BACKLOG * 9 / 10);
+        poll_until(time, || done.load(Relaxed) > BACKLOG * 9 / 10);
         has_ended.store(true, Relaxed);
         let count = (done.load(Relaxed) - before) as f64;
         [count / started.elapsed().as_secs_f64(), (side.cpu_seconds() - cpu) * 1e6 / count]

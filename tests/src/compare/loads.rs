@@ -6,7 +6,7 @@
 use super::one::at;
 use super::side::{Kind, Side};
 use super::warm_up::WarmUp;
-use super::{Figure, Pairing, Plan, Target, disk, java};
+use super::{Metric, Pairing, Plan, Target, disk, java};
 use crate::topics;
 use crate::wire::Connection;
 use serde_json::Value;
@@ -45,7 +45,7 @@ pub struct Load {
     /// Payload size of a message in bytes. Set only for loads that are limited by the disk, to compare their
     /// throughput with that of the raw disk.
     message_bytes: Option<u32>,
-    counted: Counted,
+    counted: CountUnit,
     /// The clients that read the data back afterwards.
     readers: &'static [Reader],
 }
@@ -66,7 +66,7 @@ enum Producer {
 
 /// The unit that a load counts.
 #[derive(Clone, Copy, PartialEq)]
-enum Counted {
+enum CountUnit {
     Messages,
     Connections,
 }
@@ -97,7 +97,7 @@ pub(super) const fn load(
         targets,
         durable_targets: None,
         message_bytes: None,
-        counted: Counted::Messages,
+        counted: CountUnit::Messages,
         readers: &[],
     }
 }
@@ -122,8 +122,8 @@ pub const TRANSACTIONS: &[Load] = &[
 
 impl Load {
     /// Counts connections instead of messages.
-    pub(super) const fn of_connections(mut self) -> Self {
-        self.counted = Counted::Connections;
+    pub(super) const fn counting_connections(mut self) -> Self {
+        self.counted = CountUnit::Connections;
         self
     }
 
@@ -155,7 +155,7 @@ impl Load {
     }
 
     /// Returns a variant of the load that has a fixed duration and its own name.
-    pub(super) const fn lasting(
+    pub(super) const fn with_duration(
         mut self,
         time: Duration,
         name: &'static str,
@@ -188,13 +188,13 @@ impl Load {
     /// Warms up a side by running the load until the throughput levels off. Returns false if the maximum
     /// number of warm-up runs was reached first.
     #[must_use]
-    pub fn warm(&self, side: &mut Side, plan: &Plan, mut say: impl FnMut(&str)) -> bool {
+    pub fn warm_up(&self, side: &mut Side, plan: &Plan, mut log_progress: impl FnMut(&str)) -> bool {
         let kind = side.kind();
         let is_kafka_cluster = kind == Kind::Kafka && side.addresses().len() > 1;
         let rule = if is_kafka_cluster { WarmUp::KafkaCluster } else { WarmUp::Short };
         let mut rate_of_run = |pairing: Pairing| {
             let first = self.run_for(side, pairing, rule.run_time(plan))[0].value;
-            say(&format!(
+            log_progress(&format!(
                 "{}: {}: warming up: {}",
                 self.topic,
                 pairing.column(kind),
@@ -221,42 +221,42 @@ impl Load {
     }
 
     /// Runs the load once and returns the measured figures.
-    pub fn run(&self, side: &mut Side, pairing: Pairing, plan: &Plan) -> Vec<Figure> {
-        let mut figures = self.run_for(side, pairing, self.time.unwrap_or(plan.load));
+    pub fn run(&self, side: &mut Side, pairing: Pairing, plan: &Plan) -> Vec<Metric> {
+        let mut metrics = self.run_for(side, pairing, self.time.unwrap_or(plan.load));
         if let Some(bytes) =
             self.message_bytes.filter(|_| side.kind() == Kind::Chronik && plan.baseline.is_none())
         {
-            let (own, of_disk) = (figures[0].value * f64::from(bytes) / 1e6, disk::rate());
+            let (own, of_disk) = (metrics[0].value * f64::from(bytes) / 1e6, disk::rate());
             let share =
-                Figure::new(self.scenario, "payload throughput / raw disk throughput", "", own / of_disk);
+                Metric::new(self.scenario, "payload throughput / raw disk throughput", "", own / of_disk);
             let target = (pairing == Pairing::Cached).then_some(Target::AtLeastAbsolute(DISK_SHARE));
-            figures.push(Figure::new(self.scenario, "raw disk throughput", "MB/s", of_disk));
-            figures.push(Figure { target, ..share });
+            metrics.push(Metric::new(self.scenario, "raw disk throughput", "MB/s", of_disk));
+            metrics.push(Metric { target, ..share });
         }
-        figures
+        metrics
     }
 
     /// Runs the load for `time` and returns the figures. The warm-up uses the first figure to decide whether
     /// performance has levelled off.
-    fn run_for(&self, side: &mut Side, pairing: Pairing, time: Duration) -> Vec<Figure> {
+    fn run_for(&self, side: &mut Side, pairing: Pairing, time: Duration) -> Vec<Metric> {
         side.create(self.topic, self.partitions, pairing.topic_configs(side.kind()));
         self.wait_for_partitions(side);
         let (found, cpu_seconds) = self.produce(side, time);
         let targets =
             self.durable_targets.as_ref().filter(|_| pairing == Pairing::Durable).unwrap_or(&self.targets);
-        let mut figures = self.figures(targets, &found, cpu_seconds);
+        let mut metrics = self.metrics(targets, &found, cpu_seconds);
         for (left, reader) in (0..self.readers.len()).rev().zip(self.readers) {
             let read = reader.run(self, side, if left == 0 { AND_DELETE } else { "" });
             // The readers' targets apply only to the comparison with Kafka's default configuration.
-            figures.extend(read.map(|figure| Figure {
-                target: figure.target.filter(|_| pairing != Pairing::Durable),
-                ..figure
+            metrics.extend(read.map(|metric| Metric {
+                target: metric.target.filter(|_| pairing != Pairing::Durable),
+                ..metric
             }));
         }
         super::host::sync_disks();
         std::thread::sleep(SETTLE);
         self.wait_for_partitions(side);
-        figures
+        metrics
     }
 
     fn wait_for_partitions(&self, side: &mut Side) {
@@ -300,11 +300,11 @@ impl Load {
         topics::delete(&mut Connection::open(&side.addresses()[0]), self.topic);
     }
 
-    fn figures(&self, targets: &Targets, found: &Value, cpu_seconds: f64) -> Vec<Figure> {
-        let figure = |measure, unit, value| Figure::new(self.scenario, measure, unit, value);
-        let rate = |measure, unit, path| Figure {
+    fn metrics(&self, targets: &Targets, found: &Value, cpu_seconds: f64) -> Vec<Metric> {
+        let metric = |measure, unit, value| Metric::new(self.scenario, measure, unit, value);
+        let rate = |measure, unit, path| Metric {
             target: targets.rate.map(Target::AtLeast),
-            ..figure(measure, unit, at(found, path))
+            ..metric(measure, unit, at(found, path))
         };
         let cost = Target::AtMost(targets.cpu);
         let mut figures = Vec::new();
@@ -314,11 +314,11 @@ impl Load {
                 figures.push(rate(measure, unit, "/messages_per_second"));
             }
             let each_us = cpu_seconds * 1e6 / at(found, "/messages");
-            figures.push(figure(self.counted.cost(), "µs", each_us).targets(cost));
-            if self.counted == Counted::Connections {
+            figures.push(metric(self.counted.cost(), "µs", each_us).targets(cost));
+            if self.counted == CountUnit::Connections {
                 let [full, resumed] =
                     ["/tls/full_handshakes", "/tls/resumed_handshakes"].map(|path| at(found, path));
-                figures.push(figure(
+                figures.push(metric(
                     "connections that resumed a TLS session",
                     "%",
                     resumed / (full + resumed) * 100.0,
@@ -327,19 +327,19 @@ impl Load {
         } else {
             figures.push(rate("produce throughput", "MB/s", "/megabytes_per_second"));
             figures.push(
-                figure("broker CPU per GB produced", "s", cpu_seconds * 1e9 / at(found, "/bytes"))
+                metric("broker CPU per GB produced", "s", cpu_seconds * 1e9 / at(found, "/bytes"))
                     .targets(cost),
             );
         }
-        figures.push(figure("p50", "ms", at(found, "/latency/p50_ms")));
-        let p99 = figure("p99", "ms", at(found, "/latency/p99_ms"));
-        figures.push(Figure { target: targets.p99.map(Target::AtMost), ..p99 });
-        figures.push(figure("p99.9", "ms", at(found, "/latency/p999_ms")));
+        figures.push(metric("p50", "ms", at(found, "/latency/p50_ms")));
+        let p99 = metric("p99", "ms", at(found, "/latency/p99_ms"));
+        figures.push(Metric { target: targets.p99.map(Target::AtMost), ..p99 });
+        figures.push(metric("p99.9", "ms", at(found, "/latency/p999_ms")));
         figures
     }
 }
 
-impl Counted {
+impl CountUnit {
     fn rate(self) -> (&'static str, &'static str) {
         match self {
             Self::Messages => ("messages per second", "msg/s"),
@@ -356,7 +356,7 @@ impl Counted {
 }
 
 impl Reader {
-    fn run(&self, load: &Load, side: &mut Side, end: &str) -> [Figure; 2] {
+    fn run(&self, load: &Load, side: &mut Side, end: &str) -> [Metric; 2] {
         let arguments = format!("-m consume {} -w 0s -d 60s{end}", self.arguments);
         let (found, cpu_seconds) = measured(side, load.topic, &arguments);
         let [rate, cost] = self.measures;
@@ -364,11 +364,11 @@ impl Reader {
         let (rate_target, cpu_target) =
             self.targets.map(|(rate, cpu)| (Target::AtLeast(rate), Target::AtMost(cpu))).unzip();
         [
-            Figure {
+            Metric {
                 target: rate_target,
-                ..Figure::new(load.scenario, rate, "MB/s", at(&found, "/megabytes_per_second"))
+                ..Metric::new(load.scenario, rate, "MB/s", at(&found, "/megabytes_per_second"))
             },
-            Figure { target: cpu_target, ..Figure::new(load.scenario, cost, "s", each_s) },
+            Metric { target: cpu_target, ..Metric::new(load.scenario, cost, "s", each_s) },
         ]
     }
 }

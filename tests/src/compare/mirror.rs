@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use super::one::at;
 use super::side::{Kind, Side, cpu_seconds};
-use super::{Figure, Plan, Target};
+use super::{Metric, Plan, Target};
 use crate::broker::{self, Broker, server_binary};
 use crate::process::{Process, eventually, free_port};
 use crate::program::run;
@@ -63,7 +63,7 @@ fn start_mirror_maker(from: &str, to: &str, directory: &std::path::Path) -> Proc
     Process::start("MirrorMaker 2", command.arg(configs), &directory.join("mirror.log")).expect("java starts")
 }
 
-pub(super) fn from_kafka(kind: Kind, plan: &Plan) -> Vec<Figure> {
+pub(super) fn from_kafka(kind: Kind, plan: &Plan) -> Vec<Metric> {
     let (mut source, directory) = (Side::start(Kind::Kafka, 1), paths::scratch("compare-mirror"));
     let from = source.addresses().remove(0);
     let tables = format!("[mirrors.old]\nbootstrap = {from:?}\n");
@@ -75,61 +75,71 @@ pub(super) fn from_kafka(kind: Kind, plan: &Plan) -> Vec<Figure> {
     source.bench(TOPIC, &fill);
     super::host::sync_disks();
 
-    let generator = (kind == Kind::Kafka).then(|| start_mirror_maker(&from, &to, directory.path()));
-    if generator.is_none() {
+    let mirror_maker = (kind == Kind::Kafka).then(|| start_mirror_maker(&from, &to, directory.path()));
+    if mirror_maker.is_none() {
         run(
             "mirror start",
             Command::new(server_binary()).args(["mirror", "start", "old", "--topic", TOPIC, "-b", &to]),
         );
     }
-    let mut here = Connection::open(&to);
+    let mut target_connection = Connection::open(&to);
     let [warm, end] = [0.25, 0.95].map(|share| {
-        eventually("the backlog is copied", TIMEOUT, || record_count(&mut here) >= count * share);
-        let maker_cpu = generator.as_ref().map_or(0.0, |generator| cpu_seconds(generator.id()));
-        (record_count(&mut here) * MESSAGE_BYTES / 1e6, Instant::now(), target.cpu_seconds(), maker_cpu)
+        eventually("the backlog is copied", TIMEOUT, || {
+            record_count(&mut target_connection) >= count * share
+        });
+        let mirror_maker_cpu =
+            mirror_maker.as_ref().map_or(0.0, |mirror_maker| cpu_seconds(mirror_maker.id()));
+        (
+            record_count(&mut target_connection) * MESSAGE_BYTES / 1e6,
+            Instant::now(),
+            target.cpu_seconds(),
+            mirror_maker_cpu,
+        )
     });
-    let (megabytes, node_cpu, maker_cpu) = (end.0 - warm.0, end.2 - warm.2, end.3 - warm.3);
-    let (rate, copier_cpu) =
-        (megabytes / (end.1 - warm.1).as_secs_f64(), if generator.is_some() { maker_cpu } else { node_cpu });
-    let mut figures = vec![
-        Figure::new(CATCHING_UP, "throughput", "MB/s", rate).targets(Target::AtLeast(2.0)),
-        Figure::new(
+    let (megabytes, node_cpu, mirror_maker_cpu) = (end.0 - warm.0, end.2 - warm.2, end.3 - warm.3);
+    let (rate, copier_cpu) = (
+        megabytes / (end.1 - warm.1).as_secs_f64(),
+        if mirror_maker.is_some() { mirror_maker_cpu } else { node_cpu },
+    );
+    let mut metrics = vec![
+        Metric::new(CATCHING_UP, "throughput", "MB/s", rate).targets(Target::AtLeast(2.0)),
+        Metric::new(
             CATCHING_UP,
             "CPU per GB: the whole node, or MirrorMaker alone",
             "s",
             copier_cpu * 1e3 / megabytes,
         )
         .targets(Target::AtMost(0.3)),
-        Figure::new(
+        Metric::new(
             CATCHING_UP,
             "CPU per GB: node and MirrorMaker",
             "s",
-            (node_cpu + maker_cpu) * 1e3 / megabytes,
+            (node_cpu + mirror_maker_cpu) * 1e3 / megabytes,
         ),
     ];
-    eventually("the backlog is copied", TIMEOUT, || record_count(&mut here) >= count);
-    let lag = Figure::new(STEADY, "highest lag", "s", highest_lag(&mut source, &mut here, plan));
-    if generator.is_none() {
+    eventually("the backlog is copied", TIMEOUT, || record_count(&mut target_connection) >= count);
+    let lag = Metric::new(STEADY, "highest lag", "s", highest_lag(&mut source, &mut target_connection, plan));
+    if mirror_maker.is_none() {
         target.create("produced", PARTITIONS, &[]);
         let produced = at(&target.bench("produced", &fill), "/megabytes_per_second");
         let measure = "throughput relative to producers with the same batches";
-        figures.push(
-            Figure::new(CATCHING_UP, measure, "", rate / produced).targets(Target::AtLeastAbsolute(0.8)),
+        metrics.push(
+            Metric::new(CATCHING_UP, measure, "", rate / produced).targets(Target::AtLeastAbsolute(0.8)),
         );
     }
-    figures.push(lag.targets(Target::AtMostAbsolute(1.0)));
-    figures
+    metrics.push(lag.targets(Target::AtMostAbsolute(1.0)));
+    metrics
 }
 
 /// Produces to the source at the steady rate, and returns the highest lag in seconds.
-fn highest_lag(source: &mut Side, here: &mut Connection, plan: &Plan) -> f64 {
-    let mut there = Connection::open(&source.addresses()[0]);
+fn highest_lag(source: &mut Side, target_connection: &mut Connection, plan: &Plan) -> f64 {
+    let mut source_connection = Connection::open(&source.addresses()[0]);
     let load = format!("{PRODUCER} -d {}s --rate-limit {STEADY_RECORDS_PER_SECOND:.0}", plan.load.as_secs());
     std::thread::scope(|scope| {
         let (producer, mut behind) = (scope.spawn(|| source.bench(TOPIC, &load)), 0.0_f64);
         while !producer.is_finished() {
-            let copied = record_count(here);
-            behind = behind.max(record_count(&mut there) - copied);
+            let copied = record_count(target_connection);
+            behind = behind.max(record_count(&mut source_connection) - copied);
             std::thread::sleep(Duration::from_millis(50));
         }
         behind / STEADY_RECORDS_PER_SECOND

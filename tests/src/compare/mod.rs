@@ -109,7 +109,7 @@ impl Pairing {
 
 /// One measured value, with the labels of its table row.
 #[derive(Debug, Clone)]
-pub struct Figure {
+pub struct Metric {
     /// The scenario's name.
     pub scenario: &'static str,
     /// The measured quantity.
@@ -147,9 +147,9 @@ pub struct Group {
 /// The kind of nodes on which a scenario group runs.
 enum Run {
     /// Nodes that are newly started in each round.
-    Fresh(fn(&mut Side, &Plan) -> Vec<Figure>),
+    Fresh(fn(&mut Side, &Plan) -> Vec<Metric>),
     /// Like `Fresh`, for scenarios that start their own nodes.
-    Own(fn(Kind, &Plan) -> Vec<Figure>),
+    Own(fn(Kind, &Plan) -> Vec<Metric>),
     /// Warmed-up nodes of both sides, which keep running for all rounds.
     Warm(&'static [loads::Load]),
     /// Like `Warm`, with security enabled.
@@ -208,9 +208,9 @@ pub fn groups(plan: &Plan) -> Vec<(usize, Group)> {
     of_one.chain(of_three).filter(wanted).collect()
 }
 
-/// Runs a plan. `say` is called with a progress line for each value that is measured.
+/// Runs a plan. `log_progress` is called with a progress line for each value that is measured.
 #[must_use]
-pub fn execute(plan: &Plan, mut say: impl FnMut(&str)) -> table::Table {
+pub fn execute(plan: &Plan, mut log_progress: impl FnMut(&str)) -> table::Table {
     let mut table = table::Table::against(plan.peer());
     for (nodes, group) in groups(plan) {
         let (security, loads) = match group.run {
@@ -218,21 +218,23 @@ pub fn execute(plan: &Plan, mut say: impl FnMut(&str)) -> table::Table {
             Run::Secured(security, loads) => (security, loads),
             Run::Fresh(run) => {
                 // Start new nodes, so that no scenario group inherits state from another.
-                alternate(plan, &mut table, &mut say, |kind| run(&mut Side::start(kind, nodes), plan));
+                alternate(plan, &mut table, &mut log_progress, |kind| {
+                    run(&mut Side::start(kind, nodes), plan)
+                });
                 continue;
             }
             Run::FixedRate(security, scenarios) => {
-                fixed_rate::compare(security, scenarios, plan, &mut table, &mut say);
+                fixed_rate::compare(security, scenarios, plan, &mut table, &mut log_progress);
                 continue;
             }
             Run::Own(run) => {
-                alternate(plan, &mut table, &mut say, |kind| run(kind, plan));
+                alternate(plan, &mut table, &mut log_progress, |kind| run(kind, plan));
                 continue;
             }
         };
         let mut sides = plan.start_sides(nodes, security);
         for load in loads.iter().filter(|load| plan.selects(load.name())) {
-            measure(load, &mut sides, plan, &mut table, &mut say);
+            measure(load, &mut sides, plan, &mut table, &mut log_progress);
         }
     }
     table
@@ -242,12 +244,12 @@ pub fn execute(plan: &Plan, mut say: impl FnMut(&str)) -> table::Table {
 fn alternate(
     plan: &Plan,
     table: &mut table::Table,
-    say: &mut impl FnMut(&str),
-    run: impl Fn(Kind) -> Vec<Figure>,
+    log_progress: &mut impl FnMut(&str),
+    run: impl Fn(Kind) -> Vec<Metric>,
 ) {
     for round in 1..=plan.rounds {
         for kind in [Kind::Kafka, Kind::Chronik] {
-            record(table, round, (Pairing::Defaults, kind), run(kind), say);
+            record(table, round, (Pairing::Defaults, kind), run(kind), log_progress);
         }
     }
 }
@@ -258,11 +260,11 @@ fn measure(
     sides: &mut [Side; 2],
     plan: &Plan,
     table: &mut table::Table,
-    say: &mut impl FnMut(&str),
+    log_progress: &mut impl FnMut(&str),
 ) {
     // Warm up chronik first. If it rejects a topic config, the run then fails before Kafka's long warm-up.
     for side in sides.iter_mut().rev() {
-        if !load.warm(side, plan, &mut *say) {
+        if !load.warm_up(side, plan, &mut *log_progress) {
             table.note(format!(
                 "{}: {} was still getting faster after the maximum number of warm-up runs.",
                 load.scenario,
@@ -273,7 +275,7 @@ fn measure(
     for round in 1..=plan.rounds {
         for &pairing in load.pairings() {
             for side in sides.iter_mut() {
-                record(table, round, (pairing, side.kind()), load.run(side, pairing, plan), say);
+                record(table, round, (pairing, side.kind()), load.run(side, pairing, plan), log_progress);
             }
         }
     }
@@ -283,18 +285,21 @@ fn record(
     table: &mut table::Table,
     round: usize,
     (pairing, kind): (Pairing, Kind),
-    figures: Vec<Figure>,
-    say: &mut impl FnMut(&str),
+    metrics: Vec<Metric>,
+    log_progress: &mut impl FnMut(&str),
 ) {
-    for figure in figures {
-        let Figure { scenario, measure, unit, value, .. } = &figure;
+    for metric in metrics {
+        let Metric { scenario, measure, unit, value, .. } = &metric;
         let column = pairing.column(kind);
-        say(&format!("round {round}: {column}: {scenario}, {measure}: {} {unit}", table::number(*value)));
-        table.add(pairing, kind, figure);
+        log_progress(&format!(
+            "round {round}: {column}: {scenario}, {measure}: {} {unit}",
+            table::number(*value)
+        ));
+        table.add(pairing, kind, metric);
     }
 }
 
-impl Figure {
+impl Metric {
     /// Creates a figure without a target.
     #[must_use]
     pub fn new(scenario: &'static str, measure: &'static str, unit: &'static str, value: f64) -> Self {

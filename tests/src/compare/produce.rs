@@ -127,17 +127,19 @@ pub const ONE: &[Load] = &[
 
 /// The 60 s loads for one node.
 pub const ONE_LONG: &[Load] = &[
-    A.lasting(LONG, "A60", "A60: load A for 60 s"),
-    B.lasting(LONG, "B60", "B60: load B for 60 s"),
-    D.lasting(LONG, "D60", "D60: load D for 60 s"),
+    A.with_duration(LONG, "A60", "A60: load A for 60 s"),
+    B.with_duration(LONG, "B60", "B60: load B for 60 s"),
+    D.with_duration(LONG, "D60", "D60: load D for 60 s"),
 ];
 
 /// The loads for three nodes, each of which has a replica of every partition.
 pub const THREE: &[Load] = &[G, H];
 
 /// The 60 s loads for three nodes.
-pub const THREE_LONG: &[Load] =
-    &[G.lasting(LONG, "G60", "G60: load G for 60 s"), H.lasting(LONG, "H60", "H60: load H for 60 s")];
+pub const THREE_LONG: &[Load] = &[
+    G.with_duration(LONG, "G60", "G60: load G for 60 s"),
+    H.with_duration(LONG, "H60", "H60: load H for 60 s"),
+];
 
 /// Creates a load with placeholder targets. The caller sets the real targets with [`Load::paired`].
 const fn named(name: &'static str, scenario: &'static str, arguments: &'static str, partitions: i32) -> Load {

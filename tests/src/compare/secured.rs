@@ -22,7 +22,7 @@ use tempfile::TempDir;
 const CIPHER: &str = "TLS_AES_128_GCM_SHA256";
 const VERSION: &str = "TLSv1.3";
 
-const RULES: usize = 1_000;
+const ACL_COUNT: usize = 1_000;
 /// Number of ACLs per CreateAcls request.
 const ACLS_PER_REQUEST: usize = 100;
 
@@ -34,7 +34,7 @@ pub enum Security {
     /// TLS without client certificates.
     Tls,
     /// No TLS or authentication, but authorization with 1,000 ACLs.
-    Rules,
+    Acls,
 }
 
 const READERS: &[Reader] = &[Reader {
@@ -63,7 +63,7 @@ pub const TLS: &[Load] = &[
         1,
         (3.0, 0.6, 1.0),
     )
-    .of_connections(),
+    .counting_connections(),
     load(
         "new TLS connections with resumed sessions, one request per connection",
         "tls-resumed",
@@ -71,7 +71,7 @@ pub const TLS: &[Load] = &[
         1,
         (3.0, 0.6, 1.0),
     )
-    .of_connections(),
+    .counting_connections(),
 ];
 
 const SMALL: &str = "--client native --clients 4 -c 200 -s 256";
@@ -93,7 +93,7 @@ impl Security {
             Self::Tls => &[("ssl.enabled.protocols", VERSION), ("ssl.cipher.suites", CIPHER)],
             // Anyone may create topics until topic ACLs exist. The cluster and the groups get no ACLs, so
             // they stay accessible to everyone.
-            Self::Rules => &[
+            Self::Acls => &[
                 ("authorizer.class.name", "org.apache.kafka.metadata.authorizer.StandardAuthorizer"),
                 ("allow.everyone.if.no.acl.found", "true"),
             ],
@@ -135,7 +135,7 @@ impl TlsListener {
 
     /// Returns the chronik-server arguments that enable this listener.
     #[must_use]
-    pub fn of_chronik(&self) -> Vec<String> {
+    pub fn chronik_arguments(&self) -> Vec<String> {
         let listener = format!("TLS=127.0.0.1:{},security_protocol=SSL", self.port);
         let files = [("--tls-certificate", "node.pem"), ("--tls-key", "node.key")];
         let files = files.into_iter().flat_map(|(flag, name)| [flag.to_string(), self.path(name)]);
@@ -144,7 +144,7 @@ impl TlsListener {
 
     /// Returns the Apache Kafka broker configs that enable this listener.
     #[must_use]
-    pub fn of_kafka(&self) -> Vec<(&'static str, String)> {
+    pub fn kafka_configs(&self) -> Vec<(&'static str, String)> {
         let (plain, tls) = ("PLAINTEXT://127.0.0.1:{port}", format!("TLS://127.0.0.1:{}", self.port));
         vec![
             ("listeners", format!("{plain},CONTROLLER://127.0.0.1:{{controller}},{tls}")),
@@ -159,13 +159,13 @@ impl TlsListener {
     }
 
     /// Returns the settings of `FixedRate.java` for connecting to this listener.
-    pub(super) fn of_java(&self) -> Vec<String> {
+    pub(super) fn java_settings(&self) -> Vec<String> {
         vec![format!("bootstrap=127.0.0.1:{}", self.port), format!("ca={}", self.path("ca.pem"))]
     }
 
     /// Returns the chronik-bench arguments for connecting to this listener.
     #[must_use]
-    pub fn of_client(&self) -> Vec<String> {
+    pub fn bench_arguments(&self) -> Vec<String> {
         let authority = format!("ssl.ca.location={}", self.path("ca.pem"));
         let address = format!("127.0.0.1:{}", self.port);
         ["-b", &address, "--client", "native", "-X", "security.protocol=SSL", "-X", &authority]
@@ -184,16 +184,17 @@ pub(super) fn check(report: &Value) {
 /// Creates the ACLs. One ACL allows the load's requests. The rest are for other users and topics, and half of
 /// those use prefixed resource patterns.
 pub(super) fn create_acls(connection: &mut Connection) {
-    let rule = |name: &str, user: &str, operation| {
-        acls::rule(ResourceType::Topic, name, user, operation, Permission::Allow)
+    let binding = |name: &str, user: &str, operation| {
+        acls::binding(ResourceType::Topic, name, user, operation, Permission::Allow)
     };
-    let of_others = (1..RULES).map(|number| {
+    let of_others = (1..ACL_COUNT).map(|number| {
         let pattern = if number % 2 == 0 { PatternType::Literal } else { PatternType::Prefixed };
-        rule(&format!("orders-{number}"), &format!("clerk-{number}"), Operation::Read)
+        binding(&format!("orders-{number}"), &format!("clerk-{number}"), Operation::Read)
             .with_resource_pattern_type(pattern.code())
     });
-    let rules: Vec<_> = std::iter::once(rule("*", "ANONYMOUS", Operation::All)).chain(of_others).collect();
-    rules
+    let bindings: Vec<_> =
+        std::iter::once(binding("*", "ANONYMOUS", Operation::All)).chain(of_others).collect();
+    bindings
         .chunks(ACLS_PER_REQUEST)
         .for_each(|some| acls::create(connection, some).expect("the ACLs are created"));
 }

@@ -17,7 +17,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 /// Time limit for leaders to be elected and replicas to be in sync.
-const SETTLE_TIMEOUT: Duration = Duration::from_secs(120);
+const IN_SYNC_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Nodes count as idle when they use less than this share of a core for [`IDLE_WINDOW`].
 const IDLE_PERCENT_MAX: f64 = 10.0;
@@ -123,7 +123,7 @@ impl Side {
                 let configured =
                     |options: broker::Options, (name, value): &(&str, String)| options.kafka(name, value);
                 let mut options = configs.iter().fold(broker::Options::default().shards(0), configured);
-                options.arguments.extend(tls.iter().flat_map(TlsListener::of_chronik));
+                options.arguments.extend(tls.iter().flat_map(TlsListener::chronik_arguments));
                 Nodes::One(Box::new(Broker::start_with("compare", broker::Options { server, ..options })))
             }
             (Kind::Chronik | Kind::Baseline, _) => {
@@ -134,14 +134,14 @@ impl Side {
                 Nodes::Three(Box::new(Cluster::start_with("compare", Options { server, ..options })))
             }
             (Kind::Kafka, _) => {
-                configs.extend(tls.iter().flat_map(TlsListener::of_kafka));
+                configs.extend(tls.iter().flat_map(TlsListener::kafka_configs));
                 let configs: Vec<(&str, &str)> =
                     configs.iter().map(|(name, value)| (*name, value.as_str())).collect();
                 Nodes::Kafka(Box::new(ReferenceKafka::start_as_released(nodes, &configs)))
             }
         };
         let side = Self { kind, nodes, tls };
-        if security == Security::Rules {
+        if security == Security::Acls {
             secured::create_acls(&mut Connection::open(&side.addresses()[0]));
         }
         side
@@ -156,7 +156,7 @@ impl Side {
     /// Returns the settings of `FixedRate.java` for connecting to this side.
     pub(super) fn java_settings(&self) -> Vec<String> {
         let plaintext = || vec![format!("bootstrap={}", self.addresses().join(","))];
-        self.tls.as_ref().map_or_else(plaintext, TlsListener::of_java)
+        self.tls.as_ref().map_or_else(plaintext, TlsListener::java_settings)
     }
 
     /// Addresses of all nodes.
@@ -185,16 +185,16 @@ impl Side {
 
     /// Waits until all replicas of the topic are in sync, and returns the leader of `partition`.
     #[must_use]
-    pub fn settled_leader(&self, topic: &str, partition: i32) -> i32 {
+    pub fn wait_for_in_sync_leader(&self, topic: &str, partition: i32) -> i32 {
         let nodes = self.addresses().len();
-        let settled = || {
+        let in_sync_leader = || {
             let view = self.view()?;
             let partitions = view.topics.get(topic)?;
-            let whole = partitions.values().all(|at| at.all_in_sync() && at.in_sync.len() == nodes);
-            whole.then(|| partitions[&partition].leader)
+            let has_full_isr = partitions.values().all(|at| at.all_in_sync() && at.isr.len() == nodes);
+            has_full_isr.then(|| partitions[&partition].leader)
         };
-        eventually("all replicas are in sync", SETTLE_TIMEOUT, || settled().is_some());
-        settled().unwrap_or_else(|| self.settled_leader(topic, partition))
+        eventually("all replicas are in sync", IN_SYNC_TIMEOUT, || in_sync_leader().is_some());
+        in_sync_leader().unwrap_or_else(|| self.wait_for_in_sync_leader(topic, partition))
     }
 
     /// Creates a topic with a replica on each node.
@@ -204,7 +204,7 @@ impl Side {
         let replicas = i16::try_from(addresses.len()).expect("a few nodes");
         let code = create_replicated_code(&mut connection, topic, partitions, replicas, configs);
         assert_eq!(code, 0, "cannot create topic {topic}");
-        let _ = self.settled_leader(topic, 0);
+        let _ = self.wait_for_in_sync_leader(topic, 0);
     }
 
     /// Kills a node with SIGKILL.
@@ -276,7 +276,7 @@ impl Side {
         let mut command = Command::new(bench_binary());
         command.args(["-b", &self.addresses().join(","), "-t", topic]);
         command.args(arguments.split_whitespace()).arg("--json-output").arg(&output);
-        command.args(self.tls.iter().flat_map(TlsListener::of_client));
+        command.args(self.tls.iter().flat_map(TlsListener::bench_arguments));
         if let [process_id] = self.process_ids()[..] {
             command.args(["--broker-pid", &process_id.to_string()]);
         }
@@ -311,7 +311,7 @@ impl Side {
             let names = view.topics.keys().filter(|name| name.starts_with("many-"));
             names.filter(|name| view.leaders(name).is_some()).count()
         };
-        eventually("all topics have leaders", SETTLE_TIMEOUT, || {
+        eventually("all topics have leaders", IN_SYNC_TIMEOUT, || {
             self.view().is_some_and(|view| led(view) == topics)
         });
         started.elapsed()

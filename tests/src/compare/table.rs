@@ -3,7 +3,7 @@
 
 use super::chart::Chart;
 use super::side::Kind;
-use super::{Figure, Pairing, Target};
+use super::{Metric, Pairing, Target};
 
 /// Number of cells for each pair of configurations. The last one is the target.
 const CELLS: usize = 4;
@@ -47,19 +47,19 @@ impl Table {
     }
 
     /// Adds a figure to its row.
-    pub fn add(&mut self, pairing: Pairing, kind: Kind, figure: Figure) {
-        let same = |row: &Row| row.scenario == figure.scenario && row.measure == figure.measure;
+    pub fn add(&mut self, pairing: Pairing, kind: Kind, metric: Metric) {
+        let same = |row: &Row| row.scenario == metric.scenario && row.measure == metric.measure;
         let at = self.rows.iter().position(same).unwrap_or_else(|| {
-            let (scenario, measure, unit) = (figure.scenario, figure.measure, figure.unit);
+            let (scenario, measure, unit) = (metric.scenario, metric.measure, metric.unit);
             self.rows.push(Row { scenario, measure, unit, pairs: Default::default() });
             self.rows.len() - 1
         });
         let pair = &mut self.rows[at].pairs[pairing as usize];
-        pair.target = pair.target.or(figure.target).filter(|_| self.peer == Kind::Kafka);
-        pair.saturated[usize::from(kind != Kind::Chronik)] |= figure.is_saturated;
+        pair.target = pair.target.or(metric.target).filter(|_| self.peer == Kind::Kafka);
+        pair.saturated[usize::from(kind != Kind::Chronik)] |= metric.is_saturated;
         match kind {
-            Kind::Chronik => pair.chronik.push(figure.value),
-            Kind::Kafka | Kind::Baseline => pair.peer.push(figure.value),
+            Kind::Chronik => pair.chronik.push(metric.value),
+            Kind::Kafka | Kind::Baseline => pair.peer.push(metric.value),
         }
     }
 
@@ -145,7 +145,7 @@ impl Pair {
 }
 
 fn verdict(target: Target, chronik: Option<f64>, ratio: Option<f64>) -> String {
-    let (aim, met) = match target {
+    let (target_text, met) = match target {
         Target::AtLeast(wanted) => (format!("≥ {} ×", number(wanted)), ratio.map(|ratio| ratio >= wanted)),
         Target::AtMost(wanted) => (format!("≤ {} ×", number(wanted)), ratio.map(|ratio| ratio <= wanted)),
         Target::AtLeastAbsolute(wanted) => {
@@ -156,9 +156,9 @@ fn verdict(target: Target, chronik: Option<f64>, ratio: Option<f64>) -> String {
         }
     };
     match met {
-        Some(true) => format!("{aim}: met"),
-        Some(false) => format!("{aim}: missed"),
-        None => aim,
+        Some(true) => format!("{target_text}: met"),
+        Some(false) => format!("{target_text}: missed"),
+        None => target_text,
     }
 }
 
@@ -203,17 +203,17 @@ mod tests {
     #[test]
     fn medians_ratios_and_targets() {
         let mut table = Table::against(Kind::Kafka);
-        let figure = |value| Figure::new("s", "m", "ms", value).targets(Target::AtMost(0.6));
+        let metric = |value| Metric::new("s", "m", "ms", value).targets(Target::AtMost(0.6));
         for value in [1.0, 9.0, 2.0] {
-            table.add(Pairing::Defaults, Kind::Chronik, figure(value));
+            table.add(Pairing::Defaults, Kind::Chronik, metric(value));
         }
         for value in [4.0, 6.0] {
-            table.add(Pairing::Defaults, Kind::Kafka, figure(value));
+            table.add(Pairing::Defaults, Kind::Kafka, metric(value));
         }
         table.add(
             Pairing::Defaults,
             Kind::Chronik,
-            Figure::new("s", "n", "msg/s", 1_234_567.0).targets(Target::AtLeast(2.0)),
+            Metric::new("s", "n", "msg/s", 1_234_567.0).targets(Target::AtLeast(2.0)),
         );
         let text = table.markdown();
         let rows: Vec<&str> = text.lines().skip(2).collect();
@@ -228,9 +228,9 @@ mod tests {
         for (pairing, chronik, kafka, target) in
             [(Pairing::Durable, 6.0, 2.0, 3.0), (Pairing::Cached, 8.0, 8.0, 1.2)]
         {
-            let figure = |value| Figure::new("A", "rate", "", value).targets(Target::AtLeast(target));
-            table.add(pairing, Kind::Chronik, figure(chronik));
-            table.add(pairing, Kind::Kafka, figure(kafka));
+            let metric = |value| Metric::new("A", "rate", "", value).targets(Target::AtLeast(target));
+            table.add(pairing, Kind::Chronik, metric(chronik));
+            table.add(pairing, Kind::Kafka, metric(kafka));
         }
         table.note("A note.".to_string());
         let expected = "| scenario | | chronik, durable | Kafka, `flush.messages=1` | ratio | target \
@@ -249,9 +249,9 @@ mod tests {
     #[test]
     fn a_baseline_has_no_targets_and_saturated_runs_are_marked() {
         let mut table = Table::against(Kind::Baseline);
-        let figure = Figure::new("s", "m", "ms", 1.0).targets(Target::AtMost(0.5));
-        table.add(Pairing::Defaults, Kind::Chronik, figure.clone());
-        table.add(Pairing::Defaults, Kind::Baseline, Figure { is_saturated: true, ..figure });
+        let metric = Metric::new("s", "m", "ms", 1.0).targets(Target::AtMost(0.5));
+        table.add(Pairing::Defaults, Kind::Chronik, metric.clone());
+        table.add(Pairing::Defaults, Kind::Baseline, Metric { is_saturated: true, ..metric });
         let text = table.markdown();
         assert!(text.contains("| chronik | baseline |") && text.ends_with(SATURATED_NOTE), "{text}");
         assert!(text.contains("| 1.00 ms | 1.00 ms † | 1.00 × |  |"), "{text}");

@@ -3,7 +3,7 @@
 
 use super::one::at;
 use super::side::{Kind, Side};
-use super::{Figure, Group, Plan, Run, Target, loads};
+use super::{Group, Metric, Plan, Run, Target, loads};
 use crate::history::Outcome;
 use crate::workload::{self, Load, longest_gap};
 use std::time::Duration;
@@ -12,7 +12,7 @@ const TOPICS: usize = 3_000;
 /// Time within which a killed leader is replaced, even with Kafka's default timeouts.
 const GAP_WINDOW: Duration = Duration::from_secs(40);
 /// Maximum time between the last acknowledgement before a kill and the kill itself, in a healthy cluster.
-const APART: Duration = Duration::from_millis(100);
+const KILL_MARGIN: Duration = Duration::from_millis(100);
 const LARGE: &str = "4 KiB messages, 2,000 in flight, linger.ms=10, 6 partitions";
 const KILL: &str = "kill -9 of the leader under load: time without an acknowledgement";
 const ROLLING: &str = "rolling restart under load";
@@ -32,7 +32,7 @@ pub fn groups() -> Vec<Group> {
     ]
 }
 
-fn large(side: &mut Side, plan: &Plan) -> Vec<Figure> {
+fn large(side: &mut Side, plan: &Plan) -> Vec<Metric> {
     let seconds = plan.load.as_secs();
     side.create("large", 6, &[]);
     // No warm-up, so that the report covers all bytes of the run.
@@ -41,34 +41,34 @@ fn large(side: &mut Side, plan: &Plan) -> Vec<Figure> {
     let cost = cpu_seconds / (at(&found, "/bytes") / 1e9);
     let measure = "CPU of all three nodes per GB produced";
     vec![
-        Figure::new(LARGE, "produce throughput", "MB/s", at(&found, "/megabytes_per_second")),
-        Figure::new(LARGE, measure, "s", cost).targets(Target::AtMost(0.25)),
+        Metric::new(LARGE, "produce throughput", "MB/s", at(&found, "/megabytes_per_second")),
+        Metric::new(LARGE, measure, "s", cost).targets(Target::AtMost(0.25)),
     ]
 }
 
 /// Starts producers with librdkafka's defaults that write 400 records per second to one partition.
 fn produce(side: &Side, topic: &str) -> Load {
     side.create(topic, 1, &[]);
-    let mut options = workload::Options::usual(&side.addresses().join(","), topic, 1);
+    let mut options = workload::Options::standard(&side.addresses().join(","), topic, 1);
     (options.producers, options.readers, options.members) = (2, 0, 0);
     let load = Load::start(&options);
     load.wait_progress("at the start of the load", 500, GAP_WINDOW);
     load
 }
 
-fn faults(side: &mut Side, plan: &Plan) -> Vec<Figure> {
-    let mut figures = kills(side, plan);
-    figures.extend(rolling_restart(side));
-    figures
+fn faults(side: &mut Side, plan: &Plan) -> Vec<Metric> {
+    let mut metrics = kills(side, plan);
+    metrics.extend(rolling_restart(side));
+    metrics
 }
 
-fn kills(side: &mut Side, plan: &Plan) -> Vec<Figure> {
+fn kills(side: &mut Side, plan: &Plan) -> Vec<Metric> {
     let kills = plan.kills.div_ceil(plan.rounds);
     let kills = if side.kind() == Kind::Kafka { kills.div_ceil(5) } else { kills };
     let load = produce(side, "kills");
     let mut killed_at = Vec::new();
     for _ in 0..kills {
-        let leader = side.settled_leader("kills", 0);
+        let leader = side.wait_for_in_sync_leader("kills", 0);
         killed_at.push(load.now());
         side.kill(leader);
         load.wait_progress("after the leader was killed", 200, GAP_WINDOW);
@@ -79,7 +79,7 @@ fn kills(side: &mut Side, plan: &Plan) -> Vec<Figure> {
     let topic_partition = ("kills".to_string(), 0);
     // Find the longest time without an acknowledgement after each kill. The search ends shortly before the
     // next kill.
-    let ends = killed_at.iter().skip(1).map(|next| next.saturating_sub(APART)).chain([Duration::MAX]);
+    let ends = killed_at.iter().skip(1).map(|next| next.saturating_sub(KILL_MARGIN)).chain([Duration::MAX]);
     let gap = |(at, end): (&Duration, Duration)| {
         longest_gap(&finished.history, &topic_partition, *at, end.min(*at + GAP_WINDOW / 3)).length
     };
@@ -87,21 +87,21 @@ fn kills(side: &mut Side, plan: &Plan) -> Vec<Figure> {
     gaps.sort_unstable();
     let (median, most) = (gaps[gaps.len() / 2], gaps[gaps.len() - 1]);
     vec![
-        Figure::new(KILL, "median", "s", median.as_secs_f64()).targets(Target::AtMostAbsolute(0.5)),
-        Figure::new(KILL, "max", "s", most.as_secs_f64()).targets(Target::AtMostAbsolute(1.0)),
+        Metric::new(KILL, "median", "s", median.as_secs_f64()).targets(Target::AtMostAbsolute(0.5)),
+        Metric::new(KILL, "max", "s", most.as_secs_f64()).targets(Target::AtMostAbsolute(1.0)),
     ]
 }
 
-fn rolling_restart(side: &mut Side) -> Vec<Figure> {
+fn rolling_restart(side: &mut Side) -> Vec<Metric> {
     let load = produce(side, "rolling");
     let began = load.now();
     for id in 1..=3 {
-        let _ = side.settled_leader("rolling", 0);
+        let _ = side.wait_for_in_sync_leader("rolling", 0);
         side.stop(id);
         load.wait_progress("after a node was stopped", 200, GAP_WINDOW);
         let _ = side.restart(id);
     }
-    let _ = side.settled_leader("rolling", 0);
+    let _ = side.wait_for_in_sync_leader("rolling", 0);
     let ended = load.now();
     let finished = load.finish(&side.addresses());
     let sends = finished.history.sends.iter().filter(|send| (began..ended).contains(&send.invoked));
@@ -112,21 +112,21 @@ fn rolling_restart(side: &mut Side) -> Vec<Figure> {
     #[allow(clippy::cast_precision_loss, reason = "the count is small")]
     let errors = finished.producer_errors.len() as f64;
     vec![
-        Figure::new(ROLLING, "p99.9 produce latency during the restart", "s", tail.as_secs_f64())
+        Metric::new(ROLLING, "p99.9 produce latency during the restart", "s", tail.as_secs_f64())
             .targets(Target::AtMostAbsolute(1.0)),
-        Figure::new(ROLLING, "client errors", "", errors).targets(Target::AtMostAbsolute(0.0)),
+        Metric::new(ROLLING, "client errors", "", errors).targets(Target::AtMostAbsolute(0.0)),
     ]
 }
 
-fn topics(side: &mut Side, plan: &Plan) -> Vec<Figure> {
+fn topics(side: &mut Side, plan: &Plan) -> Vec<Metric> {
     let took = side.create_many(TOPICS, 100).as_secs_f64();
     std::thread::sleep(plan.idle);
     let idle = side.idle_percent(plan.idle);
     let memory = side.resident_mebibytes();
     vec![
-        Figure::new(MANY, "time", "s", took).targets(Target::AtMost(0.2)),
-        Figure::new(MANY, "idle CPU afterwards, all three nodes", "% of a core", idle)
+        Metric::new(MANY, "time", "s", took).targets(Target::AtMost(0.2)),
+        Metric::new(MANY, "idle CPU afterwards, all three nodes", "% of a core", idle)
             .targets(Target::AtMostAbsolute(5.0)),
-        Figure::new(MANY, "memory per node (highest)", "MiB", memory).targets(Target::AtMostAbsolute(256.0)),
+        Metric::new(MANY, "memory per node (highest)", "MiB", memory).targets(Target::AtMostAbsolute(256.0)),
     ]
 }

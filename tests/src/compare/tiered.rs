@@ -13,7 +13,7 @@ use serde_json::Value;
 use super::loads::measured;
 use super::one::at;
 use super::side::{Kind, Side, cpu_seconds};
-use super::{Figure, Plan, Target, disk};
+use super::{Metric, Plan, Target, disk};
 use crate::broker::{self, Broker, server_binary};
 use crate::cluster::{Cluster, Options};
 use crate::process::eventually;
@@ -81,7 +81,7 @@ impl Side {
     }
 
     /// Enables tiered storage for a topic that has `bytes` already, and measures the upload of nine tenths.
-    fn upload_backlog(&mut self, scenario: &'static str, bucket: &Path, bytes: u64) -> Vec<Figure> {
+    fn upload_backlog(&mut self, scenario: &'static str, bucket: &Path, bytes: u64) -> Vec<Metric> {
         self.create("backlog", 1, &[SEGMENTS]);
         self.fill("backlog", bytes);
         super::host::sync_disks();
@@ -94,17 +94,17 @@ impl Side {
             list_offset(&mut connection, "backlog", 0, -5).1.unsigned_abs() >= bytes / MESSAGE_BYTES / 10 * 9
         });
         let (seconds, cpu) = (started_at.elapsed().as_secs_f64(), self.cpu_seconds() - cpu);
-        let mut figures = vec![
-            Figure::new(scenario, "throughput", "MB/s", bytes as f64 * 0.9 / 1e6 / seconds),
-            Figure::new(scenario, "broker CPU per GB", "s", cpu * 1e9 / (bytes as f64 * 0.9)),
+        let mut row_metrics = vec![
+            Metric::new(scenario, "throughput", "MB/s", bytes as f64 * 0.9 / 1e6 / seconds),
+            Metric::new(scenario, "broker CPU per GB", "s", cpu * 1e9 / (bytes as f64 * 0.9)),
         ];
         self.wait_until_remote("backlog", 1);
         let gib = (bytes_below(bucket) - stored) as f64 / f64::from(1 << 30);
         let per_gib = puts(self).zip(puts_before).map(|(after, before)| (after - before) / gib);
-        figures.extend(per_gib.map(|count| {
-            Figure::new(scenario, "PUTs per GiB", "", count).targets(Target::AtMostAbsolute(33.0))
+        row_metrics.extend(per_gib.map(|count| {
+            Metric::new(scenario, "PUTs per GiB", "", count).targets(Target::AtMostAbsolute(33.0))
         }));
-        figures
+        row_metrics
     }
 
     /// Reads a topic that is only in the store. `loaded_max` is the target for the bytes loaded per byte served.
@@ -115,25 +115,25 @@ impl Side {
         bytes: u64,
         rate: Option<Target>,
         loaded_max: f64,
-    ) -> Vec<Figure> {
+    ) -> Vec<Metric> {
         let before = self.store_metric("loaded_bytes_total");
         let served_before = self.store_metric("served_bytes_total");
         let (found, cpu) = measured(self, topic, &format!("{READER} -n {}", bytes / MESSAGE_BYTES));
-        let mut figures = vec![
-            Figure {
+        let mut row_metrics = vec![
+            Metric {
                 target: rate,
-                ..Figure::new(scenario, "throughput", "MB/s", at(&found, "/megabytes_per_second"))
+                ..Metric::new(scenario, "throughput", "MB/s", at(&found, "/megabytes_per_second"))
             },
-            Figure::new(scenario, "broker CPU per GB", "s", cpu * 1e9 / at(&found, "/bytes")),
-            Figure::new(scenario, "resident memory afterwards", "MiB", self.resident_mebibytes()),
+            Metric::new(scenario, "broker CPU per GB", "s", cpu * 1e9 / at(&found, "/bytes")),
+            Metric::new(scenario, "resident memory afterwards", "MiB", self.resident_mebibytes()),
         ];
         let growth = |name, before: Option<f64>| Some(self.store_metric(name)? - before?);
         let ratio = growth("loaded_bytes_total", before).zip(growth("served_bytes_total", served_before));
         let ratio = ratio.map(|(loaded, served)| {
-            Figure::new(scenario, "bytes loaded per byte served", "", loaded / served)
+            Metric::new(scenario, "bytes loaded per byte served", "", loaded / served)
         });
-        figures.extend(ratio.map(|figure| figure.targets(Target::AtMostAbsolute(loaded_max))));
-        figures
+        row_metrics.extend(ratio.map(|row_metric| row_metric.targets(Target::AtMostAbsolute(loaded_max))));
+        row_metrics
     }
 
     /// Produces at a fixed rate. Returns the report and the broker's CPU seconds per GB.
@@ -146,7 +146,7 @@ impl Side {
 }
 
 /// Returns the p99 of a producer of 5,000 records per second, while `read` is read at 100 MB/s.
-fn p99_beside_a_read(side: &mut Side, read: &str) -> f64 {
+fn p99_during_read(side: &mut Side, read: &str) -> f64 {
     let (mut connection, time) = (side.connect(), Duration::from_secs(8));
     std::thread::scope(|scope| {
         scope.spawn(move || {
@@ -166,7 +166,7 @@ fn p99_beside_a_read(side: &mut Side, read: &str) -> f64 {
 }
 
 /// Compares both sides on a directory.
-pub(super) fn on_directory(kind: Kind, plan: &Plan) -> Vec<Figure> {
+pub(super) fn on_directory(kind: Kind, plan: &Plan) -> Vec<Metric> {
     const STEADY: &str = "tiered, directory: producing at 50 MB/s, 4 partitions";
     const UPLOAD: &str = "tiered, directory: uploading a backlog";
     let (directory, bytes) = (paths::scratch("compare-bucket"), plan.restart_bytes);
@@ -179,38 +179,38 @@ pub(super) fn on_directory(kind: Kind, plan: &Plan) -> Vec<Figure> {
     // The first topic warms up producing, uploading and reading.
     side.fill_remote("wide", 64, bytes);
     side.bench("wide", &format!("{READER} -n {}", bytes / MESSAGE_BYTES));
-    let mut figures = side.upload_backlog(UPLOAD, directory.path(), bytes);
+    let mut row_metrics = side.upload_backlog(UPLOAD, directory.path(), bytes);
     if kind == Kind::Chronik {
         let share =
-            Figure::new(UPLOAD, "throughput / raw disk throughput", "", figures[0].value / disk::rate());
-        figures.push(share.targets(Target::AtLeastAbsolute(0.7)));
+            Metric::new(UPLOAD, "throughput / raw disk throughput", "", row_metrics[0].value / disk::rate());
+        row_metrics.push(share.targets(Target::AtLeastAbsolute(0.7)));
     }
     for (scenario, topic) in [
         ("tiered, directory: cold read, 1 partition", "backlog"),
         ("tiered, directory: cold read, 64 partitions", "wide"),
     ] {
-        figures.extend(side.read_cold(scenario, topic, bytes, Some(Target::AtLeast(1.0)), 1.1));
+        row_metrics.extend(side.read_cold(scenario, topic, bytes, Some(Target::AtLeast(1.0)), 1.1));
     }
     side.create("local", 4, &[SEGMENTS]);
     side.create("steady", 4, &[SEGMENTS, TIERED[0]]);
     let [(_, local_cpu), (found, cpu)] =
         ["local", "steady"].map(|topic| side.produce_paced(topic, 50_000, 2 * plan.load));
-    figures.extend([
-        Figure::new(STEADY, "p99", "ms", at(&found, "/latency/p99_ms")).targets(Target::AtMost(1.0)),
-        Figure::new(STEADY, "broker CPU per GB", "s", cpu),
-        Figure::new(STEADY, "of which for tiering", "s", cpu - local_cpu)
+    row_metrics.extend([
+        Metric::new(STEADY, "p99", "ms", at(&found, "/latency/p99_ms")).targets(Target::AtMost(1.0)),
+        Metric::new(STEADY, "broker CPU per GB", "s", cpu),
+        Metric::new(STEADY, "of which for tiering", "s", cpu - local_cpu)
             .targets(Target::AtMostAbsolute(2.0)),
     ]);
     let lag = side.store_metric("upload_lag_bytes").map(|bytes| bytes / 4.0 / f64::from(1 << 20));
-    figures.extend(lag.map(|mib| {
-        Figure::new(STEADY, "upload lag per partition at the end", "MiB", mib)
+    row_metrics.extend(lag.map(|mib| {
+        Metric::new(STEADY, "upload lag per partition at the end", "MiB", mib)
             .targets(Target::AtMostAbsolute(64.0))
     }));
-    figures
+    row_metrics
 }
 
 /// Measures chronik on the S3 server: directly, and through a proxy with the latency and rate of Amazon S3.
-pub(super) fn on_s3(kind: Kind, plan: &Plan) -> Vec<Figure> {
+pub(super) fn on_s3(kind: Kind, plan: &Plan) -> Vec<Metric> {
     const UPLOAD: &str = "tiered, S3: uploading a backlog";
     if kind == Kind::Kafka {
         return Vec::new();
@@ -221,78 +221,79 @@ pub(super) fn on_s3(kind: Kind, plan: &Plan) -> Vec<Figure> {
         |prefix: &str, port| [&[format!("--store-url=s3://test/{prefix}")][..], &server.flags(port)].concat();
     let mut side = start_chronik(&flags("direct", server.port()), 5_000);
     let server_cpu = cpu_seconds(server.process_id());
-    let mut figures = side.upload_backlog(UPLOAD, &server.bucket("test"), bytes);
-    figures[0].target = Some(Target::AtLeastAbsolute(150.0));
-    figures.push(Figure::new(
+    let mut row_metrics = side.upload_backlog(UPLOAD, &server.bucket("test"), bytes);
+    row_metrics[0].target = Some(Target::AtLeastAbsolute(150.0));
+    row_metrics.push(Metric::new(
         UPLOAD,
         "S3 server's CPU per GB",
         "s",
         (cpu_seconds(server.process_id()) - server_cpu) * 1e9 / bytes as f64,
     ));
     let direct = Some(Target::AtLeastAbsolute(400.0));
-    figures.extend(side.read_cold("tiered, S3: cold read, 1 partition", "backlog", bytes, direct, 1.1));
+    row_metrics.extend(side.read_cold("tiered, S3: cold read, 1 partition", "backlog", bytes, direct, 1.1));
     ["beside", "local"].iter().for_each(|topic| side.create(topic, 1, &[]));
     side.fill("local", bytes.min(1 << 30));
     super::host::sync_disks();
-    let [local, cold] = ["local", "backlog"].map(|topic| p99_beside_a_read(&mut side, topic));
-    let beside = "tiered, S3: producing 5,000 records per second beside a read of 100 MB/s";
-    let ratio = Figure::new(beside, "p99 beside a cold read / beside a local read", "", cold / local);
-    figures.push(ratio.targets(Target::AtMostAbsolute(2.0)));
+    let [local, cold] = ["local", "backlog"].map(|topic| p99_during_read(&mut side, topic));
+    let concurrent_scenario = "tiered, S3: producing 5,000 records per second beside a read of 100 MB/s";
+    let ratio =
+        Metric::new(concurrent_scenario, "p99 beside a cold read / beside a local read", "", cold / local);
+    row_metrics.push(ratio.targets(Target::AtMostAbsolute(2.0)));
     side.fill_remote("wide", 64, bytes);
-    figures.extend(side.read_cold("tiered, S3: cold read, 64 partitions", "wide", bytes, direct, 1.1));
+    row_metrics.extend(side.read_cold("tiered, S3: cold read, 64 partitions", "wide", bytes, direct, 1.1));
     drop(side);
 
     let mut side = start_chronik(&flags("distant", proxy.port()), 5_000);
-    let distant = Some(Target::AtLeastAbsolute(250.0));
+    let high_latency_target = Some(Target::AtLeastAbsolute(250.0));
     for (scenario, topic, partitions, rate, loaded_max) in [
-        ("tiered, distant S3: cold read, 1 partition", "one", 1, distant, 1.1),
-        ("tiered, distant S3: cold read, 64 partitions", "wide", 64, distant, 1.1),
+        ("tiered, distant S3: cold read, 1 partition", "one", 1, high_latency_target, 1.1),
+        ("tiered, distant S3: cold read, 64 partitions", "wide", 64, high_latency_target, 1.1),
         ("tiered, distant S3: cold read, 1,000 partitions", "many", 1_000, None, 1.5),
     ] {
         proxy.set(StoreFault::None);
         side.fill_remote(topic, partitions, bytes);
-        proxy.set(StoreFault::Distant);
-        figures.extend(side.read_cold(scenario, topic, bytes, rate, loaded_max));
+        proxy.set(StoreFault::HighLatency);
+        row_metrics.extend(side.read_cold(scenario, topic, bytes, rate, loaded_max));
     }
-    figures.extend(stall(&mut side, &proxy));
+    row_metrics.extend(stall(&mut side, &proxy));
     drop(side);
-    figures.push(restore(&flags("distant", proxy.port()), &server));
-    figures.extend(first_record(&flags("deep", proxy.port()), &proxy));
-    figures
+    row_metrics.push(restore(&flags("distant", proxy.port()), &server));
+    row_metrics.extend(first_record(&flags("deep", proxy.port()), &proxy));
+    row_metrics
 }
 
-fn stall(side: &mut Side, proxy: &StoreProxy) -> Vec<Figure> {
+fn stall(side: &mut Side, proxy: &StoreProxy) -> Vec<Metric> {
     const STALL: &str = "tiered, S3 stalled for 60 s: producing at 20 MB/s";
     side.create("stalled", 4, &[SEGMENTS, TIERED[0]]);
     let [before, during] = [(StoreFault::None, 20), (StoreFault::Stall, 60)].map(|(fault, seconds)| {
         proxy.set(fault);
         side.produce_paced("stalled", 20_000, Duration::from_secs(seconds)).0
     });
-    proxy.set(StoreFault::Distant);
+    proxy.set(StoreFault::HighLatency);
     let started_at = Instant::now();
     eventually("the uploads catch up", TIMEOUT, || side.store_metric("upload_lag_bytes") == Some(0.0));
     let p99 = at(&during, "/latency/p99_ms") / at(&before, "/latency/p99_ms");
     vec![
-        Figure::new(STALL, "failed messages", "", at(&during, "/failures"))
+        Metric::new(STALL, "failed messages", "", at(&during, "/failures"))
             .targets(Target::AtMostAbsolute(0.0)),
-        Figure::new(STALL, "p99 / p99 before", "", p99).targets(Target::AtMostAbsolute(1.2)),
-        Figure::new(STALL, "time to catch up", "s", started_at.elapsed().as_secs_f64())
+        Metric::new(STALL, "p99 / p99 before", "", p99).targets(Target::AtMostAbsolute(1.2)),
+        Metric::new(STALL, "time to catch up", "s", started_at.elapsed().as_secs_f64())
             .targets(Target::AtMostAbsolute(60.0)),
     ]
 }
 
-fn restore(flags: &[String], server: &S3Server) -> Figure {
+fn restore(flags: &[String], server: &S3Server) -> Metric {
     let (side, started_at) = (start_chronik(flags, 5_000), Instant::now());
     let mut command = std::process::Command::new(server_binary());
     command.args(["cluster", "restore", "--from", "s3://test/distant", "-b", &side.addresses()[0]]);
     run("cluster restore", command.arg("--store-credentials").arg(server.key_file()));
     let scenario = "tiered, distant S3: restoring 1,069 partitions";
-    Figure::new(scenario, "time until all are served", "s", started_at.elapsed().as_secs_f64())
+    Metric::new(scenario, "time until all are served", "s", started_at.elapsed().as_secs_f64())
         .targets(Target::AtMostAbsolute(30.0))
 }
 
 /// Measures the first fetch at a random offset, with an empty cache.
-fn first_record(flags: &[String], proxy: &StoreProxy) -> Vec<Figure> {
+fn first_record(flags: &[String], proxy: &StoreProxy) -> Vec<Metric> {
     const SEEK: &str = "tiered, distant S3: first record at a random offset, 1,100 objects";
     proxy.set(StoreFault::None);
     let mut side = start_chronik(flags, 100);
@@ -306,7 +307,7 @@ fn first_record(flags: &[String], proxy: &StoreProxy) -> Vec<Figure> {
         side.store_metric("requests_total{operation=\"put\"") > Some(1_100.0)
     });
     side.wait_until_remote("deep", 1);
-    proxy.set(StoreFault::Distant);
+    proxy.set(StoreFault::HighLatency);
     let (mut slowest, mut gets_max) = (Duration::ZERO, 0f64);
     for _ in 0..5 {
         side.kill(1);
@@ -319,14 +320,14 @@ fn first_record(flags: &[String], proxy: &StoreProxy) -> Vec<Figure> {
         gets_max = gets_max.max(side.store_metric("requests_total{operation=\"get\"").unwrap_or_default());
     }
     vec![
-        Figure::new(SEEK, "slowest of 5", "ms", slowest.as_secs_f64() * 1e3)
+        Metric::new(SEEK, "slowest of 5", "ms", slowest.as_secs_f64() * 1e3)
             .targets(Target::AtMostAbsolute(300.0)),
-        Figure::new(SEEK, "most GETs", "", gets_max).targets(Target::AtMostAbsolute(4.0)),
+        Metric::new(SEEK, "most GETs", "", gets_max).targets(Target::AtMostAbsolute(4.0)),
     ]
 }
 
 /// Measures how long a wiped node takes to be in sync again.
-pub(super) fn wiped_node(kind: Kind, plan: &Plan) -> Vec<Figure> {
+pub(super) fn wiped_node(kind: Kind, plan: &Plan) -> Vec<Metric> {
     if kind == Kind::Kafka {
         return Vec::new();
     }
@@ -351,9 +352,9 @@ pub(super) fn wiped_node(kind: Kind, plan: &Plan) -> Vec<Figure> {
     cluster.wait_in_sync("t", TIMEOUT);
     let scenario = "tiered, directory: replacing a wiped node";
     vec![
-        Figure::new(scenario, "time until it is in sync", "s", started_at.elapsed().as_secs_f64())
+        Metric::new(scenario, "time until it is in sync", "s", started_at.elapsed().as_secs_f64())
             .targets(Target::AtMostAbsolute(10.0)),
-        Figure::new(scenario, "data in the store", "MiB", (bytes_below(directory.path()) >> 20) as f64),
-        Figure::new(scenario, "data on the node before", "MiB", (local >> 20) as f64),
+        Metric::new(scenario, "data in the store", "MiB", (bytes_below(directory.path()) >> 20) as f64),
+        Metric::new(scenario, "data on the node before", "MiB", (local >> 20) as f64),
     ]
 }

@@ -2,7 +2,7 @@
 //! and tables.
 //!
 //! A table generated from the code is placed between `<!-- table: NAME -->` and `<!-- end -->`.
-//! [`Page::holds`] compares it with the code, or rewrites it if `UPDATE_DOCS=1` is set in the environment.
+//! [`Page::assert_table`] compares it with the code, or rewrites it if `UPDATE_DOCS=1` is set in the environment.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -12,7 +12,7 @@ use crate::paths;
 pub mod tables;
 
 /// Directories that contain none of our pages.
-const NOT_OURS: [&str; 3] = ["target", "node_modules", "chronik-data"];
+const SKIPPED_DIRECTORIES: [&str; 3] = ["target", "node_modules", "chronik-data"];
 
 /// A page of the manual.
 #[derive(Debug, Clone)]
@@ -40,7 +40,7 @@ pub fn files_below(directory: &Path, ending: &str, found: &mut Vec<PathBuf>) {
     for path in paths {
         let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
         if path.is_dir() {
-            if !name.starts_with('.') && !NOT_OURS.contains(&name.as_str()) {
+            if !name.starts_with('.') && !SKIPPED_DIRECTORIES.contains(&name.as_str()) {
                 files_below(&path, ending, found);
             }
         } else if path.extension().is_some_and(|extension| extension == ending) {
@@ -130,7 +130,7 @@ impl Page {
     }
 
     /// Asserts that the generated table `name` equals `table`, or rewrites it if `UPDATE_DOCS` is set.
-    pub fn holds(&mut self, name: &str, table: &str) {
+    pub fn assert_table(&mut self, name: &str, table: &str) {
         let (begin, end) = (format!("<!-- table: {name} -->\n"), "<!-- end -->");
         let start = self.text.find(&begin).unwrap_or_else(|| panic!("{} has no table {name}", self.path))
             + begin.len();

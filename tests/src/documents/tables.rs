@@ -82,7 +82,7 @@ pub fn brokers() -> String {
 
 /// Renders the table of the Kafka broker configs that are replaced by a key in the node file.
 #[must_use]
-pub fn elsewhere() -> String {
+pub fn other_broker_configs() -> String {
     let rows = broker_configs().iter().filter_map(|config| match config.support {
         Support::Node(location) => Some([format!("`{}`", config.name), format!("`{location}`")]),
         _ => None,

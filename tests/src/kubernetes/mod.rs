@@ -11,7 +11,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use crate::broker::server_binary;
-use crate::process::{Process, free_port, soon};
+use crate::process::{Process, free_port, poll_until};
 use crate::program::run;
 use crate::{paths, toolchain};
 
@@ -108,7 +108,7 @@ impl Kubernetes {
     }
 
     /// Runs a shell line that must fail, and asserts that its output contains `expected`.
-    pub fn refuses(&self, line: &str, expected: &str) {
+    pub fn assert_fails(&self, line: &str, expected: &str) {
         let output = self.shell(line).output().expect("sh starts");
         let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
         assert!(!output.status.success() && text.contains(expected), "{line}: expected {expected}:\n{text}");
@@ -116,7 +116,7 @@ impl Kubernetes {
 
     /// Repeats a shell line until it succeeds.
     pub fn wait_for(&self, line: &str) {
-        let succeeds = soon(TIMEOUT, || {
+        let succeeds = poll_until(TIMEOUT, || {
             std::thread::sleep(POLL_INTERVAL);
             self.shell(line).output().expect("sh starts").status.success()
         });

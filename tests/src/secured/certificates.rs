@@ -19,17 +19,18 @@ pub struct Files {
 
 /// The validity period of a certificate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Time {
+pub enum Validity {
     /// Valid for one more day.
-    Good,
+    Valid,
     /// Expired one day ago.
-    Over,
+    Expired,
 }
 
-/// Issues a client certificate, signed by the CA whose `ca.pem` and `ca.key` are in `authority`.
+/// Issues a client certificate, signed by the CA whose `ca.pem` and `ca.key` are in `create_ca`.
 #[must_use]
-pub fn issue(authority: &Path, directory: &Path, name: &str, time: Time) -> Files {
-    let (certificate, key) = sign(authority, named(name), time, vec![ExtendedKeyUsagePurpose::ClientAuth]);
+pub fn issue(authority: &Path, directory: &Path, name: &str, time: Validity) -> Files {
+    let (certificate, key) =
+        sign(authority, params_with_name(name), time, vec![ExtendedKeyUsagePurpose::ClientAuth]);
     write(directory, name, &certificate, &key)
 }
 
@@ -38,16 +39,16 @@ pub fn issue(authority: &Path, directory: &Path, name: &str, time: Time) -> File
 pub fn renew(authority: &Path, node: &Path) {
     let hosts = ["localhost", "127.0.0.1", "::1"].map(str::to_owned);
     let mut params = CertificateParams::new(hosts.to_vec()).expect("valid host names");
-    params.distinguished_name = named(&hosts[0]).distinguished_name;
+    params.distinguished_name = params_with_name(&hosts[0]).distinguished_name;
     let purposes = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
-    let (certificate, key) = sign(authority, params, Time::Good, purposes);
+    let (certificate, key) = sign(authority, params, Validity::Valid, purposes);
     write(node, "node", &certificate, &key);
 }
 
 fn sign(
     authority: &Path,
     mut params: CertificateParams,
-    time: Time,
+    time: Validity,
     purposes: Vec<ExtendedKeyUsagePurpose>,
 ) -> (String, KeyPair) {
     let read = |file: &str| std::fs::read_to_string(authority.join(file)).expect("the CA's file can be read");
@@ -57,16 +58,16 @@ fn sign(
     let day = Duration::from_secs(24 * 60 * 60);
     let epoch = rcgen::date_time_ymd(1970, 1, 1);
     params.not_before = epoch + (now - 2 * day);
-    params.not_after = epoch + if time == Time::Over { now - day } else { now + day };
+    params.not_after = epoch + if time == Validity::Expired { now - day } else { now + day };
     params.extended_key_usages = purposes;
     let own = KeyPair::generate().expect("a key");
     (params.signed_by(&own, &issuer).expect("a certificate").pem(), own)
 }
 
 /// Creates an unrelated CA, as `ca.pem` and `ca.key` in `directory`.
-pub fn authority(directory: &Path) {
+pub fn create_ca(directory: &Path) {
     std::fs::create_dir_all(directory).expect("the directory can be created");
-    let mut params = named("somebody else");
+    let mut params = params_with_name("somebody else");
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
     let key = KeyPair::generate().expect("a key");
@@ -75,7 +76,7 @@ pub fn authority(directory: &Path) {
     assert!(files.certificate.ends_with("ca.pem"));
 }
 
-fn named(name: &str) -> CertificateParams {
+fn params_with_name(name: &str) -> CertificateParams {
     let mut params = CertificateParams::default();
     params.distinguished_name = rcgen::DistinguishedName::new();
     params.distinguished_name.push(DnType::CommonName, name);

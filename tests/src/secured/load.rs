@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use super::{CLIENT_SETUPS, Listener, Secured};
+use super::{CLIENT_SETUPS, Listener, SecuredCluster};
 use crate::process::{Process, eventually};
 use crate::program::{go, java, node};
 use crate::toolchain::Toolchain;
@@ -16,10 +16,10 @@ use crate::toolchain::Toolchain;
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A program's topic name, its toolchain, and its command.
-pub type Sender = (&'static str, Toolchain, fn() -> Command);
+pub type ProducerProgram = (&'static str, Toolchain, fn() -> Command);
 
 /// The clients that re-authenticate before their session expires.
-pub const REAUTHENTICATING: [Sender; 3] =
+pub const REAUTHENTICATING: [ProducerProgram; 3] =
     [("java", Toolchain::Java, java), ("franz-go", Toolchain::Go, go), ("kafkajs", Toolchain::Node, node)];
 
 /// One running producer program.
@@ -37,13 +37,13 @@ impl Load {
     /// Starts the program, which produces to `topic` with the default security configuration.
     #[must_use]
     pub fn start(
-        cluster: &Secured,
+        cluster: &SecuredCluster,
         topic: &'static str,
         program: fn() -> Command,
         user: (&str, &str),
     ) -> Self {
         let mut command = program();
-        command.arg("chaos").arg(cluster.bootstrap(Listener::Clients)).arg(topic);
+        command.arg("chaos").arg(cluster.bootstrap(Listener::SaslSsl)).arg(topic);
         // The Java program sleeps for this many milliseconds after every 50 records. The others are slow
         // enough already.
         command.arg("50");
@@ -57,7 +57,7 @@ impl Load {
             let mut text = String::new();
             for line in BufReader::new(output).lines() {
                 let line = line.expect("text");
-                match acked(&line) {
+                match parse_ack(&line) {
                     Some(record) => found.lock().expect("no thread panics").push(record),
                     None => text += &(line + "\n"),
                 }
@@ -84,7 +84,7 @@ impl Load {
 
     /// Stops the program and asserts that it exits successfully. Then reads the whole topic and verifies its
     /// records.
-    pub fn finish(mut self, cluster: &Secured) {
+    pub fn finish(mut self, cluster: &SecuredCluster) {
         let mut input = self.process.child().stdin.take().expect("standard input is a pipe");
         // Some programs wait for a line, others for end of input.
         let _ = input.write_all(b"stop\n");
@@ -94,8 +94,9 @@ impl Load {
         let output = self.reader.join().expect("the reader ends");
         assert!(status.is_some_and(|status| status.success()), "{}: {status:?}\n{output}", self.topic);
         let read =
-            cluster.done(&format!("consume {} --from beginning --until-end --format %o=%s", self.topic));
-        let read: Vec<(u64, u64)> = read.lines().map(|line| pair(line, '=').expect("a record")).collect();
+            cluster.run_ok(&format!("consume {} --from beginning --until-end --format %o=%s", self.topic));
+        let read: Vec<(u64, u64)> =
+            read.lines().map(|line| parse_pair(line, '=').expect("a record")).collect();
         for (index, (offset, value)) in read.iter().enumerate() {
             let due = u64::try_from(index).expect("a small number");
             assert_eq!(
@@ -112,11 +113,11 @@ impl Load {
 }
 
 /// Parses an output line of the form "acked VALUE OFFSET".
-fn acked(line: &str) -> Option<(u64, u64)> {
-    pair(line.strip_prefix("acked ")?, ' ')
+fn parse_ack(line: &str) -> Option<(u64, u64)> {
+    parse_pair(line.strip_prefix("acked ")?, ' ')
 }
 
-fn pair(text: &str, between: char) -> Option<(u64, u64)> {
+fn parse_pair(text: &str, between: char) -> Option<(u64, u64)> {
     let (first, second) = text.split_once(between)?;
     Some((first.parse().ok()?, second.parse().ok()?))
 }

@@ -1,7 +1,7 @@
 //! A secured cluster on free local ports. It uses the files that `chronik-server security init` creates, plus
 //! extra listeners, so that clients can connect with every supported security configuration.
 //!
-//! A cluster is owned by one test. Dropping a [`Secured`] kills its processes. It also fails the test if a
+//! A cluster is owned by one test. Dropping a [`SecuredCluster`] kills its processes. It also fails the test if a
 //! server log contains a forbidden line, unless the test is already failing. Tests manage the cluster with
 //! `chronik-server` commands, which authenticate as the administrator.
 
@@ -21,13 +21,13 @@ use crate::broker::server_binary;
 use crate::cluster::logs;
 use crate::paths;
 use crate::process::{Process, eventually};
-pub use load::{Load, REAUTHENTICATING, Sender};
+pub use load::{Load, ProducerProgram, REAUTHENTICATING};
 use node::Ports;
 pub use ways::{CLIENT_SETUPS, ClientSecurity, Listener};
 
 /// Time limit for the cluster to form. Forming takes only one election; the rest is a margin for a debug
 /// build on a machine that runs all tests at once.
-pub const FORM_TIMEOUT: Duration = Duration::from_secs(90);
+pub const FORMATION_TIMEOUT: Duration = Duration::from_secs(90);
 /// Time limit for a stop by SIGTERM, which includes transferring the node's leaderships.
 const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -79,15 +79,15 @@ impl Options {
 
 /// A running secured cluster.
 #[derive(Debug)]
-pub struct Secured {
+pub struct SecuredCluster {
     directory: TempDir,
     ports: BTreeMap<i32, Ports>,
     processes: BTreeMap<i32, Process>,
     /// Error texts that the server log check accepts.
-    expected: Vec<&'static str>,
+    expected_errors: Vec<&'static str>,
 }
 
-impl Secured {
+impl SecuredCluster {
     /// Creates the cluster's files, starts its nodes, and waits until the cluster is healthy.
     #[must_use]
     pub fn start(name: &str, options: &Options) -> Self {
@@ -96,13 +96,13 @@ impl Secured {
         let mut init = Command::new(server_binary());
         init.args(["security", "init", "--dir"]).arg(directory.path().join("secured"));
         for (id, ports) in &ports {
-            let addresses = format!("{id}=localhost:{},localhost:{}", ports.clients, ports.raft);
+            let addresses = format!("{id}=localhost:{},localhost:{}", ports.sasl_ssl, ports.raft);
             init.args(["--node", &addresses]);
         }
-        succeeded("security init", init.output().expect("chronik-server starts"));
-        let mut cluster = Self { directory, ports, processes: BTreeMap::new(), expected: Vec::new() };
+        assert_success("security init", init.output().expect("chronik-server starts"));
+        let mut cluster = Self { directory, ports, processes: BTreeMap::new(), expected_errors: Vec::new() };
         for (id, ports) in &cluster.ports {
-            node::adapt(&cluster.files().join(format!("node-{id}/node.toml")), *ports, options);
+            node::adapt_node_file(&cluster.files().join(format!("node-{id}/node.toml")), *ports, options);
         }
         for id in cluster.ids() {
             cluster.spawn(id);
@@ -158,7 +158,7 @@ impl Secured {
 
     /// Waits until `cluster health` reports no problem, as an operator would.
     pub fn wait_healthy(&self) {
-        eventually("the secured cluster is healthy", FORM_TIMEOUT, || {
+        eventually("the secured cluster is healthy", FORMATION_TIMEOUT, || {
             std::thread::sleep(Duration::from_millis(50));
             self.command(&["cluster", "health"]).output().expect("chronik-server starts").status.success()
         });
@@ -185,9 +185,9 @@ impl Secured {
 
     /// Runs a command as the administrator, asserts that it succeeds, and returns its output. `line` is split
     /// at spaces.
-    pub fn done(&self, line: &str) -> String {
+    pub fn run_ok(&self, line: &str) -> String {
         let words: Vec<&str> = line.split_whitespace().collect();
-        succeeded(line, self.command(&words).output().expect("chronik-server starts"))
+        assert_success(line, self.command(&words).output().expect("chronik-server starts"))
     }
 
     /// Creates a user who can authenticate with both SCRAM mechanisms and with PLAIN.
@@ -195,7 +195,7 @@ impl Secured {
         let file = self.directory.path().join(format!("{name}.password"));
         std::fs::write(&file, password).expect("the password can be written");
         let both = "--mechanism SCRAM-SHA-256 --mechanism SCRAM-SHA-512";
-        self.done(&format!("user add {name} {both} --password-file {}", file.display()));
+        self.run_ok(&format!("user add {name} {both} --password-file {}", file.display()));
     }
 
     /// Address of a node's admin endpoint, with the host name of its certificate.
@@ -212,12 +212,12 @@ impl Secured {
         curl.args(["--fail", "--silent", "--show-error", "--cacert"]).arg(files.join("ca.pem"));
         curl.arg("--cert").arg(files.join("admin.pem")).arg("--key").arg(files.join("admin.key"));
         curl.arg(format!("https://{}{path}", self.admin_address(id)));
-        succeeded(path, curl.output().expect("curl starts"))
+        assert_success(path, curl.output().expect("curl starts"))
     }
 
     /// Allows server log lines that contain `text` and would otherwise fail the test.
     pub fn expect_in_log(&mut self, text: &'static str) {
-        self.expected.push(text);
+        self.expected_errors.push(text);
     }
 
     fn log_path(&self, id: i32) -> PathBuf {
@@ -254,15 +254,15 @@ pub fn password_in(properties: &Path) -> String {
     password.expect("the properties file contains a password").to_owned()
 }
 
-fn succeeded(what: &str, output: Output) -> String {
+fn assert_success(what: &str, output: Output) -> String {
     assert!(output.status.success(), "{what}: {output:?}");
     String::from_utf8(output.stdout).expect("text")
 }
 
-impl Drop for Secured {
+impl Drop for SecuredCluster {
     fn drop(&mut self) {
         self.processes.clear();
-        let expected: Vec<String> = self.expected.iter().map(|text| (*text).to_owned()).collect();
+        let expected: Vec<String> = self.expected_errors.iter().map(|text| (*text).to_owned()).collect();
         for id in self.ids() {
             if std::thread::panicking() {
                 eprintln!("--- log of node {id} ---\n{}\n--- end ---", self.log_tail(id));

@@ -9,31 +9,31 @@ use crate::process::free_port;
 /// The ports of a node, all on loopback.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Ports {
-    pub(super) clients: u16,
-    pub(super) inside: u16,
-    pub(super) certified: u16,
+    pub(super) sasl_ssl: u16,
+    pub(super) sasl_plaintext: u16,
+    pub(super) mtls: u16,
     pub(super) raft: u16,
     pub(super) admin: u16,
 }
 
 impl Ports {
     pub(super) fn choose() -> Self {
-        let [clients, inside, certified, raft, admin] = std::array::from_fn(|_| free_port());
-        Self { clients, inside, certified, raft, admin }
+        let [sasl_ssl, sasl_plaintext, mtls, raft, admin] = std::array::from_fn(|_| free_port());
+        Self { sasl_ssl, sasl_plaintext, mtls, raft, admin }
     }
 
     pub(super) fn of(self, listener: Listener) -> u16 {
         match listener {
-            Listener::Clients => self.clients,
-            Listener::Inside => self.inside,
-            Listener::Certified => self.certified,
+            Listener::SaslSsl => self.sasl_ssl,
+            Listener::SaslPlaintext => self.sasl_plaintext,
+            Listener::Mtls => self.mtls,
         }
     }
 }
 
 /// Modifies the node file that `security init` wrote: changes the admin port, enables more SASL mechanisms,
 /// and adds two listeners.
-pub(super) fn adapt(file: &Path, ports: Ports, options: &Options) {
+pub(super) fn adapt_node_file(file: &Path, ports: Ports, options: &Options) {
     let text = std::fs::read_to_string(file).expect("security init has created a node file");
     let mechanisms = "sasl_mechanisms = [\"SCRAM-SHA-512\"]";
     assert!(text.contains(mechanisms), "{text}");
@@ -53,10 +53,10 @@ pub(super) fn adapt(file: &Path, ports: Ports, options: &Options) {
     for (name, port, rest) in [
         (
             "INSIDE",
-            ports.inside,
+            ports.sasl_plaintext,
             "security_protocol = \"SASL_PLAINTEXT\"\nsasl_mechanisms = [\"SCRAM-SHA-512\"]",
         ),
-        ("CERTIFIED", ports.certified, "security_protocol = \"SSL\"\nssl_client_auth = \"required\""),
+        ("CERTIFIED", ports.mtls, "security_protocol = \"SSL\"\nssl_client_auth = \"required\""),
     ] {
         adapted += &format!(
             "\n[listeners.{name}]\nbind = \"127.0.0.1:{port}\"\nadvertise = \"localhost:{port}\"\n{rest}\n"

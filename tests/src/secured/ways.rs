@@ -3,18 +3,18 @@
 
 use std::process::Command;
 
-use super::Secured;
+use super::SecuredCluster;
 use super::certificates::Files;
 
 /// A listener of every node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Listener {
     /// TLS with PLAIN or SCRAM authentication.
-    Clients,
+    SaslSsl,
     /// SCRAM-SHA-512 authentication without TLS.
-    Inside,
+    SaslPlaintext,
     /// TLS with a client certificate.
-    Certified,
+    Mtls,
 }
 
 /// A client security configuration.
@@ -30,11 +30,15 @@ pub struct ClientSecurity {
 
 /// All configurations. The first is the one that `security init` sets up.
 pub const CLIENT_SETUPS: [ClientSecurity; 5] = [
-    ClientSecurity { listener: Listener::Clients, protocol: "SASL_SSL", mechanism: "SCRAM-SHA-512" },
-    ClientSecurity { listener: Listener::Clients, protocol: "SASL_SSL", mechanism: "SCRAM-SHA-256" },
-    ClientSecurity { listener: Listener::Clients, protocol: "SASL_SSL", mechanism: "PLAIN" },
-    ClientSecurity { listener: Listener::Inside, protocol: "SASL_PLAINTEXT", mechanism: "SCRAM-SHA-512" },
-    ClientSecurity { listener: Listener::Certified, protocol: "SSL", mechanism: "" },
+    ClientSecurity { listener: Listener::SaslSsl, protocol: "SASL_SSL", mechanism: "SCRAM-SHA-512" },
+    ClientSecurity { listener: Listener::SaslSsl, protocol: "SASL_SSL", mechanism: "SCRAM-SHA-256" },
+    ClientSecurity { listener: Listener::SaslSsl, protocol: "SASL_SSL", mechanism: "PLAIN" },
+    ClientSecurity {
+        listener: Listener::SaslPlaintext,
+        protocol: "SASL_PLAINTEXT",
+        mechanism: "SCRAM-SHA-512",
+    },
+    ClientSecurity { listener: Listener::Mtls, protocol: "SSL", mechanism: "" },
 ];
 
 impl ClientSecurity {
@@ -43,7 +47,7 @@ impl ClientSecurity {
     pub fn configure<'a>(
         &self,
         command: &'a mut Command,
-        cluster: &Secured,
+        cluster: &SecuredCluster,
         (user, password): (&str, &str),
         certificate: Option<&Files>,
     ) -> &'a mut Command {
@@ -59,7 +63,7 @@ impl ClientSecurity {
         if self.protocol.ends_with("SSL") {
             set("CA", &cluster.files().join("ca.pem").to_string_lossy());
         }
-        if let Some(certificate) = certificate.filter(|_| self.listener == Listener::Certified) {
+        if let Some(certificate) = certificate.filter(|_| self.listener == Listener::Mtls) {
             set("CERTIFICATE", &certificate.certificate.to_string_lossy());
             set("KEY", &certificate.key.to_string_lossy());
         }

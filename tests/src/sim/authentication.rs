@@ -13,8 +13,8 @@ use chronik_core::metadata::security::SecurityState;
 use chronik_core::security::access::Access;
 use chronik_core::security::authentication::{Admission, Client, Progress};
 use chronik_core::security::identity::Identity;
-use chronik_core::security::verifiers::Known;
-use chronik_core::security::{Gate, NodeSecurity};
+use chronik_core::security::verifiers::CredentialSource;
+use chronik_core::security::{ListenerSecurityContext, NodeSecurity};
 use chronik_core::shard::Now;
 use chronik_security::acl::{AuthorizerRules, Operation, ResourceType};
 use chronik_security::client::Protocol;
@@ -36,15 +36,15 @@ const AUTHENTICATE: i16 = 36;
 pub enum Decision {
     /// The request is served. The value is the sequence number of the password that the client authenticated
     /// with.
-    Served(u32),
+    Allowed(u32),
     /// The client is still authenticating and will retry.
-    LogsIn,
+    Authenticating,
     /// There is no such user.
-    Unknown,
+    UnknownUser,
     /// The user lacks the permission.
     Denied,
     /// The node may have missed metadata changes and serves only super users.
-    Outdated,
+    StaleMetadata,
 }
 
 /// A connection of a user.
@@ -59,7 +59,7 @@ struct Session {
 /// The security state and client sessions of one process.
 pub struct NodeAuth {
     security: NodeSecurity,
-    gate: Arc<Gate>,
+    gate: Arc<ListenerSecurityContext>,
     sessions: BTreeMap<&'static str, Session>,
 }
 
@@ -74,14 +74,18 @@ impl NodeAuth {
         let mut security =
             NodeSecurity::new(BTreeMap::new(), Some(AuthorizationConfig { rules, enforce: true }), None);
         security.recency = freshness;
-        let gate = Gate { protocol: Protocol::SaslPlaintext, mechanisms: vec![MECHANISM], ..Gate::default() };
+        let gate = ListenerSecurityContext {
+            protocol: Protocol::SaslPlaintext,
+            mechanisms: vec![MECHANISM],
+            ..ListenerSecurityContext::default()
+        };
         Self { security, gate: Arc::new(gate), sessions: BTreeMap::new() }
     }
 
     /// Whether the node's metadata is fresh enough to authorize clients.
     #[must_use]
-    pub fn is_recent(&self, now: Now) -> bool {
-        self.security.recency.holds(now.mono_ms)
+    pub fn is_fresh(&self, now: Now) -> bool {
+        self.security.recency.is_fresh(now.mono_ms)
     }
 
     /// Authenticates and authorizes a user's request. `passwords` lists every password that the user has had,
@@ -101,24 +105,29 @@ impl NodeAuth {
         }
         let wall_ms = now.wall_ms.unsigned_abs();
         let Some(session) = self.sessions.get_mut(user) else {
-            return self.begin_login(user, passwords, state, wall_ms);
+            return self.begin_authentication(user, passwords, state, wall_ms);
         };
         if let Some(token) = session.exchange.take()
             && !matches!(
-                session.client.take_token(&token, &Known { security: &self.security, state }, state, wall_ms),
+                session.client.handle_sasl_token(
+                    &token,
+                    &CredentialSource { security: &self.security, state },
+                    state,
+                    wall_ms
+                ),
                 Some(Progress::Known(..))
             )
         {
             // The password changed between the two requests.
             self.sessions.remove(user);
-            return self.begin_login(user, passwords, state, wall_ms);
+            return self.begin_authentication(user, passwords, state, wall_ms);
         }
         let password = session.password;
         match session.client.admit(Some(0), state, wall_ms) {
             Admission::Serve => {}
             Admission::Close(_) => {
                 self.sessions.remove(user);
-                return self.begin_login(user, passwords, state, wall_ms);
+                return self.begin_authentication(user, passwords, state, wall_ms);
             }
             other => panic!("unexpected admission of an authenticated client's request: {other:?}"),
         }
@@ -136,17 +145,17 @@ impl NodeAuth {
         now: Now,
     ) -> Decision {
         let from = IpAddr::V4(Ipv4Addr::LOCALHOST);
-        let access = Access::at(|| now.mono_ms, &self.security, state, identity, from, "Simulated");
-        let may = access.may(operation, ResourceType::Topic, topic);
+        let access = Access::with_clock(|| now.mono_ms, &self.security, state, identity, from, "Simulated");
+        let is_allowed = access.may(operation, ResourceType::Topic, topic);
         if self.security.rejects(identity, from, || now.mono_ms) {
-            assert!(!may, "a rejected client must have no permissions");
-            return Decision::Outdated;
+            assert!(!is_allowed, "a rejected client must have no permissions");
+            return Decision::StaleMetadata;
         }
-        if may { Decision::Served(password) } else { Decision::Denied }
+        if is_allowed { Decision::Allowed(password) } else { Decision::Denied }
     }
 
     /// Runs the first half of the SASL exchange.
-    fn begin_login(
+    fn begin_authentication(
         &mut self,
         user: &'static str,
         passwords: &[Credential],
@@ -155,20 +164,23 @@ impl NodeAuth {
     ) -> Decision {
         let stored = state.credential(user, MECHANISM);
         let known = passwords.iter().zip(1..).find(|(password, _)| Some(*password) == stored);
-        let Some((_, password)) = known else { return Decision::Unknown };
+        let Some((_, password)) = known else { return Decision::UnknownUser };
         let mut client = Client::new(Some(self.gate.clone()));
         let mut exchange = ClientExchange::new(MECHANISM, user, &password_text(user, password));
         assert_eq!(client.admit(Some(HANDSHAKE), state, wall_ms), Admission::Handshake);
-        client.choose(MECHANISM.name(), 1, wall_ms);
+        client.handle_sasl_handshake(MECHANISM.name(), 1, wall_ms);
         assert_eq!(client.admit(Some(AUTHENTICATE), state, wall_ms), Admission::Authenticate);
-        let Some(Progress::More(response)) =
-            client.take_token(&exchange.first(), &Known { security: &self.security, state }, state, wall_ms)
-        else {
+        let Some(Progress::More(response)) = client.handle_sasl_token(
+            &exchange.first(),
+            &CredentialSource { security: &self.security, state },
+            state,
+            wall_ms,
+        ) else {
             panic!("authentication ended after its first token");
         };
         let token = exchange.step(&response).expect("the node follows the protocol");
         self.sessions.insert(user, Session { client, password, exchange: token });
-        Decision::LogsIn
+        Decision::Authenticating
     }
 }
 

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use chronik_wal::disk::{DirEntry, Disk, DiskFile, Mapping, OpenMode, SimDisk};
 
 use super::checks::last_copy::{Destroyed, is_retired, is_segment};
-use super::setup::Planted;
+use super::setup::PlantedBug;
 
 /// A [`SimDisk`] that skips certain syncs, depending on the planted bug.
 #[derive(Clone)]
@@ -16,9 +16,9 @@ pub struct NodeDisk {
     /// The underlying disk.
     pub inner: SimDisk,
     /// The planted bug.
-    pub planted: Option<Planted>,
+    pub planted: Option<PlantedBug>,
     /// A directory whose files the node may not write.
-    pub denied: Option<PathBuf>,
+    pub unwritable_directory: Option<PathBuf>,
     /// The batches that were destroyed since the last check.
     pub destroyed: Destroyed,
 }
@@ -30,11 +30,11 @@ struct NodeFile {
 }
 
 impl NodeDisk {
-    fn leaves_unsynced(&self, path: &Path) -> bool {
+    fn skips_sync(&self, path: &Path) -> bool {
         let wal = path.extension().is_some_and(|extension| extension == "wal");
         match self.planted {
-            Some(Planted::TurnNotSynced) => wal,
-            Some(Planted::FilesNotSynced) => !wal && path.starts_with("/data/data"),
+            Some(PlantedBug::WalWriteNotSynced) => wal,
+            Some(PlantedBug::FilesNotSynced) => !wal && path.starts_with("/data/data"),
             _ => false,
         }
     }
@@ -42,11 +42,13 @@ impl NodeDisk {
 
 impl Disk for NodeDisk {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn DiskFile>> {
-        if mode != OpenMode::Read && self.denied.as_ref().is_some_and(|denied| path.starts_with(denied)) {
+        if mode != OpenMode::Read
+            && self.unwritable_directory.as_ref().is_some_and(|denied| path.starts_with(denied))
+        {
             return Err(io::ErrorKind::PermissionDenied.into());
         }
         let inner = self.inner.open(path, mode)?;
-        if self.leaves_unsynced(path) || is_segment(path) {
+        if self.skips_sync(path) || is_segment(path) {
             Ok(Arc::new(NodeFile { inner, disk: self.clone(), path: path.to_owned() }))
         } else {
             Ok(inner)
@@ -79,7 +81,11 @@ impl Disk for NodeDisk {
     }
 
     fn sync_dir(&self, path: &Path) -> io::Result<()> {
-        if self.planted == Some(Planted::NamesNotSynced) { Ok(()) } else { self.inner.sync_dir(path) }
+        if self.planted == Some(PlantedBug::DirectoriesNotSynced) {
+            Ok(())
+        } else {
+            self.inner.sync_dir(path)
+        }
     }
 
     fn exists(&self, path: &Path) -> io::Result<bool> {
@@ -126,7 +132,7 @@ impl DiskFile for NodeFile {
     }
 
     fn fdatasync(&self) -> io::Result<()> {
-        if self.disk.leaves_unsynced(&self.path) { Ok(()) } else { self.inner.fdatasync() }
+        if self.disk.skips_sync(&self.path) { Ok(()) } else { self.inner.fdatasync() }
     }
 
     fn map(&self, len: usize) -> io::Result<Arc<dyn Mapping>> {
@@ -134,9 +140,9 @@ impl DiskFile for NodeFile {
     }
 }
 
-/// Replaces every producer snapshot with an empty table. [`Planted::ProducersForgotten`] does this at a
+/// Replaces every producer snapshot with an empty table. [`PlantedBug::ProducerSnapshotsLost`] does this at a
 /// crash.
-pub fn forget_producers(disk: &SimDisk) {
+pub fn clear_producer_snapshots(disk: &SimDisk) {
     use chronik_wal::producer_state::{ProducerLimits, ProducerTable};
     let empty = ProducerTable::new(ProducerLimits::default()).encode_snapshot();
     let snapshots: Vec<PathBuf> = disk

@@ -66,7 +66,7 @@ impl RunPlan {
         let mut draw = |probability| rng.random_bool(probability);
         let all = if nodes == 1 { Self::random(seed) } else { Self::cluster(seed, nodes) };
         let (transacts, groups, streams) = (draw(0.8), draw(0.6), draw(0.4));
-        let moves = all.moves && (draw(0.7) || all.joiners > 0);
+        let moves = all.reassigns && (draw(0.7) || all.joining_nodes > 0);
         Self {
             transacts,
             churns: transacts && draw(0.8),
@@ -75,7 +75,7 @@ impl RunPlan {
             retains: draw(0.7),
             deletes_records: draw(0.7),
             recreates: draw(0.7),
-            moves,
+            reassigns: moves,
             acls: draw(0.5),
             groups,
             streams: groups && streams,
@@ -84,8 +84,8 @@ impl RunPlan {
             power_cuts: draw(0.8),
             disk_faults: draw(0.8),
             reshard: all.reshard && draw(0.8),
-            cuts: all.cuts && draw(0.8),
-            disorder: all.cuts && draw(0.3),
+            network_partitions: all.network_partitions && draw(0.8),
+            reorders: all.network_partitions && draw(0.3),
             clock_jumps: all.clock_jumps && draw(0.8),
             wipes: all.wipes && draw(0.8),
             bit_rot: all.bit_rot && draw(0.8),
@@ -144,11 +144,11 @@ impl RunPlan {
 
     /// Returns a plan of the liveness mode, with features selected by the seed.
     #[must_use]
-    pub fn with_lasting(seed: u64, fault: LastingFault) -> Self {
+    pub fn with_lasting_fault(seed: u64, fault: LastingFault) -> Self {
         let plan = Self::with_incident(seed, Incident::Restore);
         Self {
             incident: None,
-            lasting: Some(fault),
+            lasting_fault: Some(fault),
             // A direct write to a missing file stops the node.
             direct_writes: plan.direct_writes && fault != LastingFault::LostDirectories,
             operations: 900,
@@ -167,11 +167,11 @@ impl RunPlan {
             watches_space: true,
             operations: 1_600,
             nodes: 3,
-            joiners: 0,
-            moves: false,
+            joining_nodes: 0,
+            reassigns: false,
             crashes: 0,
             disk_faults: false,
-            cuts: false,
+            network_partitions: false,
             wipes: false,
             bit_rot: false,
             mirrors: false,

@@ -66,5 +66,5 @@ pub use chronik_wal::planted::Bug;
 pub use faults::incidents::Incident;
 pub use faults::liveness::LastingFault;
 pub use mix::Pairs;
-pub use setup::{Planted, RunPlan};
+pub use setup::{PlantedBug, RunPlan};
 pub use world::{Report, run};

@@ -23,7 +23,7 @@ use chronik_core::shard::{Event, Job, JobId, Now, Outputs, Shard, ShardLimits};
 use chronik_wal::disk::{OpenMode, SimDisk};
 use chronik_wal::identity::{Identity, shard_of};
 use chronik_wal::partition::JobClass;
-use chronik_wal::shard_wal::{TurnWrite, WalConfig, WalError, write_turn_blocking};
+use chronik_wal::shard_wal::{WalConfig, WalError, WalWrite, perform_write_blocking};
 use chronik_wal::tiered::StoreRequest;
 use chronik_wal::types::{NodeId, ShardId, WalWriteNumber};
 use rand::rngs::SmallRng;
@@ -38,7 +38,7 @@ use super::clients::consumers::renew;
 use super::clients::idle_consumer::WatchingConsumer;
 use super::disk::NodeDisk;
 use super::queue::Queue;
-use super::setup::{DATA, Planted, RunPlan, WALL_START_MS, data_setup, endpoint, node_id, node_number};
+use super::setup::{DATA, PlantedBug, RunPlan, WALL_START_MS, data_setup, endpoint, node_id, node_number};
 
 /// Exit message of a node that cannot store the cluster ID.
 pub const CLUSTER_ID_STORE_FAILED: &str = "noting the cluster's id";
@@ -56,7 +56,7 @@ const HUNG_RETRY_US: u64 = 500_000;
 const IDLE_WAIT_MS: u64 = 1_000;
 
 /// Lowest mailbox sender ID that denotes a peer connection. Lower IDs denote shards.
-const LINKS: usize = 1 << 16;
+const FIRST_PEER_SENDER_ID: usize = 1 << 16;
 
 /// An event inside a node.
 pub enum Step {
@@ -65,13 +65,13 @@ pub enum Step {
     /// A shard handles the events in its inbox and runs one shard step.
     RunShard(usize, u64),
     /// The device performs one WAL write.
-    WalWrite(usize, TurnWrite),
+    WalWrite(usize, WalWrite),
     /// A helper thread runs a job.
     RunJob(usize, JobId, Job),
     /// A helper thread is free again.
     HelperFree(usize, JobClass),
     /// A user's request is read from its connection.
-    Come(UserRequest),
+    ReadUserRequest(UserRequest),
 }
 
 /// An output of a node to the rest of the simulation.
@@ -83,7 +83,7 @@ pub enum NodeOutput {
     /// A request from this shard to the object store.
     Store(usize, JobId, StoreRequest),
     /// A user's request needs authorization.
-    Came(UserRequest),
+    Authorize(UserRequest),
     /// The process exits, with the given reason.
     Died(String),
 }
@@ -94,7 +94,7 @@ pub struct Host {
     pub shard: Shard,
     /// Size in bytes of the entries that recovery found in the WAL and that were not known to be committed.
     /// These entries stay in memory regardless of the memory budget.
-    opened_bytes: usize,
+    recovered_bytes: usize,
     inbox: VecDeque<Event>,
     /// The events that overtake the inbox while steps take time.
     urgent: Vec<Event>,
@@ -120,7 +120,7 @@ pub struct Node {
     /// Time at which the process last resumed from a pause.
     pub resumed_us: u64,
     /// Wall clock skew, in milliseconds.
-    pub wall_off_ms: i64,
+    pub clock_skew_ms: i64,
     /// ID of the data directory.
     pub directory: [u8; 16],
     /// Number of times the disk has been replaced with an empty one.
@@ -149,17 +149,17 @@ pub struct Node {
     reports_inbox: bool,
     scrubs: bool,
     /// A directory whose files the node may not write.
-    pub denied: Option<PathBuf>,
+    pub unwritable_directory: Option<PathBuf>,
     /// The batches that the node has destroyed since the last check.
     pub destroyed: Destroyed,
     caches: bool,
     wal: WalConfig,
     limits: ShardLimits,
-    planted: Option<Planted>,
+    planted: Option<PlantedBug>,
     /// The node's shards. Empty while the node is down.
     pub hosts: Vec<Host>,
     /// Number of nodes that initially form the cluster.
-    founders: usize,
+    initial_nodes: usize,
     /// Whether the node authenticates and authorizes its clients.
     authorizes: bool,
     has_groups: bool,
@@ -182,7 +182,7 @@ impl Node {
             queue: Queue::new(),
             paused: false,
             resumed_us: 0,
-            wall_off_ms: 0,
+            clock_skew_ms: 0,
             directory: [7 + number as u8; 16],
             disks: 0,
             snapshot: None,
@@ -196,8 +196,8 @@ impl Node {
             are_files_hung: false,
             slow_write_us: 0,
             step_us: 0,
-            reports_inbox: plan.lasting.is_some(),
-            scrubs: plan.lasting.is_some_and(|fault| {
+            reports_inbox: plan.lasting_fault.is_some(),
+            scrubs: plan.lasting_fault.is_some_and(|fault| {
                 matches!(
                     fault,
                     super::LastingFault::Corruption
@@ -205,14 +205,14 @@ impl Node {
                         | super::LastingFault::LostDirectories
                 ) || plan.seed.is_multiple_of(5)
             }),
-            denied: None,
+            unwritable_directory: None,
             destroyed: Destroyed::default(),
             caches: plan.caching.is_some(),
             wal,
             limits,
             planted: plan.planted,
             hosts: Vec::new(),
-            founders: plan.founders(),
+            initial_nodes: plan.initial_nodes(),
             authorizes: plan.acls,
             has_groups: plan.groups,
             balances: plan.balances,
@@ -246,7 +246,7 @@ impl Node {
     #[must_use]
     pub fn now(&self, now_us: u64) -> Now {
         let mono_ms = 1_000 + 7_777 * self.number as u64 + now_us / 1_000;
-        Now { mono_ms, wall_ms: WALL_START_MS + self.wall_off_ms + (now_us / 1_000) as i64 }
+        Now { mono_ms, wall_ms: WALL_START_MS + self.clock_skew_ms + (now_us / 1_000) as i64 }
     }
 
     /// Starts the node with `shards` shards, using the same functions as the server. Any disk operation may
@@ -269,7 +269,7 @@ impl Node {
             }
         };
         let wall_ms = self.now(self.queue.now_us()).wall_ms;
-        let nodes = self.founders;
+        let nodes = self.initial_nodes;
         let freshness = Arc::new(Freshness::new(self.authorizes));
         self.auth = Some(NodeAuth::new(freshness.clone()));
         let setup = data_setup(self.number, nodes, &self.wal, &self.limits, shards, rng.next_u64(), wall_ms);
@@ -301,11 +301,11 @@ impl Node {
         self.snapshot = Some(snapshot);
         for (number, shard) in opened.into_iter().enumerate() {
             let (inbox, jobs) = (VecDeque::new(), VecDeque::new());
-            let opened_bytes = shard.tail_bytes();
+            let recovered_bytes = shard.tail_bytes();
             let consumer = self.watches.then(|| WatchingConsumer::new(self.starts.is_multiple_of(2)));
             self.hosts.push(Host {
                 shard,
-                opened_bytes,
+                recovered_bytes,
                 inbox,
                 urgent: Vec::new(),
                 busy_until_us: 0,
@@ -320,7 +320,7 @@ impl Node {
     }
 
     /// Terminates the process and discards all its in-memory state.
-    pub fn die(&mut self) {
+    pub fn terminate(&mut self) {
         self.hosts.clear();
         self.auth = None;
         self.arrival_us.clear();
@@ -343,8 +343,8 @@ impl Node {
     }
 
     /// Queues a user's request for authorization as soon as the node runs.
-    pub fn comes(&mut self, coming: UserRequest) {
-        self.queue.after(0, Step::Come(coming));
+    pub fn queue_user_request(&mut self, user_request: UserRequest) {
+        self.queue.schedule_after(0, Step::ReadUserRequest(user_request));
     }
 
     /// Routes a message from another node, received on peer connection `link`, to its target shards.
@@ -390,14 +390,14 @@ impl Node {
             }
         }
         for (shard, message) in parts {
-            self.send(LINKS + link, usize::from(shard), Event::Peer { from, message }, rng);
+            self.send(FIRST_PEER_SENDER_ID + link, usize::from(shard), Event::Peer { from, message }, rng);
         }
     }
 
     /// Notifies a shard of an event on one of its own peer connections.
-    pub fn on_link_event(&mut self, shard: usize, link: usize, event: Event, rng: &mut SmallRng) {
+    pub fn on_peer_connection_event(&mut self, shard: usize, link: usize, event: Event, rng: &mut SmallRng) {
         if shard < self.hosts.len() {
-            self.send(LINKS + link, shard, event, rng);
+            self.send(FIRST_PEER_SENDER_ID + link, shard, event, rng);
         }
     }
 
@@ -414,7 +414,7 @@ impl Node {
                 }
                 match self.step_us > 0
                     && event.is_urgent()
-                    && self.planted != Some(Planted::CompletionsQueued)
+                    && self.planted != Some(PlantedBug::CompletionsQueued)
                 {
                     true => host.urgent.push(event),
                     false => host.inbox.push_back(event),
@@ -423,12 +423,12 @@ impl Node {
                 self.plan_step(shard, at_us);
             }
             Step::RunShard(shard, number) => self.step_shard(shard, number, rng, node_outputs),
-            Step::WalWrite(..) if self.is_wal_hung => _ = self.queue.after(HUNG_RETRY_US, step),
+            Step::WalWrite(..) if self.is_wal_hung => _ = self.queue.schedule_after(HUNG_RETRY_US, step),
             Step::RunJob(_, _, Job::File(_) | Job::Block(_) | Job::Integrity(_)) if self.are_files_hung => {
-                _ = self.queue.after(HUNG_RETRY_US, step)
+                _ = self.queue.schedule_after(HUNG_RETRY_US, step)
             }
             Step::WalWrite(..) if self.queue.now_us() < self.stalled_until_us => {
-                self.queue.at(self.stalled_until_us, step);
+                self.queue.schedule_at(self.stalled_until_us, step);
             }
             Step::WalWrite(shard, wal_write) => self.write_wal(shard, wal_write, rng, node_outputs),
             Step::RunJob(shard, id, job) => {
@@ -440,10 +440,10 @@ impl Node {
                     ));
                 }
                 let delay_us = self.delay(rng);
-                self.queue.after(delay_us, Step::Arrive(shard, Event::JobDone(id, done)));
-                self.queue.after(delay_us, Step::HelperFree(shard, class));
+                self.queue.schedule_after(delay_us, Step::Arrive(shard, Event::JobDone(id, done)));
+                self.queue.schedule_after(delay_us, Step::HelperFree(shard, class));
             }
-            Step::Come(coming) => node_outputs.push(NodeOutput::Came(coming)),
+            Step::ReadUserRequest(user_request) => node_outputs.push(NodeOutput::Authorize(user_request)),
             Step::HelperFree(shard, class) => {
                 if let Some(host) = self.hosts.get_mut(shard) {
                     *host.running.entry(class).or_default() -= 1;
@@ -472,8 +472,8 @@ impl Node {
     pub fn tail_bytes(&self) -> usize {
         let bound = usize::try_from(self.limits.tail_bytes_max).unwrap_or(usize::MAX);
         let counted = |host: &Host| {
-            let beyond = host.opened_bytes.saturating_sub(bound);
-            host.shard.tail_bytes().saturating_sub(beyond)
+            let excess_bytes = host.recovered_bytes.saturating_sub(bound);
+            host.shard.tail_bytes().saturating_sub(excess_bytes)
         };
         self.hosts.iter().map(counted).max().unwrap_or(0)
     }
@@ -482,7 +482,7 @@ impl Node {
         NodeDisk {
             inner: self.disk.clone(),
             planted: self.planted,
-            denied: self.denied.clone(),
+            unwritable_directory: self.unwritable_directory.clone(),
             destroyed: self.destroyed.clone(),
         }
     }
@@ -500,7 +500,7 @@ impl Node {
             return;
         }
         self.steps += 1;
-        let at_us = self.queue.at(at_us, Step::RunShard(shard, self.steps));
+        let at_us = self.queue.schedule_at(at_us, Step::RunShard(shard, self.steps));
         host.planned = Some((at_us, self.steps));
     }
 
@@ -535,9 +535,9 @@ impl Node {
         if let Some(consumer) = host.consumer.as_mut().filter(|_| outputs.fatal.is_none()) {
             self.summaries_compared += consumer.check(&host.shard, &mut outputs);
         }
-        let again = more || !host.inbox.is_empty();
+        let needs_step = more || !host.inbox.is_empty();
         let due_ms = host.shard.next_deadline_ms().unwrap_or(u64::MAX).min(now.mono_ms + IDLE_WAIT_MS);
-        let wait_us = if again { 5 } else { due_ms.saturating_sub(now.mono_ms).max(1) * 1_000 };
+        let wait_us = if needs_step { 5 } else { due_ms.saturating_sub(now.mono_ms).max(1) * 1_000 };
         self.execute(shard, outputs, rng, node_outputs);
         self.plan_step(shard, self.queue.now_us() + wait_us);
     }
@@ -558,13 +558,14 @@ impl Node {
             return node_outputs.push(NodeOutput::Died(reason));
         }
         if let Some(wal_write) = outputs.turn {
-            if self.planted == Some(Planted::DurableBeforeWrite) {
+            if self.planted == Some(PlantedBug::DurableBeforeWrite) {
                 let delay_us = self.delay(rng);
-                self.queue.after(delay_us / 2, Step::Arrive(shard, Event::TurnDurable(wal_write.turn)));
-                self.queue.after(delay_us, Step::WalWrite(shard, wal_write));
+                self.queue
+                    .schedule_after(delay_us / 2, Step::Arrive(shard, Event::TurnDurable(wal_write.turn)));
+                self.queue.schedule_after(delay_us, Step::WalWrite(shard, wal_write));
             } else {
                 let delay_us = self.delay(rng) + if self.caches { rng.random_range(0..3_000) } else { 0 };
-                self.queue.after(delay_us + self.slow_write_us, Step::WalWrite(shard, wal_write));
+                self.queue.schedule_after(delay_us + self.slow_write_us, Step::WalWrite(shard, wal_write));
             }
         }
         for out in outputs.peer {
@@ -618,7 +619,7 @@ impl Node {
         let newest = self.arrival_us.entry((from, to)).or_insert(0);
         let at_us = at_us.max(*newest);
         *newest = at_us;
-        self.queue.at(at_us, Step::Arrive(to, event));
+        self.queue.schedule_at(at_us, Step::Arrive(to, event));
     }
 
     fn submit_jobs(&mut self, shard: usize, rng: &mut SmallRng) {
@@ -628,50 +629,53 @@ impl Node {
             let Some((id, job)) = next.and_then(|next| host.jobs.remove(next)) else { return };
             *host.running.entry(job.class()).or_default() += 1;
             let delay_us = self.delay(rng);
-            self.queue.after(delay_us, Step::RunJob(shard, id, job));
+            self.queue.schedule_after(delay_us, Step::RunJob(shard, id, job));
         }
     }
 
     fn write_wal(
         &mut self,
         shard: usize,
-        wal_write: TurnWrite,
+        wal_write: WalWrite,
         rng: &mut SmallRng,
         node_outputs: &mut Vec<NodeOutput>,
     ) {
         self.direct_writes += wal_write.placed.len() as u64;
         let written = match self.planted {
-            Some(Planted::TurnCutShort) => write_short(&self.disk, &wal_write),
+            Some(PlantedBug::WalWriteTruncated) => write_short(&self.disk, &wal_write),
             _ => {
                 let disk = self.node_disk();
-                write_turn_blocking(&disk, &wal_write)
+                perform_write_blocking(&disk, &wal_write)
             }
         };
         if self.disk.has_crashed() {
             return node_outputs.push(NodeOutput::Died("the machine crashed during a WAL write".to_owned()));
         }
         match written {
-            Err(error) if error.is_passing() && self.planted != Some(Planted::RefusedTurnPassedOver) => {
-                self.queue.after(rng.random_range(1..80), Step::Arrive(shard, Event::TurnRefused));
-                self.queue.after(WRITE_RETRY_US, Step::WalWrite(shard, wal_write));
+            Err(error)
+                if error.is_transient() && self.planted != Some(PlantedBug::RejectedWalWriteIgnored) =>
+            {
+                self.queue.schedule_after(rng.random_range(1..80), Step::Arrive(shard, Event::TurnRefused));
+                self.queue.schedule_after(WRITE_RETRY_US, Step::WalWrite(shard, wal_write));
             }
             // The planted bug treats the rejected write as durable.
-            Err(error) if error.is_passing() => self.on_wal_durable(shard, wal_write.turn, rng),
-            Err(error) if self.planted != Some(Planted::WriteErrorIgnored) => {
+            Err(error) if error.is_transient() => self.on_wal_durable(shard, wal_write.turn, rng),
+            Err(error) if self.planted != Some(PlantedBug::WriteErrorIgnored) => {
                 node_outputs.push(NodeOutput::Died(error.to_string()));
             }
-            _ if self.planted == Some(Planted::DurableBeforeWrite) => {}
+            _ if self.planted == Some(PlantedBug::DurableBeforeWrite) => {}
             _ => self.on_wal_durable(shard, wal_write.turn, rng),
         }
     }
 
     fn on_wal_durable(&mut self, shard: usize, wal_write: WalWriteNumber, rng: &mut SmallRng) {
-        self.queue.after(rng.random_range(1..80), Step::Arrive(shard, Event::TurnDurable(wal_write)));
+        self.queue
+            .schedule_after(rng.random_range(1..80), Step::Arrive(shard, Event::TurnDurable(wal_write)));
     }
 }
 
-/// Performs a WAL write without its last sector, for [`Planted::TurnCutShort`].
-fn write_short(disk: &SimDisk, wal_write: &TurnWrite) -> Result<(), WalError> {
+/// Performs a WAL write without its last sector, for [`PlantedBug::WalWriteTruncated`].
+fn write_short(disk: &SimDisk, wal_write: &WalWrite) -> Result<(), WalError> {
     use chronik_wal::disk::Disk;
     let bytes = wal_write.encode();
     let kept = (128 + wal_write.body_len()).saturating_sub(512).next_multiple_of(512).min(bytes.len());

@@ -9,14 +9,14 @@ use std::collections::BTreeMap;
 pub struct Queue<T> {
     entries: BTreeMap<(u64, u64), T>,
     now_us: u64,
-    puts: u64,
+    next_sequence: u64,
 }
 
 impl<T> Queue<T> {
     /// Creates an empty queue at time 0.
     #[must_use]
     pub fn new() -> Self {
-        Self { entries: BTreeMap::new(), now_us: 0, puts: 0 }
+        Self { entries: BTreeMap::new(), now_us: 0, next_sequence: 0 }
     }
 
     /// Returns the current time, in microseconds since the start of the run.
@@ -26,24 +26,24 @@ impl<T> Queue<T> {
     }
 
     /// Schedules an event at `time_us`, or now if that is in the past. Returns the scheduled time.
-    pub fn at(&mut self, time_us: u64, what: T) -> u64 {
-        self.puts += 1;
+    pub fn schedule_at(&mut self, time_us: u64, event: T) -> u64 {
+        self.next_sequence += 1;
         let time_us = time_us.max(self.now_us);
-        self.entries.insert((time_us, self.puts), what);
+        self.entries.insert((time_us, self.next_sequence), event);
         time_us
     }
 
     /// Schedules an event `delay_us` microseconds from now.
-    pub fn after(&mut self, delay_us: u64, what: T) -> u64 {
-        self.at(self.now_us + delay_us, what)
+    pub fn schedule_after(&mut self, delay_us: u64, event: T) -> u64 {
+        self.schedule_at(self.now_us + delay_us, event)
     }
 
     /// Removes and returns the next event, if any. Advances the clock to the event's time, unless that is in
     /// the past.
     pub fn pop(&mut self) -> Option<T> {
-        let ((time_us, _), what) = self.entries.pop_first()?;
+        let ((time_us, _), event) = self.entries.pop_first()?;
         self.now_us = self.now_us.max(time_us);
-        Some(what)
+        Some(event)
     }
 
     /// Returns the time of the next event.

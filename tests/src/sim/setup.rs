@@ -41,27 +41,27 @@ pub const WALL_START_MS: i64 = 1_750_000_000_000;
 /// A planted bug: a deliberate defect that the simulator must detect. Most are injected between the shard and
 /// the disk, or between the shard and the clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Planted {
+pub enum PlantedBug {
     /// A WAL write is reported as durable before it is written.
     DurableBeforeWrite,
     /// The fdatasync of WAL segments is skipped.
-    TurnNotSynced,
+    WalWriteNotSynced,
     /// The last sectors of a WAL write are not written.
-    TurnCutShort,
+    WalWriteTruncated,
     /// The fdatasync of partition files is skipped.
     FilesNotSynced,
     /// Directories are never synced.
-    NamesNotSynced,
+    DirectoriesNotSynced,
     /// Producer snapshots are empty after a crash.
-    ProducersForgotten,
+    ProducerSnapshotsLost,
     /// A WAL write error is ignored.
     WriteErrorIgnored,
     /// A WAL write that a full disk rejected counts as written.
-    RefusedTurnPassedOver,
+    RejectedWalWriteIgnored,
     /// Some responses are sent twice.
-    AnsweredTwice,
+    ResponseDuplicated,
     /// Some responses are never sent.
-    AnswerLost,
+    ResponseLost,
     /// Disk completions wait in the queue of an overloaded shard.
     CompletionsQueued,
     /// A response reports a higher high watermark than the partition has.
@@ -69,7 +69,7 @@ pub enum Planted {
     /// A node whose disk was wiped returns with its old replica identity.
     WipedVotes,
     /// A bug planted inside the broker's code.
-    Within(Bug),
+    InBroker(Bug),
 }
 
 /// The features and faults that a run may use.
@@ -80,7 +80,7 @@ pub struct RunPlan {
     /// Number of nodes.
     pub nodes: usize,
     /// Number of those nodes that join the cluster later, with an empty disk.
-    pub joiners: usize,
+    pub joining_nodes: usize,
     /// Number of client operations before the faults stop.
     pub operations: u64,
     /// Maximum number of crashes.
@@ -92,9 +92,9 @@ pub struct RunPlan {
     /// A node may restart with a different shard count.
     pub reshard: bool,
     /// The network may be partitioned, and processes may be paused.
-    pub cuts: bool,
+    pub network_partitions: bool,
     /// Raft messages may be duplicated and reordered.
-    pub disorder: bool,
+    pub reorders: bool,
     /// Wall clocks may jump.
     pub clock_jumps: bool,
     /// Disks may be lost permanently, one at a time.
@@ -103,7 +103,7 @@ pub struct RunPlan {
     pub bit_rot: bool,
     /// Replicas are reassigned. If a request leaves a topic in an unknown state, clients switch to a new
     /// topic name.
-    pub moves: bool,
+    pub reassigns: bool,
     /// One of the topics is compacted.
     pub compacts: bool,
     /// Some producers write in transactions.
@@ -144,7 +144,7 @@ pub struct RunPlan {
     /// Each cache report comes with one for a longer log of the previous term, which otherwise is rare.
     pub forges_old_reports: bool,
     /// The fault of a run in the liveness mode.
-    pub lasting: Option<super::LastingFault>,
+    pub lasting_fault: Option<super::LastingFault>,
     /// Users need permissions, which are granted and revoked during the run.
     pub acls: bool,
     /// The run has a consumer group that uses the new protocol, and a share group.
@@ -162,7 +162,7 @@ pub struct RunPlan {
     /// which to crash again during recovery.
     pub crash_at_steps: Option<(u64, Option<u64>)>,
     /// The planted bug that the run should detect.
-    pub planted: Option<Planted>,
+    pub planted: Option<PlantedBug>,
 }
 
 impl RunPlan {
@@ -173,18 +173,18 @@ impl RunPlan {
         Self {
             seed,
             nodes: 1,
-            joiners: 0,
+            joining_nodes: 0,
             operations: 700,
             crashes: 6,
             power_cuts: true,
             disk_faults: true,
             reshard: true,
-            cuts: false,
-            disorder: false,
+            network_partitions: false,
+            reorders: false,
             clock_jumps: false,
             wipes: false,
             bit_rot: false,
-            moves: false,
+            reassigns: false,
             compacts: false,
             transacts: false,
             churns: false,
@@ -203,7 +203,7 @@ impl RunPlan {
             mirrors: false,
             incident: None,
             forges_old_reports: false,
-            lasting: None,
+            lasting_fault: None,
             acls: false,
             groups: false,
             dead_letters: false,
@@ -219,8 +219,13 @@ impl RunPlan {
     /// joins.
     #[must_use]
     pub fn cluster(seed: u64, nodes: usize) -> Self {
-        let joiners = usize::from(seed % 4 == 1);
-        Self { nodes: nodes + joiners, joiners, moves: true, ..Self::fixed_cluster(seed, nodes) }
+        let joining_nodes = usize::from(seed % 4 == 1);
+        Self {
+            nodes: nodes + joining_nodes,
+            joining_nodes,
+            reassigns: true,
+            ..Self::fixed_cluster(seed, nodes)
+        }
     }
 
     /// Returns a random plan for `nodes` nodes in which no node joins or leaves, and replicas move only after
@@ -230,8 +235,8 @@ impl RunPlan {
         Self {
             nodes,
             operations: 900,
-            cuts: true,
-            disorder: seed.is_multiple_of(3),
+            network_partitions: true,
+            reorders: seed.is_multiple_of(3),
             clock_jumps: true,
             wipes: true,
             bit_rot: true,
@@ -242,8 +247,8 @@ impl RunPlan {
 
     /// Returns the number of nodes that initially form the cluster.
     #[must_use]
-    pub fn founders(&self) -> usize {
-        self.nodes - self.joiners
+    pub fn initial_nodes(&self) -> usize {
+        self.nodes - self.joining_nodes
     }
 
     /// Returns the replication factor of topics.
@@ -324,7 +329,7 @@ pub fn broker_configs(number: usize, nodes: usize) -> BTreeMap<String, String> {
 #[must_use]
 pub fn data_setup(
     number: usize,
-    founders: usize,
+    initial_nodes: usize,
     wal: &WalConfig,
     limits: &ShardLimits,
     shards: u16,
@@ -332,7 +337,7 @@ pub fn data_setup(
     wall_ms: i64,
 ) -> DataSetup {
     // A joining node's peer list has the founding nodes and the node itself.
-    let listed = (0..founders).chain((number >= founders).then_some(number)).map(peer).collect();
+    let listed = (0..initial_nodes).chain((number >= initial_nodes).then_some(number)).map(peer).collect();
     let store_configs = [
         ("remote.log.storage.system.enable", "true"),
         ("remote.list.offsets.request.timeout.ms", "3000"),
@@ -342,12 +347,12 @@ pub fn data_setup(
     let store_configs = store_configs.map(|(name, value)| (name.to_owned(), value.to_owned()));
     DataSetup {
         node: node_id(number),
-        peers: if founders > 1 { listed } else { BTreeMap::new() },
+        peers: if initial_nodes > 1 { listed } else { BTreeMap::new() },
         data_dir: DATA.into(),
         shards,
         wal: wal.clone(),
         limits: limits.clone(),
-        configs: broker_configs(number, founders).into_iter().chain(store_configs).collect(),
+        configs: broker_configs(number, initial_nodes).into_iter().chain(store_configs).collect(),
         first_users: Vec::new(),
         recency: Arc::default(),
         files: Arc::new(FileCache::new(24)),

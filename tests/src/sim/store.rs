@@ -15,7 +15,7 @@ use rand::Rng;
 use super::world::{Phase, World, WorldEvent};
 
 /// The mailbox sender ID of the store's responses. No peer connection has this number.
-const STORE_LINK: usize = 1 << 15;
+const STORE_SENDER_ID: usize = 1 << 15;
 
 /// Maximum time after which a request that has failed still takes effect.
 const LATE_US_MAX: u64 = 3_000_000;
@@ -42,12 +42,12 @@ pub(super) struct Store {
     /// The end of the current outage, and the only node that it affects.
     outage: (u64, Option<usize>),
     /// Whether a node uses another, empty bucket, by node and its number of starts.
-    is_elsewhere: BTreeMap<(usize, u64), bool>,
+    uses_other_bucket: BTreeMap<(usize, u64), bool>,
 }
 
 impl Store {
     /// Returns the objects below a directory, with their names relative to it.
-    pub(super) fn below(&self, directory: &str) -> impl Iterator<Item = (&str, &Bytes)> + use<'_> {
+    pub(super) fn objects_under(&self, directory: &str) -> impl Iterator<Item = (&str, &Bytes)> + use<'_> {
         let prefix = format!("{directory}/");
         self.objects
             .range(prefix.clone()..)
@@ -93,7 +93,7 @@ impl World {
         let caller = Some(Caller(node, self.nodes[node].starts, shard, id));
         let delay_us_max = if self.store_fault(0.03, "slow store") { 1_500_000 } else { 5_000 };
         let delay_us = self.rng.random_range(100..delay_us_max);
-        self.queue.after(delay_us, WorldEvent::Store(StoreCall { request, caller }));
+        self.queue.schedule_after(delay_us, WorldEvent::Store(StoreCall { request, caller }));
     }
 
     /// Executes a request, or fails it.
@@ -113,7 +113,7 @@ impl World {
         if self.rng.random_bool(0.1) {
             self.inspect_store()?;
         }
-        let result = if self.is_elsewhere(node, starts, &request) {
+        let result = if self.uses_other_bucket(node, starts, &request) {
             match request {
                 StoreRequest::Put(path, _) => {
                     return Err(format!("node {node} uploads {path} to another bucket"));
@@ -124,26 +124,31 @@ impl World {
             unavailable()
         } else if self.store_fault(0.02, "store request executed late") {
             let delay_us = self.rng.random_range(0..LATE_US_MAX);
-            self.queue.after(delay_us, WorldEvent::Store(StoreCall { request, caller: None }));
+            self.queue.schedule_after(delay_us, WorldEvent::Store(StoreCall { request, caller: None }));
             unavailable()
         } else {
             self.execute(request)?
         };
         if self.nodes[node].starts == starts {
-            self.nodes[node].on_link_event(shard, STORE_LINK, Event::StoreDone(id, result), &mut self.rng);
+            self.nodes[node].on_peer_connection_event(
+                shard,
+                STORE_SENDER_ID,
+                Event::StoreDone(id, result),
+                &mut self.rng,
+            );
         }
         Ok(())
     }
 
     /// Returns whether a request goes to another bucket. That is decided at the first request of each process,
     /// unless the process creates the cluster's identity object.
-    fn is_elsewhere(&mut self, node: usize, starts: u64, request: &StoreRequest) -> bool {
-        if !self.store.is_elsewhere.contains_key(&(node, starts)) {
+    fn uses_other_bucket(&mut self, node: usize, starts: u64, request: &StoreRequest) -> bool {
+        if !self.store.uses_other_bucket.contains_key(&(node, starts)) {
             let is_elsewhere =
                 !matches!(request, StoreRequest::Put(..)) && self.store_fault(0.1, "another bucket");
-            self.store.is_elsewhere.insert((node, starts), is_elsewhere);
+            self.store.uses_other_bucket.insert((node, starts), is_elsewhere);
         }
-        self.has_store_faults() && self.store.is_elsewhere[&(node, starts)]
+        self.has_store_faults() && self.store.uses_other_bucket[&(node, starts)]
     }
 
     fn visible(&self, path: &str) -> Result<Bytes, StoreError> {
@@ -194,8 +199,11 @@ impl World {
             StoreRequest::Delete(path) => self.delete_object(&path)?,
             StoreRequest::Sweep(directory, selection) => {
                 let mut selector = Selector::new(selection);
-                let selected: Vec<_> =
-                    self.store.below(&directory).filter_map(|(name, _)| selector.next(name)).collect();
+                let selected: Vec<_> = self
+                    .store
+                    .objects_under(&directory)
+                    .filter_map(|(name, _)| selector.next(name))
+                    .collect();
                 selected.iter().try_for_each(|name| self.delete_object(&format!("{directory}/{name}")))?;
             }
         }

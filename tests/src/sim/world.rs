@@ -17,10 +17,10 @@ use chronik_wal::types::RaftGroupId;
 use rand::rngs::SmallRng;
 use rand::{Rng, RngCore, SeedableRng};
 
-use super::checks::caching::Ledger;
+use super::checks::caching::CachingHistory;
 use super::checks::model::Model;
-use super::checks::replicas::Watch;
-use super::checks::steady::Steady;
+use super::checks::replicas::ReplicaObserver;
+use super::checks::steady::HealthyPeriod;
 use super::checks::tiered::{TieredHistory, small_tiering_limits};
 use super::checks::transactions::Readers;
 use super::clients::acls::Permissions;
@@ -35,7 +35,7 @@ use super::faults::incidents::{Incident, Progress, RESERVE_BYTES};
 use super::network::{NetEvent, Network};
 use super::node::{Node, NodeOutput, Step};
 use super::queue::Queue;
-use super::setup::{Planted, RunPlan, sizes, sizes_for_direct_writes, small_limits};
+use super::setup::{PlantedBug, RunPlan, sizes, sizes_for_direct_writes, small_limits};
 use super::store::{Store, StoreCall};
 
 /// Maximum number of steps. A run that takes more fails.
@@ -105,13 +105,13 @@ pub enum Phase {
     /// Clients run a random workload while faults are injected.
     Work,
     /// Faults have stopped, and every request must get a response.
-    Settle,
+    Converge,
     /// Every partition must accept a record.
     Probe,
     /// All data is read. The value is the number of the read pass.
     Read(u32),
     /// Clients are idle, and the nodes must stop exchanging Raft messages.
-    Quiet,
+    Quiesce,
     /// The run is over.
     Done,
 }
@@ -126,7 +126,7 @@ pub enum WorldEvent {
     /// A fault may start or end.
     ActiveFaults,
     /// Some of these nodes are killed or lose power at once.
-    Strike(Vec<usize>),
+    CrashNodes(Vec<usize>),
     /// A node is started.
     Start(usize),
     /// A paused process resumes.
@@ -148,14 +148,14 @@ pub struct World {
     pub(super) queue: Queue<WorldEvent>,
     pub(super) nodes: Vec<Node>,
     pub(super) network: Network,
-    pub(super) watch: Watch,
+    pub(super) observer: ReplicaObserver,
     pub(super) model: Model,
     pub(super) clients: Clients,
     pub(super) active_faults: ActiveFaults,
     pub(super) incident: Progress,
     pub(super) mistake: super::faults::mistakes::Mistake,
     pub(super) liveness: super::faults::liveness::Liveness,
-    pub(super) ledger: Ledger,
+    pub(super) caching_history: CachingHistory,
     pub(super) txn_producers: TxnProducers,
     pub(super) readers: Readers,
     pub(super) permissions: Permissions,
@@ -167,7 +167,7 @@ pub struct World {
     pub(super) deleted_topics: super::checks::restore::DeletedTopics,
     pub(super) tiering_limits: Option<TieringLimits>,
     /// The healthy period of each node.
-    pub(super) steady: Vec<Steady>,
+    pub(super) healthy_periods: Vec<HealthyPeriod>,
     pub(super) pending: BTreeMap<u64, Pending>,
     pub(super) phase: Phase,
     pub(super) report: Report,
@@ -175,7 +175,7 @@ pub struct World {
     /// The offset after the last fetch of each partition.
     pub(super) fetched_to: BTreeMap<TopicPartition, i64>,
     /// Whether the description of an unsettled cluster lists every replica, which is slow.
-    pub(super) lists_all: bool,
+    pub(super) lists_all_replicas: bool,
 }
 
 /// Runs a plan to its end.
@@ -185,7 +185,7 @@ pub struct World {
 pub fn run(plan: &RunPlan) -> Result<Report, String> {
     let seed = plan.seed;
     let bug = match plan.planted {
-        Some(Planted::Within(bug)) => Some(bug),
+        Some(PlantedBug::InBroker(bug)) => Some(bug),
         _ => None,
     };
     plant(bug);
@@ -229,7 +229,7 @@ impl World {
             Node::new(number, disk, wal.clone(), limits.clone(), &plan)
         };
         let nodes = (0..plan.nodes).map(node).collect();
-        let network = Network::new(plan.disorder);
+        let network = Network::new(plan.reorders);
         let report = Report { seed: plan.seed, ..Report::default() };
         Self {
             clients: Clients::new(&mut rng, &plan),
@@ -237,7 +237,7 @@ impl World {
             incident: Progress::default(),
             mistake: Default::default(),
             liveness: Default::default(),
-            ledger: Ledger::default(),
+            caching_history: CachingHistory::default(),
             txn_producers: TxnProducers::default(),
             readers: Readers::default(),
             permissions: Permissions::default(),
@@ -248,11 +248,11 @@ impl World {
             tiered: BTreeMap::new(),
             deleted_topics: BTreeMap::new(),
             tiering_limits: limits.tiering,
-            steady: vec![Steady::default(); plan.nodes],
+            healthy_periods: vec![HealthyPeriod::default(); plan.nodes],
             queue: Queue::new(),
             nodes,
             network,
-            watch: Watch::default(),
+            observer: ReplicaObserver::default(),
             model: Model::default(),
             pending: BTreeMap::new(),
             fetched_to: BTreeMap::new(),
@@ -261,21 +261,21 @@ impl World {
             rng,
             report,
             tail_bytes_max,
-            lists_all: false,
+            lists_all_replicas: false,
         }
     }
 
     fn run(mut self) -> Result<Report, String> {
         self.prepare_first_start();
-        for node in 0..self.plan.founders() {
-            self.queue.after(0, WorldEvent::Start(node));
+        for node in 0..self.plan.initial_nodes() {
+            self.queue.schedule_after(0, WorldEvent::Start(node));
         }
-        for node in self.plan.founders()..self.plan.nodes {
+        for node in self.plan.initial_nodes()..self.plan.nodes {
             let joins_us = self.rng.random_range(500_000..JOINS_US_MAX);
-            self.queue.after(joins_us, WorldEvent::Start(node));
+            self.queue.schedule_after(joins_us, WorldEvent::Start(node));
         }
-        self.queue.after(1_000, WorldEvent::Clients);
-        self.queue.after(5_000, WorldEvent::ActiveFaults);
+        self.queue.schedule_after(1_000, WorldEvent::Clients);
+        self.queue.schedule_after(5_000, WorldEvent::ActiveFaults);
         while self.phase != Phase::Done {
             self.report.steps += 1;
             if self.report.steps > STEPS_MAX {
@@ -290,9 +290,9 @@ impl World {
             .and_then(|()| self.check_final_store())
             .map_err(|reason| self.failure_message(&reason))?;
         self.report.disk_steps += self.nodes.iter().map(|node| node.disk.steps()).sum::<u64>();
-        let placed = self.nodes.iter().map(|node| node.direct_writes).sum();
-        if placed > 0 {
-            self.report.counts.insert("batches placed", placed);
+        let direct_writes = self.nodes.iter().map(|node| node.direct_writes).sum();
+        if direct_writes > 0 {
+            self.report.counts.insert("batches placed", direct_writes);
         }
         (0..self.nodes.len())
             .try_for_each(|node| self.check_segments(node))
@@ -306,8 +306,8 @@ impl World {
             ("producer snapshot files", snapshots.count() as u64),
             ("partitions shortened by retention", shortened.count() as u64),
             ("summaries compared", self.nodes.iter().map(|node| node.summaries_compared).sum()),
-            ("producer states compared", self.watch.states_compared),
-            ("producer states without a full history", self.watch.states_unknown),
+            ("producer states compared", self.observer.states_compared),
+            ("producer states without a full history", self.observer.states_unknown),
         ]);
         self.report.virtual_ms = self.now_us() / 1_000;
         self.report.acknowledged = self.model.acknowledged;
@@ -346,14 +346,14 @@ impl World {
             Some(WorldEvent::Clients) => self.clients_step(),
             Some(WorldEvent::Reply(id, reply, stale)) => self.on_response(id, reply, &stale),
             Some(WorldEvent::ActiveFaults) => self.fault_step(),
-            Some(WorldEvent::Strike(nodes)) => self.strike(&nodes),
+            Some(WorldEvent::CrashNodes(nodes)) => self.crash_nodes(&nodes),
             Some(WorldEvent::Start(node)) => self.start_node(node),
             Some(WorldEvent::Resume(node)) => {
                 self.resume(node);
                 Ok(())
             }
             Some(WorldEvent::Heal(cut)) => {
-                self.heal_cut(cut);
+                self.heal_network_partition(cut);
                 Ok(())
             }
             Some(WorldEvent::Network(event)) => {
@@ -371,17 +371,17 @@ impl World {
 
     fn node_step(&mut self, node: usize, step: Step) -> Result<(), String> {
         let mut node_outputs = Vec::new();
-        let turned = match &step {
+        let stepped_shard = match &step {
             Step::RunShard(shard, _) => Some(*shard),
             _ => None,
         };
         self.nodes[node].step(step, &mut self.rng, &mut node_outputs);
-        if let Some(host) = turned.and_then(|shard| self.nodes[node].hosts.get(shard)) {
+        if let Some(host) = stepped_shard.and_then(|shard| self.nodes[node].hosts.get(shard)) {
             let disk = self.nodes[node].disks;
-            self.watch.observe(node, disk, &host.shard, self.queue.now_us())?;
+            self.observer.observe(node, disk, &host.shard, self.queue.now_us())?;
             self.resolve_early_acks(false)?;
         }
-        turned.map_or(Ok(()), |shard| self.check_tiered(node, shard))?;
+        stepped_shard.map_or(Ok(()), |shard| self.check_tiered(node, shard))?;
         self.check_destroyed(node)?;
         for item in node_outputs {
             match item {
@@ -394,11 +394,11 @@ impl World {
                     self.send_peer(node, shard, out);
                 }
                 NodeOutput::Store(shard, id, request) => self.call_store(node, shard, id, request),
-                NodeOutput::Came(coming) => self.authorize_request(node, coming)?,
-                NodeOutput::Died(reason) => return self.node_died(node, &reason),
+                NodeOutput::Authorize(user_request) => self.authorize_request(node, user_request)?,
+                NodeOutput::Died(reason) => return self.on_node_crashed(node, &reason),
             }
         }
-        turned.into_iter().for_each(|shard| self.produce_after_changes(node, shard));
+        stepped_shard.into_iter().for_each(|shard| self.produce_after_changes(node, shard));
         // Allow some slack, for two reasons. The batches of one Produce request may exceed the limit when
         // nothing else is in memory, and the broker's own writes do not reserve memory.
         let slack = if self.plan.direct_writes { 192 << 10 } else { 64 << 10 };
@@ -408,7 +408,7 @@ impl World {
             return Err(format!("{bytes} bytes of entries are in memory, but the limit is {bound}"));
         }
         if self.nodes[node].has_stopped() {
-            return self.node_stopped(node);
+            return self.on_node_stopped(node);
         }
         Ok(())
     }
@@ -419,23 +419,23 @@ impl World {
             None => Vec::new(),
         };
         match self.plan.planted {
-            Some(Planted::AnswerLost) if id.is_multiple_of(97) => return,
-            Some(Planted::AnsweredTwice) if id.is_multiple_of(97) => {
+            Some(PlantedBug::ResponseLost) if id.is_multiple_of(97) => return,
+            Some(PlantedBug::ResponseDuplicated) if id.is_multiple_of(97) => {
                 if let Reply::Produce(outcomes) = &reply {
-                    let again = Reply::Produce(outcomes.clone());
-                    self.queue.after(900, WorldEvent::Reply(id, again, stale.clone()));
+                    let duplicate = Reply::Produce(outcomes.clone());
+                    self.queue.schedule_after(900, WorldEvent::Reply(id, duplicate, stale.clone()));
                 }
             }
             _ => {}
         }
         let delay_us = self.rng.random_range(10..400);
-        self.queue.after(delay_us, WorldEvent::Reply(id, reply, stale));
+        self.queue.schedule_after(delay_us, WorldEvent::Reply(id, reply, stale));
     }
 
     /// Returns the Raft groups among `groups` that another node leads in a newer term, each with the time of
     /// that leader change.
     fn superseded(&self, node: usize, groups: &[RaftGroupId]) -> Vec<(RaftGroupId, u64)> {
-        let since = |group: &RaftGroupId| Some((*group, self.watch.superseded_since(node, *group)?));
+        let since = |group: &RaftGroupId| Some((*group, self.observer.superseded_since(node, *group)?));
         groups.iter().filter_map(since).collect()
     }
 

@@ -18,27 +18,27 @@ use std::time::{Duration, Instant};
 /// Timeout of one poll.
 const POLL_TIMEOUT: Duration = Duration::from_millis(50);
 /// Interval at which a reader seeks back to an earlier offset.
-const JUMP_INTERVAL: Duration = Duration::from_secs(5);
+const SEEK_INTERVAL: Duration = Duration::from_secs(5);
 /// How often a member commits.
 const COMMIT_INTERVAL: Duration = Duration::from_millis(500);
 /// Time limit for finding the coordinator and for the coordinator to load its groups.
 const COMMITTED_TIMEOUT: Duration = Duration::from_secs(30);
 /// Time for which the consumers keep running after the producers are told to stop.
-const AFTERWARDS: Duration = Duration::from_millis(500);
+const DRAIN_TIME: Duration = Duration::from_millis(500);
 
 /// A client context that counts assignment changes and ignores all other events.
 #[derive(Debug, Default)]
-pub(super) struct Quiet {
+pub(super) struct RebalanceCounter {
     rebalances: Arc<AtomicU64>,
 }
 
-impl ClientContext for Quiet {
+impl ClientContext for RebalanceCounter {
     fn log(&self, _: RDKafkaLogLevel, _: &str, _: &str) {}
 
     fn error(&self, _: KafkaError, _: &str) {}
 }
 
-impl ConsumerContext for Quiet {
+impl ConsumerContext for RebalanceCounter {
     fn pre_rebalance(&self, _: &BaseConsumer<Self>, _: &Rebalance<'_>) {
         self.rebalances.fetch_add(1, Ordering::SeqCst);
     }
@@ -46,14 +46,14 @@ impl ConsumerContext for Quiet {
 
 /// The records and errors that a consumer has received.
 #[derive(Debug, Default)]
-struct Seen {
+struct Received {
     polls: Vec<Poll>,
     errors: Vec<String>,
     /// The next offset of each partition.
     next: BTreeMap<TopicPartition, i64>,
 }
 
-impl Seen {
+impl Received {
     /// Records the result of one poll.
     fn take(
         &mut self,
@@ -119,10 +119,10 @@ impl Reader {
             // An offset that has disappeared must be reported as an error, not cause a silent reset.
             .set("auto.offset.reset", "error")
             .set("fetch.wait.max.ms", "100");
-        let client: BaseConsumer<Quiet> =
-            config.create_with_context(Quiet::default()).expect("a consumer can be created");
+        let client: BaseConsumer<RebalanceCounter> =
+            config.create_with_context(RebalanceCounter::default()).expect("a consumer can be created");
         let (topic_partitions, shared) = (topic_partitions.to_vec(), Arc::clone(shared));
-        Self { thread: std::thread::spawn(move || read_and_jump(id, &client, &topic_partitions, &shared)) }
+        Self { thread: std::thread::spawn(move || read_and_seek(id, &client, &topic_partitions, &shared)) }
     }
 
     /// Waits for the reader to finish and returns the errors that it received.
@@ -131,27 +131,27 @@ impl Reader {
     }
 }
 
-fn read_and_jump(
+fn read_and_seek(
     id: u32,
-    client: &BaseConsumer<Quiet>,
+    client: &BaseConsumer<RebalanceCounter>,
     topic_partitions: &[TopicPartition],
     shared: &Shared,
 ) -> Vec<String> {
     let mut random = SmallRng::seed_from_u64(u64::from(id));
-    let mut seen = Seen::default();
+    let mut seen = Received::default();
     let mut assignment = 0;
     client.assign(&offsets(topic_partitions, |_| 0)).expect("partitions can be assigned");
-    let mut jump_at = Instant::now() + JUMP_INTERVAL;
+    let mut seek_at = Instant::now() + SEEK_INTERVAL;
     let mut end = None;
     while end.is_none_or(|end| Instant::now() < end) {
         if end.is_none() && shared.stopping.load(Ordering::SeqCst) {
-            end = Some(Instant::now() + AFTERWARDS);
+            end = Some(Instant::now() + DRAIN_TIME);
         }
         if let Some(polled) = client.poll(POLL_TIMEOUT) {
             seen.take(shared, id, assignment, polled);
         }
-        if Instant::now() > jump_at {
-            jump_at = Instant::now() + JUMP_INTERVAL;
+        if Instant::now() > seek_at {
+            seek_at = Instant::now() + SEEK_INTERVAL;
             assignment += 1;
             // Seek back only a little. Otherwise a reader would never reach the end of a long history again.
             let back = random.random_range(0..500);
@@ -210,8 +210,8 @@ impl Member {
             .set("heartbeat.interval.ms", "500")
             .set("fetch.wait.max.ms", "100");
         let rebalances = Arc::new(AtomicU64::new(0));
-        let context = Quiet { rebalances: Arc::clone(&rebalances) };
-        let client: BaseConsumer<Quiet> =
+        let context = RebalanceCounter { rebalances: Arc::clone(&rebalances) };
+        let client: BaseConsumer<RebalanceCounter> =
             config.create_with_context(context).expect("a consumer can be created");
         let topics: Vec<String> = options.topics.iter().map(|(topic, _)| topic.clone()).collect();
         let (shared, counter) = (Arc::clone(shared), Arc::clone(&rebalances));
@@ -230,19 +230,19 @@ impl Member {
 
 fn read_as_member(
     id: u32,
-    client: &BaseConsumer<Quiet>,
+    client: &BaseConsumer<RebalanceCounter>,
     topics: &[String],
     shared: &Shared,
     rebalances: &AtomicU64,
 ) -> GroupReport {
     let topics: Vec<&str> = topics.iter().map(String::as_str).collect();
     client.subscribe(&topics).expect("a group can be joined");
-    let (mut seen, mut report) = (Seen::default(), GroupReport::default());
+    let (mut seen, mut report) = (Received::default(), GroupReport::default());
     let mut commit_at = Instant::now() + COMMIT_INTERVAL;
     let mut end = None;
     while end.is_none_or(|end| Instant::now() < end) {
         if end.is_none() && shared.stopping.load(Ordering::SeqCst) {
-            end = Some(Instant::now() + AFTERWARDS);
+            end = Some(Instant::now() + DRAIN_TIME);
         }
         let polled = client.poll(POLL_TIMEOUT);
         // Rebalance callbacks run inside poll, before it returns a record.
@@ -264,7 +264,7 @@ fn read_as_member(
 
 /// Commits the current positions. A rejected commit is not an error, because a rebalance may have moved the
 /// partitions to another member.
-fn commit(client: &BaseConsumer<Quiet>, report: &mut GroupReport) {
+fn commit(client: &BaseConsumer<RebalanceCounter>, report: &mut GroupReport) {
     let Ok(positions) = client.position() else { return };
     let mut list = TopicPartitionList::new();
     for element in positions.elements() {

@@ -27,7 +27,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 /// Time without a rebalance after which the consumer group counts as stable.
-const GROUP_SETTLED: Duration = Duration::from_secs(2);
+const GROUP_STABLE_TIME: Duration = Duration::from_secs(2);
 
 /// Maximum time that the final read of a partition may spend finding its leader.
 const LAST_READ_TIMEOUT: Duration = Duration::from_secs(30);
@@ -56,7 +56,7 @@ pub struct Options {
 impl Options {
     /// Returns the options for three producers, two readers and three consumer group members on one topic.
     #[must_use]
-    pub fn usual(bootstrap: &str, topic: &str, partitions: i32) -> Self {
+    pub fn standard(bootstrap: &str, topic: &str, partitions: i32) -> Self {
         Self {
             bootstrap: bootstrap.to_string(),
             topics: vec![(topic.to_string(), partitions)],
@@ -167,10 +167,12 @@ impl Load {
     ///
     /// Call this before stopping a node. A member that joins while its coordinator shuts down gets
     /// NOT_COORDINATOR, as it does with Kafka, and librdkafka passes that error to the application.
-    pub fn wait_group_settled(&self, timeout: Duration) {
+    pub fn wait_group_stable(&self, timeout: Duration) {
         let started = Instant::now();
         let mut seen = (0, Instant::now());
-        while self.members.iter().any(|member| member.rebalances() == 0) || seen.1.elapsed() < GROUP_SETTLED {
+        while self.members.iter().any(|member| member.rebalances() == 0)
+            || seen.1.elapsed() < GROUP_STABLE_TIME
+        {
             assert!(
                 started.elapsed() < timeout,
                 "the consumer group did not become stable within {timeout:?}"
@@ -223,10 +225,10 @@ impl Report {
     }
 
     /// Fails the test if the history has an anomaly, a client received an error, or an offset commit was
-    /// lost. At least `least` records must have been acknowledged and read.
-    pub fn assert_clean(&self, least: usize) -> Findings {
+    /// lost. At least `min_count` records must have been acknowledged and read.
+    pub fn assert_clean(&self, min_count: usize) -> Findings {
         let findings = check(&self.history);
-        findings.assert_clean(least);
+        findings.assert_clean(min_count);
         assert_eq!(self.producer_errors, Vec::<String>::new(), "no record may fail");
         assert_eq!(self.consumer_errors, Vec::<String>::new(), "no consumer may receive an error");
         for (topic_partition, offset) in self.group.iter().flat_map(|member| &member.commits) {

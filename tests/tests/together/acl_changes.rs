@@ -9,7 +9,7 @@ use chronik_net::codec::ApiKey;
 use chronik_net::codec::modern::{ConsumerHeartbeat, ModernRequest, ModernResponse};
 use chronik_security::acl::{Operation, Permission, ResourceType};
 use chronik_tests::cluster::{Cluster, FORM_TIMEOUT, Options};
-use chronik_tests::groups::{following, joining, topic_id};
+use chronik_tests::groups::{join_heartbeat, next_heartbeat, topic_id};
 use chronik_tests::process::eventually;
 use chronik_tests::topics::create;
 use chronik_tests::transactions::find_coordinator;
@@ -27,8 +27,8 @@ fn options() -> Options {
 }
 
 /// Creates an ACL that allows or denies `user` the Describe operation on `topic`.
-fn rule(connection: &mut Connection, topic: &str, user: &str, permission: Permission) {
-    let rules = [acls::rule(ResourceType::Topic, topic, user, Operation::Describe, permission)];
+fn create_acl(connection: &mut Connection, topic: &str, user: &str, permission: Permission) {
+    let rules = [acls::binding(ResourceType::Topic, topic, user, Operation::Describe, permission)];
     eventually("the ACL is created", FORM_TIMEOUT, || acls::create(connection, &rules).is_ok());
 }
 
@@ -57,7 +57,7 @@ fn acl_change_is_listed_and_enforced_on_a_node_that_was_behind() {
     for count in 1..=5 {
         let topic = format!("secret-{count}");
         cluster.pause(behind);
-        rule(&mut changing, &topic, "other", Permission::Allow);
+        create_acl(&mut changing, &topic, "other", Permission::Allow);
         std::thread::scope(|scope| {
             let response = scope.spawn(|| listed(&mut requesting));
             // Let the request arrive before the node resumes.
@@ -92,24 +92,25 @@ fn a_pattern_gives_a_member_the_topics_that_it_may_describe() {
     let mut heartbeat = ConsumerHeartbeat {
         topic_names: None,
         topic_regex: Some("logs-.*".into()),
-        ..joining("readers", "one", "")
+        ..join_heartbeat("readers", "one", "")
     };
     for (topic, user, permission, due) in [
         ("logs-secret", "other", Permission::Allow, &[open][..]),
         ("logs-secret", "ANONYMOUS", Permission::Allow, &[open, secret]),
         ("logs-open", "ANONYMOUS", Permission::Deny, &[secret]),
     ] {
-        rule(&mut admin, topic, user, permission);
+        create_acl(&mut admin, topic, user, permission);
         eventually("the member receives a new assignment", FORM_TIMEOUT, || {
             match member.send_modern_request(&ModernRequest::ConsumerGroupHeartbeat(heartbeat.clone())) {
                 ModernResponse::ConsumerGroupHeartbeat(response) if response.fault.is_none() => {
-                    heartbeat = ConsumerHeartbeat { topic_regex: None, ..following(&heartbeat, &response) };
-                    response.assignment.is_some_and(|given| !given.topics.is_empty())
+                    heartbeat =
+                        ConsumerHeartbeat { topic_regex: None, ..next_heartbeat(&heartbeat, &response) };
+                    response.assignment.is_some_and(|assigned| !assigned.topics.is_empty())
                 }
                 _ => false,
             }
         });
-        let given: BTreeSet<_> = heartbeat.owned.iter().flatten().map(|row| &row.of).collect();
-        assert_eq!(given, due.iter().collect(), "after creating the ACL for {user} on {topic}");
+        let assigned: BTreeSet<_> = heartbeat.owned.iter().flatten().map(|row| &row.of).collect();
+        assert_eq!(assigned, due.iter().collect(), "after creating the ACL for {user} on {topic}");
     }
 }

@@ -16,7 +16,7 @@ const CONFIGS: [(&str, &str); 4] = [
 
 #[test]
 #[ignore = "needs Java: run tests/run-ignored"]
-fn every_api_is_refused_as_apache_kafka_refuses_it() {
+fn every_api_is_rejected_as_apache_kafka_rejects_it() {
     if !Toolchain::Java.ready() {
         return;
     }

@@ -2,7 +2,7 @@
 //! broker must stay up with bounded memory, and other connections must keep working.
 
 use chronik_net::codec::{ApiKey, SUPPORTED};
-use chronik_tests::subject::Subject;
+use chronik_tests::subject::BrokerUnderTest;
 use chronik_tests::wire::{Connection, encode};
 use chronik_tests::{lock, report};
 use rand::rngs::SmallRng;
@@ -17,15 +17,15 @@ const MEMORY_GROWTH_MAX: u64 = 96 << 20;
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A broker, a connection that must keep working throughout, and the broker's initial memory use.
-struct Witness {
-    subject: Subject,
+struct Fixture {
+    subject: BrokerUnderTest,
     other: Connection,
     resident_before: u64,
 }
 
-impl Witness {
+impl Fixture {
     fn start(name: &str) -> Self {
-        let mut subject = Subject::start(name);
+        let mut subject = BrokerUnderTest::start(name);
         let mut other = Connection::open(&subject.address());
         other.metadata_all().expect("the broker responds");
         let resident_before = subject.process().resident_bytes();
@@ -38,7 +38,7 @@ impl Witness {
 
     /// Asserts that the broker is running, that it still serves the original connection, and that its memory
     /// use is within the limit.
-    fn unharmed(&mut self) {
+    fn assert_healthy(&mut self) {
         assert!(self.subject.process().exited().is_none(), "the broker is up");
         self.other.metadata_all().expect("the other connection still works");
         let growth = self.subject.process().resident_bytes().saturating_sub(self.resident_before);
@@ -48,7 +48,7 @@ impl Witness {
 
 #[test]
 fn garbage_closes_the_connection() {
-    let mut witness = Witness::start("garbage");
+    let mut fixture = Fixture::start("garbage");
     let mut random = SmallRng::seed_from_u64(3);
     let mut noise = vec![0; 4096];
     let hello = b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03 a TLS client asks for a handshake".to_vec();
@@ -59,7 +59,7 @@ fn garbage_closes_the_connection() {
         inputs.push(noise.clone());
     }
     for input in &inputs {
-        let mut connection = witness.connect();
+        let mut connection = fixture.connect();
         // The broker may close the connection before everything is sent.
         let _ = connection.send_raw(input);
         let _ = connection.stream().shutdown(Shutdown::Write);
@@ -69,59 +69,59 @@ fn garbage_closes_the_connection() {
             &input[..input.len().min(16)]
         );
     }
-    witness.unharmed();
+    fixture.assert_healthy();
 }
 
 #[test]
 fn half_a_frame_harms_no_other_connection() {
-    let mut witness = Witness::start("half-frame");
+    let mut fixture = Fixture::start("half-frame");
     let mut halves = Vec::new();
     for n in 0..100 {
-        let mut connection = witness.connect();
+        let mut connection = fixture.connect();
         connection.send_raw(&1000_i32.to_be_bytes()[..1 + n % 4]).expect("a few bytes can be sent");
         if n % 4 == 3 {
             connection.send_raw(&[0; 10]).expect("a few more bytes can be sent");
         }
         halves.push(connection);
     }
-    witness.unharmed();
+    fixture.assert_healthy();
     drop(halves);
-    witness.unharmed();
+    fixture.assert_healthy();
 }
 
 #[test]
 fn frames_beyond_the_limit_close_the_connection() {
-    let mut witness = Witness::start("over-limit");
+    let mut fixture = Fixture::start("over-limit");
     for length in [104_857_601, i32::MAX, -1, i32::MIN] {
-        let mut connection = witness.connect();
+        let mut connection = fixture.connect();
         connection.send_raw(&length.to_be_bytes()).expect("a length can be sent");
         assert!(connection.closes_within(TIMEOUT), "a frame of {length} bytes must be rejected immediately");
     }
-    witness.unharmed();
+    fixture.assert_healthy();
 }
 
 /// CVE-2022-34917: the broker must not allocate memory for a frame's declared length before the bytes have
 /// arrived.
 #[test]
 fn announced_frame_length_allocates_no_memory() {
-    let mut witness = Witness::start("announced");
+    let mut fixture = Fixture::start("announced");
     let mut announced = Vec::new();
     for _ in 0..100 {
-        let mut connection = witness.connect();
+        let mut connection = fixture.connect();
         connection.send_raw(&100_000_000_i32.to_be_bytes()).expect("a length can be sent");
         connection.send_raw(&[0, 3, 0, 1]).expect("the first bytes can be sent");
         announced.push(connection);
     }
     std::thread::sleep(Duration::from_millis(300));
-    witness.unharmed();
+    fixture.assert_healthy();
 }
 
 #[test]
 fn unknown_apis_and_versions_close_the_connection() {
-    let mut witness = Witness::start("versions");
+    let mut fixture = Fixture::start("versions");
     for (key, version) in [(0, 2), (999, 0), (1, 3), (1, 99), (3, 99), (-1, 0), (19, -1), (24, 99), (68, 99)]
     {
-        let mut connection = witness.connect();
+        let mut connection = fixture.connect();
         let mut frame = i16::to_be_bytes(key).to_vec();
         frame.extend(i16::to_be_bytes(version));
         frame.extend([0, 0, 0, 7, 0xff, 0xff, 0, 0, 0, 0]);
@@ -131,16 +131,16 @@ fn unknown_apis_and_versions_close_the_connection() {
             "API {key} version {version} must close the connection without a response"
         );
     }
-    witness.unharmed();
+    fixture.assert_healthy();
 }
 
 /// A Java client that is newer than the broker first sends ApiVersions in a version that the broker does not
 /// know. The response must use version 0 and list the supported range.
 #[test]
-fn apiversions_of_an_unknown_version_is_answered_in_version_0() {
-    let mut witness = Witness::start("api-versions");
+fn apiversions_of_an_unknown_version_gets_a_version_0_response() {
+    let mut fixture = Fixture::start("api-versions");
     for version in [6_i16, 127] {
-        let mut connection = witness.connect();
+        let mut connection = fixture.connect();
         let mut frame = vec![0, 18];
         frame.extend(version.to_be_bytes());
         frame.extend([0, 0, 0, 9, 0xff, 0xff, 0, 1, 1, 0]);
@@ -149,7 +149,7 @@ fn apiversions_of_an_unknown_version_is_answered_in_version_0() {
         assert_eq!(response[..], [0, 0, 0, 9, 0, 35, 0, 0, 0, 1, 0, 18, 0, 0, 0, 5], "version {version}");
         connection.metadata_all().expect("the connection still works");
     }
-    witness.unharmed();
+    fixture.assert_healthy();
 }
 
 /// Sends every version of every API with lengths of −1, INT_MAX and similar values at every position where a
@@ -158,7 +158,7 @@ fn apiversions_of_an_unknown_version_is_answered_in_version_0() {
 #[ignore = "slow: run tests/run-ignored"]
 fn hostile_lengths_in_every_api() {
     let _machine = lock::machine_shared();
-    let mut witness = Witness::start("lengths");
+    let mut fixture = Fixture::start("lengths");
     let fills: [&[u8]; 5] = [
         &[0x7f, 0xff, 0xff, 0xff],                   // INT_MAX
         &[0xff, 0xff, 0xff, 0xff],                   // −1
@@ -172,14 +172,14 @@ fn hostile_lengths_in_every_api() {
         for version in range.served_min..=range.max {
             for fill in fills {
                 for zeros in [0, 1, 2, 3, 4, 6, 8, 12, 16, 21, 25] {
-                    match hostile(&witness, range.api, version, zeros, fill) {
+                    match send_malformed(&fixture, range.api, version, zeros, fill) {
                         true => responded += 1,
                         false => closed += 1,
                     }
                 }
             }
         }
-        witness.unharmed();
+        fixture.assert_healthy();
     }
     report(&format!(
         "{responded} requests got a response and {closed} closed the connection, in {:?}",
@@ -189,8 +189,8 @@ fn hostile_lengths_in_every_api() {
 }
 
 /// Sends a header, `zeros` zero bytes, and then `fill` repeatedly. Returns whether the broker responded.
-fn hostile(witness: &Witness, api: ApiKey, version: i16, zeros: usize, fill: &[u8]) -> bool {
-    let mut connection = witness.connect();
+fn send_malformed(fixture: &Fixture, api: ApiKey, version: i16, zeros: usize, fill: &[u8]) -> bool {
+    let mut connection = fixture.connect();
     let header = connection.header(api, version);
     // Encoding an empty body with the general codec yields only the header.
     let mut frame = encode(&header, &NoBody).expect("a header can be written").to_vec();

@@ -19,11 +19,11 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 const PARTIAL_FRAME: &[u8] = b"CHRK\x00\x01\x02\x03";
 
 /// Prepares a node outside the cluster, with its own ports and the given id and peer list.
-fn outsider(name: &str, id: i32, peers: &[(i32, String, String)]) -> Broker {
-    Broker::prepare(name, outsider_options(id, free_port(), peers))
+fn non_member(name: &str, id: i32, peers: &[(i32, String, String)]) -> Broker {
+    Broker::prepare(name, non_member_options(id, free_port(), peers))
 }
 
-fn outsider_options(id: i32, raft_port: u16, peers: &[(i32, String, String)]) -> Options {
+fn non_member_options(id: i32, raft_port: u16, peers: &[(i32, String, String)]) -> Options {
     let raft = format!("127.0.0.1:{raft_port}");
     let mut options = Options::default().argument("--node-id").argument(&id.to_string());
     options = options.argument("--raft").argument(&raft);
@@ -48,7 +48,7 @@ fn wait_for_line(broker: &Broker, text: &str) -> String {
 }
 
 #[test]
-fn nodes_that_do_not_belong_are_refused_with_one_line_each() {
+fn nodes_that_do_not_belong_are_rejected_with_one_line_each() {
     let _machine = lock::machine_shared();
     let mut cluster = Cluster::start("bad-peers");
     for expected in ["belongs to cluster", "conflicts with an open connection", "was dialled"] {
@@ -57,14 +57,14 @@ fn nodes_that_do_not_belong_are_refused_with_one_line_each() {
 
     // A node that belongs to another cluster, in which it is the only member.
     let raft_port = free_port();
-    let mut foreign = Broker::prepare("foreign", outsider_options(4, raft_port, &[]));
+    let mut foreign = Broker::prepare("foreign", non_member_options(4, raft_port, &[]));
     foreign.restart();
     let id_now = || View::of(&foreign.address()).ok().and_then(|view| view.cluster_id);
     eventually("the foreign node forms its own cluster", TIMEOUT, || id_now().is_some());
     let id = id_now().expect("the foreign node has a cluster id");
     foreign.stop_cleanly();
     let data = foreign.data_dir();
-    let options = outsider_options(4, raft_port, &listed(&cluster, &[1, 2, 3])).data_dir(&data);
+    let options = non_member_options(4, raft_port, &listed(&cluster, &[1, 2, 3])).data_dir(&data);
     let mut foreign_again = Broker::prepare("foreign-again", options);
     foreign_again.spawn();
     let line = wait_for_line(&foreign_again, "belongs to cluster");
@@ -77,27 +77,32 @@ fn nodes_that_do_not_belong_are_refused_with_one_line_each() {
     foreign_again.kill();
 
     // A second node with id 2 and its own data directory.
-    let mut double = outsider("double", 2, &listed(&cluster, &[1, 3]));
-    double.spawn();
-    let line = wait_for_line(&double, "conflicts with an open connection");
+    let mut duplicate_id_node = non_member("double", 2, &listed(&cluster, &[1, 3]));
+    duplicate_id_node.spawn();
+    let line = wait_for_line(&duplicate_id_node, "conflicts with an open connection");
     assert!(line.contains("give each node its own id"), "{line}");
-    double.kill();
+    duplicate_id_node.kill();
 
     // A node whose peer list has two addresses swapped.
     let mut swapped = listed(&cluster, &[1, 2, 3]);
     let (one, two) = (swapped[0].2.clone(), swapped[1].2.clone());
     (swapped[0].2, swapped[1].2) = (two, one);
-    let mut confused = outsider("confused", 4, &swapped);
-    confused.spawn();
-    let line = wait_for_line(&confused, "node 1 was dialled, but node 2 responded");
+    let mut swapped_peers_node = non_member("confused", 4, &swapped);
+    swapped_peers_node.spawn();
+    let line = wait_for_line(&swapped_peers_node, "node 1 was dialled, but node 2 responded");
     assert!(line.contains("correct the address in the peer list"), "{line}");
-    confused.kill();
+    swapped_peers_node.kill();
 
-    for rogue in [&foreign_again, &double, &confused] {
-        let count = rogue.log().lines().filter(|line| line.contains("peer connection refused")).count();
+    for rejected_node in [&foreign_again, &duplicate_id_node, &swapped_peers_node] {
+        let count =
+            rejected_node.log().lines().filter(|line| line.contains("peer connection refused")).count();
         // The bad node may log up to two lines for each of the three members: the member's reason for
         // rejecting the connection, and its own.
-        assert!((1..=6).contains(&count), "rejections must not be logged repeatedly:\n{}", rogue.log_tail());
+        assert!(
+            (1..=6).contains(&count),
+            "rejections must not be logged repeatedly:\n{}",
+            rejected_node.log_tail()
+        );
     }
     for id in cluster.ids() {
         let view = cluster.view(id).expect("a response");
@@ -149,10 +154,11 @@ fn nodes_with_different_peer_lists_log_it_and_form_no_cluster() {
     let _machine = lock::machine_shared();
     let ports = [free_port(), free_port()];
     let raft = |node: usize| format!("127.0.0.1:{}", ports[node - 1]);
-    let nowhere = || format!("127.0.0.1:{}", free_port());
-    let mut first = Broker::prepare("lists-1", outsider_options(1, ports[0], &[(2, nowhere(), raft(2))]));
-    let others = [(1, nowhere(), raft(1)), (3, nowhere(), nowhere())];
-    let mut second = Broker::prepare("lists-2", outsider_options(2, ports[1], &others));
+    let unused_address = || format!("127.0.0.1:{}", free_port());
+    let mut first =
+        Broker::prepare("lists-1", non_member_options(1, ports[0], &[(2, unused_address(), raft(2))]));
+    let others = [(1, unused_address(), raft(1)), (3, unused_address(), unused_address())];
+    let mut second = Broker::prepare("lists-2", non_member_options(2, ports[1], &others));
     first.spawn();
     second.spawn();
     for broker in [&first, &second] {
@@ -169,19 +175,19 @@ fn nodes_with_different_peer_lists_log_it_and_form_no_cluster() {
 fn node_does_not_start_with_another_nodes_data_or_port() {
     let _machine = lock::machine_shared();
     let raft_port = free_port();
-    let mut first = Broker::prepare("owner", outsider_options(1, raft_port, &[]));
+    let mut first = Broker::prepare("owner", non_member_options(1, raft_port, &[]));
     first.restart();
-    let mut same_port = Broker::prepare("same-port", outsider_options(2, raft_port, &[]));
+    let mut same_port = Broker::prepare("same-port", non_member_options(2, raft_port, &[]));
     same_port.spawn();
     let (status, output) = same_port.wait_for_failed_start(TIMEOUT);
     assert!(!status.success());
     let line = format!("listener raft: 127.0.0.1:{raft_port} is in use by another process");
     assert_eq!(output.lines().filter(|output| output.contains(&line)).count(), 1, "{output}");
     first.stop_cleanly();
-    let options = outsider_options(2, free_port(), &[]).data_dir(&first.data_dir());
-    let mut thief = Broker::prepare("thief", options);
-    thief.spawn();
-    let (status, output) = thief.wait_for_failed_start(TIMEOUT);
+    let options = non_member_options(2, free_port(), &[]).data_dir(&first.data_dir());
+    let mut conflicting_node = Broker::prepare("thief", options);
+    conflicting_node.spawn();
+    let (status, output) = conflicting_node.wait_for_failed_start(TIMEOUT);
     assert!(!status.success());
     let line = "belongs to node 1, this is node 2";
     assert_eq!(output.lines().filter(|output| output.contains(line)).count(), 1, "{output}");

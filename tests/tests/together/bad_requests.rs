@@ -5,7 +5,7 @@
 use bytes::{BufMut, BytesMut};
 use chronik_net::codec::{ApiKey, ErrorCode, ProducePartitionResponse};
 use chronik_tests::records::{batch, now_ms};
-use chronik_tests::subject::Subject;
+use chronik_tests::subject::BrokerUnderTest;
 use chronik_tests::topics::{create, create_code, text};
 use chronik_tests::wire::{Connection, produce_request};
 use chronik_wal::compress::{Compression, CompressionLevels};
@@ -46,7 +46,7 @@ fn valid() -> BytesMut {
 }
 
 /// Returns batches that each have one defect, with the expected error.
-fn wrong_batches() -> Vec<(&'static str, BytesMut, ErrorCode)> {
+fn invalid_batches() -> Vec<(&'static str, BytesMut, ErrorCode)> {
     let mut flipped = valid();
     *flipped.last_mut().expect("a batch has bytes") ^= 1;
     let length = i32::try_from(valid().len() - 12).expect("a small batch");
@@ -81,11 +81,11 @@ fn produce(connection: &mut Connection, topic: &str, batch: BytesMut) -> Produce
 
 #[test]
 fn invalid_batches_are_rejected_and_the_next_is_accepted() {
-    let subject = Subject::start("wrong-batches");
+    let subject = BrokerUnderTest::start("wrong-batches");
     let mut connection = Connection::open(&subject.address());
     connection.ensure_topic("wrong");
     let mut differences = Vec::new();
-    for (what, batch, expected) in wrong_batches() {
+    for (what, batch, expected) in invalid_batches() {
         match connection.produce("wrong", 0, batch) {
             Ok(response) if response.error == expected => {}
             Ok(response) => {
@@ -106,7 +106,7 @@ const CODECS: [Compression; 5] =
     [Compression::None, Compression::Gzip, Compression::Snappy, Compression::Lz4, Compression::Zstd];
 
 /// Builds two records, the second an hour older than the first, with `max_timestamp` in the batch header.
-fn wrongly_headed(codec: Compression, now: i64, max_timestamp: i64) -> BytesMut {
+fn with_wrong_max_timestamp(codec: Compression, now: i64, max_timestamp: i64) -> BytesMut {
     let mut builder = BatchBuilder::new().compression(codec, CompressionLevels::default());
     builder.push(now, None, Some(b"new")).push(now - HOUR_MS, None, Some(b"late"));
     let mut created = builder.build().expect("a valid batch");
@@ -129,14 +129,14 @@ fn offset_by_time(connection: &mut Connection, topic: &str, timestamp: i64) -> i
 /// and sarama before 1.45.1 does not set the field.
 #[test]
 fn wrong_max_timestamp_is_corrected() {
-    let subject = Subject::start("greatest-timestamp");
+    let subject = BrokerUnderTest::start("greatest-timestamp");
     let mut connection = Connection::open(&subject.address());
     let now = now_ms();
     for codec in CODECS {
         for (what, wrong) in [("last", now - HOUR_MS), ("none", -1), ("later", now + HOUR_MS / 2)] {
             let topic = format!("{codec:?}-{what}");
             connection.ensure_topic(&topic);
-            let response = produce(&mut connection, &topic, wrongly_headed(codec, now, wrong));
+            let response = produce(&mut connection, &topic, with_wrong_max_timestamp(codec, now, wrong));
             assert_eq!((response.error, response.base_offset), (ErrorCode::None, 0), "{topic}");
             assert_eq!(offset_by_time(&mut connection, &topic, now - 60_000), 0, "{topic}");
             assert_eq!(offset_by_time(&mut connection, &topic, now + 1), -1, "{topic}");
@@ -148,7 +148,7 @@ fn wrong_max_timestamp_is_corrected() {
         }
         let topic = format!("{codec:?}-bounded");
         create(&mut connection, &topic, 1, &[("message.timestamp.before.max.ms", "60000")]);
-        let response = produce(&mut connection, &topic, wrongly_headed(codec, now, now));
+        let response = produce(&mut connection, &topic, with_wrong_max_timestamp(codec, now, now));
         let indexes: Vec<i32> = response.record_errors.iter().map(|error| error.batch_index).collect();
         assert_eq!((response.error, indexes), (ErrorCode::InvalidTimestamp, vec![1]), "{topic}");
     }
@@ -157,29 +157,30 @@ fn wrong_max_timestamp_is_corrected() {
 /// Uses batches that have a valid CRC but one of these defects: a garbage payload, a truncated payload, or a
 /// wrong record count in the header.
 #[test]
-fn compressed_records_that_cannot_be_read_are_refused() {
-    let subject = Subject::start("unreadable");
+fn compressed_records_that_cannot_be_read_are_rejected() {
+    let subject = BrokerUnderTest::start("unreadable");
     let mut connection = Connection::open(&subject.address());
     connection.ensure_topic("unreadable");
     let mut differences = Vec::new();
     for codec in CODECS {
-        let valid = || wrongly_headed(codec, now_ms(), -1);
-        let mut rubbish = valid();
-        rubbish[RECORDS_AT..].fill(0xa5);
+        let valid = || with_wrong_max_timestamp(codec, now_ms(), -1);
+        let mut garbage = valid();
+        garbage[RECORDS_AT..].fill(0xa5);
         let mut short = valid();
         short.truncate(short.len() - 3);
         let length = i32::try_from(short.len() - 12).expect("a small batch");
         let more = put_i32(put_i32(valid(), COUNT_AT, 3), LAST_DELTA_AT, 2);
         let fewer = put_i32(put_i32(valid(), COUNT_AT, 1), LAST_DELTA_AT, 0);
         for (what, batch) in [
-            ("rubbish", rubbish),
+            ("rubbish", garbage),
             ("cut short", put_i32(short, LENGTH_AT, length)),
             ("more", more),
             ("fewer", fewer),
         ] {
             let error = produce(&mut connection, "unreadable", with_crc(batch)).error;
             // Kafka lets its decoders' exceptions propagate and returns UNKNOWN_SERVER_ERROR.
-            let is_kafkas = matches!(subject, Subject::Kafka(_)) && error == ErrorCode::UnknownServerError;
+            let is_kafkas =
+                matches!(subject, BrokerUnderTest::Kafka(_)) && error == ErrorCode::UnknownServerError;
             if error != ErrorCode::InvalidRecord && !is_kafkas {
                 differences.push(format!("{codec:?}, {what}: {error:?}"));
             }
@@ -199,7 +200,7 @@ fn compressed_records_that_cannot_be_read_are_refused() {
 #[test]
 #[ignore = "slow: run tests/run-ignored"]
 fn a_decompression_bomb_costs_no_memory() {
-    let mut subject = Subject::start("bomb");
+    let mut subject = BrokerUnderTest::start("bomb");
     let mut connection = Connection::open(&subject.address());
     create(&mut connection, "bomb", 1, &[("compression.type", "lz4")]);
     let before = subject.process().peak_resident_bytes();
@@ -208,7 +209,7 @@ fn a_decompression_bomb_costs_no_memory() {
         assert_ne!(response.error, ErrorCode::None, "a {codec:?} decompression bomb must be rejected");
     }
     let growth = subject.process().peak_resident_bytes() - before;
-    if matches!(subject, Subject::Chronik(_)) {
+    if matches!(subject, BrokerUnderTest::Chronik(_)) {
         // Decompression of a batch is limited to 128 MiB.
         assert!(growth < 192 << 20, "memory grew by {} MiB", growth >> 20);
     }
@@ -231,7 +232,7 @@ fn bomb(codec: Compression) -> BytesMut {
 
 #[test]
 fn unknown_partitions_bad_offsets_and_invalid_acks_are_rejected() {
-    let subject = Subject::start("unknown");
+    let subject = BrokerUnderTest::start("unknown");
     let mut connection = Connection::open(&subject.address());
     connection.ensure_topic("known");
     let response = produce(&mut connection, "unknown", valid());
@@ -260,7 +261,7 @@ fn unknown_partitions_bad_offsets_and_invalid_acks_are_rejected() {
 /// A batch's attributes must be permitted by the request that carries it.
 #[test]
 fn rejects_batch_attributes_that_the_request_does_not_allow() {
-    let subject = Subject::start("not-allowed");
+    let subject = BrokerUnderTest::start("not-allowed");
     let mut connection = Connection::open(&subject.address());
     connection.ensure_topic("allowed");
     let id = connection.init_producer_id();
@@ -298,7 +299,7 @@ fn rejects_batch_attributes_that_the_request_does_not_allow() {
 /// acks=0 has no response, so the broker signals an error by closing the connection.
 #[test]
 fn an_error_with_acks_0_closes_the_connection() {
-    let subject = Subject::start("acks-0");
+    let subject = BrokerUnderTest::start("acks-0");
     let mut connection = Connection::open(&subject.address());
     let header = connection.header(ApiKey::Produce, 9);
     let frame = produce_request("unknown", 0, valid(), 0).encode(&header).expect("a frame");
@@ -309,7 +310,7 @@ fn an_error_with_acks_0_closes_the_connection() {
 /// Each negative ListOffsets timestamp has a special meaning, and is supported only from a certain version.
 #[test]
 fn special_timestamps_are_rejected_before_their_list_offsets_version() {
-    let subject = Subject::start("times");
+    let subject = BrokerUnderTest::start("times");
     let mut connection = Connection::open(&subject.address());
     connection.ensure_topic("times");
     assert_eq!(produce(&mut connection, "times", valid()).error, ErrorCode::None);
@@ -346,7 +347,7 @@ fn special_timestamps_are_rejected_before_their_list_offsets_version() {
 #[test]
 fn sequences_out_of_order() {
     use chronik_tests::records::idempotent_batch;
-    let subject = Subject::start("sequences");
+    let subject = BrokerUnderTest::start("sequences");
     let mut connection = Connection::open(&subject.address());
     connection.ensure_topic("sequences");
     let id = connection.init_producer_id();
@@ -377,7 +378,7 @@ fn sequences_out_of_order() {
 
 #[test]
 fn wrong_names_and_configs() {
-    let subject = Subject::start("names");
+    let subject = BrokerUnderTest::start("names");
     let mut connection = Connection::open(&subject.address());
     let long = "x".repeat(250);
     for name in ["..", ".", "", "a/b", "../../etc/passwd", "a b", "ü", "a\0b", long.as_str()] {
@@ -427,7 +428,7 @@ fn alter_code(connection: &mut Connection, topic: &str, (name, value): (&str, &s
 /// Sends requests whose frame is valid but whose records field holds no complete batch.
 #[test]
 fn empty_or_truncated_records_field_is_rejected() {
-    let subject = Subject::start("no-records");
+    let subject = BrokerUnderTest::start("no-records");
     let mut connection = Connection::open(&subject.address());
     connection.ensure_topic("empty");
     let mut short = BytesMut::new();

@@ -8,7 +8,7 @@ use chronik_tests::topics::create;
 
 #[test]
 #[ignore = "slow: run tests/run-ignored"]
-fn a_group_shares_the_partitions_and_commits_unless_it_is_told_not_to() {
+fn a_group_shares_the_partitions_and_commits_unless_commits_are_disabled() {
     let _machine = lock::machine_shared();
     // Delay the first rebalance until both members have joined. Otherwise the second member would receive
     // records that the first had already read but not committed.
@@ -16,19 +16,19 @@ fn a_group_shares_the_partitions_and_commits_unless_it_is_told_not_to() {
     let broker = Broker::start_with("bench-modes-group", options);
     create(&mut broker.connect(), "grouped", 4, &[]);
     let written = bench(&broker, "-t grouped -p 4 -c 32 -s 100 -n 2000 -d 60s -w 0s --key-pattern random");
-    assert_eq!(written.succeeded().number("messages"), 2000);
+    assert_eq!(written.assert_success().number("messages"), 2000);
     let read = |flags: &str| {
         let line =
             format!("-t grouped -m consume -c 2 -d 60s -w 0s --validate --consumer-group readers {flags}");
         bench(&broker, &line)
     };
     for flags in ["--disable-auto-commit", ""] {
-        let run = read(flags).succeeded();
-        assert_eq!((run.number("messages"), run.found("checked")), (2000, 2000), "{flags}");
+        let run = read(flags).assert_success();
+        assert_eq!((run.number("messages"), run.validation_number("checked")), (2000, 2000), "{flags}");
     }
     // The second run committed its offsets, so only the records produced next remain to be read.
-    bench(&broker, "-t grouped -p 4 -c 32 -s 100 -n 300 -d 60s -w 0s --key-pattern random").succeeded();
-    assert_eq!(read("").succeeded().number("messages"), 300);
+    bench(&broker, "-t grouped -p 4 -c 32 -s 100 -n 300 -d 60s -w 0s --key-pattern random").assert_success();
+    assert_eq!(read("").assert_success().number("messages"), 300);
 }
 
 #[test]
@@ -38,14 +38,14 @@ fn topics_are_created_and_deleted_or_kept() {
     let count = || broker.connect().metadata_all().expect("a response").topics.len();
     for client in ["librdkafka", "native"] {
         let line = format!("--client {client} -m topics -t many -n 40 -c 8 --clients 2 -p 3 -r 1");
-        let run = bench(&broker, &line).succeeded();
+        let run = bench(&broker, &line).assert_success();
         assert_eq!((run.number("messages"), run.report["beside"][0]["messages"].as_u64()), (40, Some(40)));
         assert_eq!(count(), 0, "{client}");
         let rejected = bench(&broker, &format!("--client {client} -m topics -n 3 -r 9"));
         assert_eq!(rejected.output.status.code(), Some(2), "{:?}", rejected.output);
         assert_eq!((rejected.number("failures"), rejected.number("messages")), (3, 0), "{client}");
     }
-    let run = bench(&broker, "-m topics -t many -n 15 -c 4 --keep-topics").succeeded();
+    let run = bench(&broker, "-m topics -t many -n 15 -c 4 --keep-topics").assert_success();
     assert_eq!((run.number("messages"), &run.report["beside"]), (15, &serde_json::json!([])));
     assert_eq!(count(), 15);
 }
@@ -54,11 +54,11 @@ fn topics_are_created_and_deleted_or_kept() {
 fn topic_is_created_from_the_flags_and_deleted_afterwards() {
     let _machine = lock::machine_shared();
     let broker = Broker::start("bench-modes-topic");
-    let kept = bench(&broker, "-t kept -p 5 -r 1 -c 8 -s 100 -n 100 -d 60s -w 0s").succeeded();
+    let kept = bench(&broker, "-t kept -p 5 -r 1 -c 8 -s 100 -n 100 -d 60s -w 0s").assert_success();
     assert_eq!(kept.number("partitions"), 5);
     let records = |at| read_all(&mut broker.connect(), "kept", at).expect("readable").len();
     assert_eq!((0..5).map(records).sum::<usize>(), 100);
-    bench(&broker, "-t gone -c 8 -s 100 -n 100 -d 60s -w 0s --delete-topic-after").succeeded();
+    bench(&broker, "-t gone -c 8 -s 100 -n 100 -d 60s -w 0s --delete-topic-after").assert_success();
     let missing = bench(&broker, "-t gone --create-topic false -d 1s");
     assert_eq!(missing.output.status.code(), Some(1));
     assert!(missing.error_text().contains("there is no topic gone"), "{}", missing.error_text());
@@ -74,17 +74,24 @@ fn both_clients_send_and_receive_at_once() {
     for client in ["librdkafka", "native"] {
         let with = format!("--client {client} -p 3 -c 64 --clients 2 -s 200 --validate");
         let round =
-            bench(&broker, &format!("{with} -t round -m round-trip -d 60s -w 0s -n 3000")).succeeded();
-        assert_eq!((round.number("messages"), round.found("checked")), (3000, 3000), "{client}");
-        let rated = format!("{with} -t follow -m end-to-end -d 2s -w 500ms --rate-limit 400");
-        let rated = bench(&broker, &rated).succeeded();
+            bench(&broker, &format!("{with} -t round -m round-trip -d 60s -w 0s -n 3000")).assert_success();
+        assert_eq!((round.number("messages"), round.validation_number("checked")), (3000, 3000), "{client}");
+        let rate_limited = format!("{with} -t follow -m end-to-end -d 2s -w 500ms --rate-limit 400");
+        let rate_limited = bench(&broker, &rate_limited).assert_success();
         // Validation covers all messages, including those of the warm-up. Latency covers only the messages
         // after the warm-up.
-        assert_eq!((rated.found("checked"), rated.report["latency"]["count"].as_u64()), (1000, Some(800)));
-        assert_eq!(rated.report["beside"][0]["latency"]["count"], 800, "{client}");
+        assert_eq!(
+            (rate_limited.validation_number("checked"), rate_limited.report["latency"]["count"].as_u64()),
+            (1000, Some(800))
+        );
+        assert_eq!(rate_limited.report["beside"][0]["latency"]["count"], 800, "{client}");
         let behind = format!("{with} -t behind -m backlog -n 9000 -d 60s --consumers 3 --rate-limit 200");
-        let behind = bench(&broker, &behind).succeeded();
-        assert!(behind.number("messages") >= 9000 && behind.found("lost") == 0, "{}", behind.report);
+        let behind = bench(&broker, &behind).assert_success();
+        assert!(
+            behind.number("messages") >= 9000 && behind.validation_number("lost") == 0,
+            "{}",
+            behind.report
+        );
         assert_eq!(behind.report["beside"][0]["messages"], 9000, "{client}");
     }
 }

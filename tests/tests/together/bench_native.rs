@@ -3,7 +3,7 @@
 //! client must survive a broker kill under load.
 
 use chronik_net::codec::ErrorCode;
-use chronik_tests::bench_run::{bench, broker_with, end, start};
+use chronik_tests::bench_run::{bench, broker_with, start, wait_for_report};
 use chronik_tests::broker::Broker;
 use chronik_tests::cluster::Cluster;
 use chronik_tests::lock;
@@ -45,14 +45,14 @@ fn topic_configs_are_set_on_a_new_topic_and_checked_on_an_existing_one() {
             run.error_text()
         };
         assert!(rejection("--topic-config no.such=1").contains("no.such=1"));
-        run("--topic-config retention.ms=600000 --topic-config segment.ms=700000").succeeded();
-        run("--topic-config segment.ms=700000").succeeded();
+        run("--topic-config retention.ms=600000 --topic-config segment.ms=700000").assert_success();
+        run("--topic-config segment.ms=700000").assert_success();
         assert!(
             rejection("--topic-config retention.ms=5")
                 .contains("has retention.ms=600000, not retention.ms=5")
         );
         assert!(rejection("--topic-config no.such=1").contains("no config no.such"));
-        run("-m topics --topic-config retention.ms=600000").succeeded();
+        run("-m topics --topic-config retention.ms=600000").assert_success();
         assert_eq!(run("-m topics --topic-config no.such=1").number("failures"), 5);
     }
 }
@@ -65,13 +65,16 @@ fn every_acks_level_delivers_all_messages() {
         let line = format!(
             "--client native -t acks{acks} -p 3 -c 50 --clients 2 -s 100 -n 5000 -d 60s -w 0s --validate --acks {acks}"
         );
-        let run = bench(&broker, &line).succeeded();
-        assert_eq!((run.number("messages"), run.found("checked"), run.found("lost")), (5000, 5000, 0));
+        let run = bench(&broker, &line).assert_success();
+        assert_eq!(
+            (run.number("messages"), run.validation_number("checked"), run.validation_number("lost")),
+            (5000, 5000, 0)
+        );
         assert_eq!(run.report["settings"]["client"], "native");
         assert_eq!(run.report["latency"]["count"], 5000);
     }
     let line = "--client native -t acks0 -p 3 -c 50 -s 100 -n 5000 -d 60s -w 0s --acks 0";
-    assert_eq!(bench(&broker, line).succeeded().number("messages"), 5000);
+    assert_eq!(bench(&broker, line).assert_success().number("messages"), 5000);
     eventually("all records sent with acks=0 have arrived", ARRIVAL_TIMEOUT, || {
         record_count(&broker, "acks0", 3) == 5000
     });
@@ -89,13 +92,17 @@ fn each_client_reads_what_the_other_wrote() {
             let line = format!(
                 "--client {writer} -t {topic} -p 5 -c 64 -s 300 -n 10000 -d 60s -w 0s {keys} --payload-pattern text"
             );
-            assert_eq!(bench(&broker, &line).succeeded().number("messages"), 10_000);
+            assert_eq!(bench(&broker, &line).assert_success().number("messages"), 10_000);
             let line =
                 format!("--client {reader} -t {topic} -m consume -c 3 --clients 2 -d 60s -w 0s --validate");
-            let run = bench(&broker, &line).succeeded();
-            assert_eq!((run.number("messages"), run.found("checked")), (10_000, 10_000), "{topic}");
+            let run = bench(&broker, &line).assert_success();
+            assert_eq!(
+                (run.number("messages"), run.validation_number("checked")),
+                (10_000, 10_000),
+                "{topic}"
+            );
             for wrong in ["damaged", "out_of_order", "duplicated", "lost"] {
-                assert_eq!(run.found(wrong), 0, "{wrong} in {topic}");
+                assert_eq!(run.validation_number(wrong), 0, "{wrong} in {topic}");
             }
             assert_eq!(run.report["latency"]["count"], 10_000);
         }
@@ -106,9 +113,9 @@ fn each_client_reads_what_the_other_wrote() {
 fn keyless_messages_reach_every_partition_and_a_fixed_key_reaches_one() {
     let _machine = lock::machine_shared();
     let broker = broker_with("bench-native-partitions", 4, &["keyless", "fixed"]);
-    bench(&broker, "--client native -t keyless -p 4 -c 32 -s 50 -n 4000 -d 60s -w 0s").succeeded();
+    bench(&broker, "--client native -t keyless -p 4 -c 32 -s 50 -n 4000 -d 60s -w 0s").assert_success();
     bench(&broker, "--client native -t fixed -p 4 -c 32 -s 50 -n 4000 -d 60s -w 0s --key-pattern fixed")
-        .succeeded();
+        .assert_success();
     let mut connection = broker.connect();
     let mut counts = |topic: &str| -> Vec<usize> {
         (0..4).map(|at| read_all(&mut connection, topic, at).expect("readable").len()).collect()
@@ -126,7 +133,7 @@ fn batches_respect_batch_size_and_linger() {
     let broker = broker_with("bench-native-batches", 1, &["sized"]);
     let line =
         "--client native -t sized -p 1 -c 64 -s 100 -n 2000 -d 60s -w 0s --batch-size 2000 --linger-ms 100";
-    bench(&broker, line).succeeded();
+    bench(&broker, line).assert_success();
     let mut connection = broker.connect();
     let (mut offset, mut sizes) = (0, Vec::new());
     while offset < 2000 {
@@ -148,9 +155,12 @@ fn rate_limit_sends_every_scheduled_message() {
     let broker = broker_with("bench-native-rate", 2, &["rated"]);
     let line =
         "--client native -t rated -p 2 -c 500 --clients 2 -s 60 -d 2s -w 0s --rate-limit 2000 --validate";
-    let run = bench(&broker, line).succeeded();
+    let run = bench(&broker, line).assert_success();
     assert_eq!(run.number("messages") + run.number("stragglers"), 4000);
-    assert_eq!((run.found("checked"), run.report["latency"]["count"].as_u64()), (4000, Some(4000)));
+    assert_eq!(
+        (run.validation_number("checked"), run.report["latency"]["count"].as_u64()),
+        (4000, Some(4000))
+    );
 }
 
 #[test]
@@ -168,17 +178,17 @@ fn a_broker_killed_under_load_loses_nothing_that_was_acknowledged() {
         "the load must still be running at the kill"
     );
     broker.restart();
-    let run = end(child, &directory);
+    let run = wait_for_report(child, &directory);
     assert!(
         run.error_text().contains("native: "),
         "the client must report the lost connection: {}",
         run.error_text()
     );
-    let run = run.succeeded();
-    assert_eq!((run.number("messages"), run.found("checked")), (150_000, 150_000));
+    let run = run.assert_success();
+    assert_eq!((run.number("messages"), run.validation_number("checked")), (150_000, 150_000));
     // The exit code already implies this, but these assertions name what was wrong.
     for wrong in ["lost", "damaged", "out_of_order", "duplicated"] {
-        assert_eq!(run.found(wrong), 0, "{wrong} in {}", run.report);
+        assert_eq!(run.validation_number(wrong), 0, "{wrong} in {}", run.report);
     }
 }
 
@@ -204,18 +214,21 @@ fn leaders_may_move_under_load() {
     );
     cluster.wait_leaders("moved", RUN_TIMEOUT);
     cluster.restart(killed);
-    let run = end(child, &directory).succeeded();
+    let run = wait_for_report(child, &directory).assert_success();
     assert!(
         run.error_text().contains("native: "),
         "the client must report the lost connection: {}",
         run.error_text()
     );
-    assert_eq!((run.number("messages"), run.found("checked"), run.found("lost")), (200_000, 200_000, 0));
+    assert_eq!(
+        (run.number("messages"), run.validation_number("checked"), run.validation_number("lost")),
+        (200_000, 200_000, 0)
+    );
 
     let directory = tempfile::tempdir().expect("a directory");
     let line = "--client native -t moved -m consume -c 2 --clients 2 -d 60s -w 0s --validate";
-    let run = end(start(&cluster.bootstrap(), line, &directory), &directory).succeeded();
-    assert_eq!((run.number("messages"), run.found("checked")), (200_000, 200_000));
+    let run = wait_for_report(start(&cluster.bootstrap(), line, &directory), &directory).assert_success();
+    assert_eq!((run.number("messages"), run.validation_number("checked")), (200_000, 200_000));
 }
 
 /// Runs the native client against Apache Kafka, the reference for its codecs. Covers all acks levels, an
@@ -231,12 +244,13 @@ fn native_client_works_with_apache_kafka() {
     let kafka = ReferenceKafka::start(&[]);
     let run = |line: &str| {
         let directory = tempfile::tempdir().expect("a directory");
-        end(start(&kafka.address(), &format!("--client native {line}"), &directory), &directory).succeeded()
+        wait_for_report(start(&kafka.address(), &format!("--client native {line}"), &directory), &directory)
+            .assert_success()
     };
     for acks in ["all", "1"] {
         let line =
             format!("-t kafka-{acks} -p 4 -c 40 -s 150 -n 8000 -d 100s -w 0s --validate --acks {acks}");
-        assert_eq!(run(&line).found("checked"), 8000);
+        assert_eq!(run(&line).validation_number("checked"), 8000);
     }
     assert_eq!(
         run("-t kafka-all -c 40 -s 150 -n 2000 -d 100s -w 0s --acks 0 --key-pattern random")
@@ -244,14 +258,14 @@ fn native_client_works_with_apache_kafka() {
         2000
     );
     let read = run("-t kafka-1 -m consume -c 4 --clients 2 -d 100s -w 0s --validate");
-    assert_eq!((read.number("messages"), read.found("checked")), (8000, 8000));
+    assert_eq!((read.number("messages"), read.validation_number("checked")), (8000, 8000));
     assert_eq!(run("-t kafka-1 -m metadata -c 5 -d 100s -w 0s -n 300").number("messages"), 300);
     let round = run("-t kafka-all -m round-trip -c 16 -s 150 -n 500 -d 100s -w 0s --validate");
-    assert_eq!((round.number("messages"), round.found("checked")), (500, 500));
+    assert_eq!((round.number("messages"), round.validation_number("checked")), (500, 500));
     let followed = run("-t kafka-all -m end-to-end -c 64 -s 150 -d 2s -w 0s --rate-limit 300 --validate");
-    assert_eq!(followed.found("checked"), 600);
+    assert_eq!(followed.validation_number("checked"), 600);
     let behind = run("-t kafka-all -m backlog -c 64 -s 150 -n 5000 -d 100s --consumers 2 --validate");
-    assert_eq!((behind.number("messages"), behind.found("lost")), (5000, 0));
+    assert_eq!((behind.number("messages"), behind.validation_number("lost")), (5000, 0));
     let topics = run("-m topics -t many -n 20 -c 4 -p 2");
     assert_eq!((topics.number("messages"), topics.report["beside"][0]["messages"].as_u64()), (20, Some(20)));
 }
@@ -273,7 +287,7 @@ fn unacknowledged_messages_time_out_with_a_reason() {
     let child = start(&broker.address(), line, &directory);
     eventually("records arrive", RUN_TIMEOUT, || next_offset(&broker, "late") > 100);
     broker.kill();
-    let run = end(child, &directory);
+    let run = wait_for_report(child, &directory);
     assert_eq!(run.output.status.code(), Some(2), "{:?}", run.output);
     assert!(run.number("failures") >= 8 && run.number("messages") > 0, "{}", run.report);
     let errors = run.report["errors"].to_string();
@@ -293,11 +307,11 @@ fn rejected_messages_report_the_brokers_error() {
 }
 
 #[test]
-fn a_compressed_topic_is_refused_in_one_line() {
+fn a_compressed_topic_is_rejected_in_one_line() {
     let _machine = lock::machine_shared();
     let broker = broker_with("bench-native-compressed", 1, &["packed"]);
     bench(&broker, "-t packed -c 16 -s 200 -n 100 -d 60s -w 0s --compression lz4 --payload-pattern zeros")
-        .succeeded();
+        .assert_success();
     let run = bench(&broker, "--client native -t packed -m consume -d 60s -w 0s");
     assert_eq!(run.output.status.code(), Some(1), "{:?}", run.output);
     let text = run.error_text();
@@ -315,11 +329,11 @@ fn metadata_mode_repeats_metadata_requests() {
     let broker = broker_with("bench-native-metadata", 3, &["listed"]);
     for client in ["native --clients 2", "librdkafka"] {
         let line = format!("--client {client} -m metadata -t listed -p 3 -c 9 -n 600 -d 60s -w 0s");
-        let run = bench(&broker, &line).succeeded();
+        let run = bench(&broker, &line).assert_success();
         assert_eq!(run.number("messages"), 600, "{client}");
         assert_eq!(run.report["latency"]["count"], 600, "{client}");
         let line = format!("--client {client} -m metadata -t listed -c 30 -d 1s -w 0s --rate-limit 300");
-        let run = bench(&broker, &line).succeeded();
+        let run = bench(&broker, &line).assert_success();
         assert_eq!(run.number("messages") + run.number("stragglers"), 300, "{client}");
     }
 }

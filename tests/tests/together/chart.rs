@@ -10,7 +10,7 @@ use chronik_core::config::server::{ServerConfig, resolve};
 use chronik_tests::documents::{Page, words};
 use chronik_tests::kubernetes::pods::{self, Pods};
 use chronik_tests::kubernetes::{Kubernetes, items, text};
-use chronik_tests::process::soon;
+use chronik_tests::process::poll_until;
 use chronik_tests::program::run;
 use chronik_tests::{container, lock};
 use serde_json::{Value, json};
@@ -109,9 +109,9 @@ fn wrong_values_are_named() {
         (&format!("{SECURED} --set podMonitor.enabled=true"), "set podMonitor.credentialsSecret"),
         ("--kube-version 1.27.0", "kubeVersion"),
     ] {
-        helm.refuses(&format!("{TEMPLATE} {flags}"), expected);
+        helm.assert_fails(&format!("{TEMPLATE} {flags}"), expected);
     }
-    helm.refuses("helm template a.b core/deploy/chart", "choose a release name");
+    helm.assert_fails("helm template a.b core/deploy/chart", "choose a release name");
 }
 
 /// One control plane serves all three parts, because it takes seconds to start.
@@ -171,9 +171,9 @@ fn every_variant_is_accepted(kubernetes: &Kubernetes) {
     kubernetes.wait_for("kubectl get podmonitors");
     let misspelt = "sed s/minReadySeconds/minReadySecond/";
     kubernetes
-        .refuses(&format!("{TEMPLATE} | {misspelt} | {APPLY}"), "unknown field \"spec.minReadySecond\"");
+        .assert_fails(&format!("{TEMPLATE} | {misspelt} | {APPLY}"), "unknown field \"spec.minReadySecond\"");
     let privileged = "sed 's/allowPrivilegeEscalation: false/allowPrivilegeEscalation: true/'";
-    kubernetes.refuses(&format!("{TEMPLATE} | {privileged} | {APPLY}"), "would violate PodSecurity");
+    kubernetes.assert_fails(&format!("{TEMPLATE} | {privileged} | {APPLY}"), "would violate PodSecurity");
 
     let one = Variant::accepted(kubernetes, "--set replicas=1").node(1);
     assert_eq!((one.peers.len(), one.shards, one.raft.is_some()), (1, Some(1), true));
@@ -241,7 +241,7 @@ fn follow(kubernetes: &Kubernetes, pods: &mut Pods, line: &str) -> String {
     };
     if inside.contains("cluster health") {
         // If the cluster stays unhealthy, the run below fails with the reason.
-        soon(HEALTH_TIMEOUT, || exec().output().expect("runc starts").status.success());
+        poll_until(HEALTH_TIMEOUT, || exec().output().expect("runc starts").status.success());
     }
     run(line, &mut exec())
 }
@@ -258,8 +258,8 @@ fn a_cluster_grows_and_shrinks(kubernetes: &Kubernetes) {
     block("cluster add").iter().for_each(|line| _ = follow(line));
     assert!(follow(&format!("{client} cluster status")).contains("chronik-4.chronik-nodes"));
     let upgrade = "helm upgrade chronik core/deploy/chart --reuse-values";
-    kubernetes.refuses(&format!("{upgrade} --set replicas=3"), "would delete the pod of node 4");
-    kubernetes.refuses(&format!("{upgrade} {SECURED}"), "security.enabled cannot change");
+    kubernetes.assert_fails(&format!("{upgrade} --set replicas=3"), "would delete the pod of node 4");
+    kubernetes.assert_fails(&format!("{upgrade} {SECURED}"), "security.enabled cannot change");
 
     block("cluster drain").iter().for_each(|line| _ = follow(line));
     assert_eq!(follow(&format!("{client} cluster health")), "healthy\n");

@@ -114,8 +114,8 @@ pub(crate) fn dump(files: &[PathBuf], options: &[&str]) -> String {
     let names: Vec<String> = files.iter().map(|file| file.display().to_string()).collect();
     let mut command = java_class("org.apache.kafka.tools.DumpLogSegments");
     let output = run("kafka-dump-log", command.arg("--files").arg(names.join(",")).args(options));
-    for complaint in ["isvalid: false", "Found invalid", "mismatch", "Exception", "Could not"] {
-        assert!(!output.contains(complaint), "kafka-dump-log complains about {names:?}:\n{output}");
+    for error_text in ["isvalid: false", "Found invalid", "mismatch", "Exception", "Could not"] {
+        assert!(!output.contains(error_text), "kafka-dump-log complains about {names:?}:\n{output}");
     }
     output
 }

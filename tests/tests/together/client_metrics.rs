@@ -18,7 +18,7 @@ use chronik_tests::documents::{Page, words};
 use chronik_tests::process::{Process, eventually};
 use chronik_tests::program::{java_class, run};
 use chronik_tests::toolchain::Toolchain;
-use chronik_tests::topics::{alteration, create_replicated, text};
+use chronik_tests::topics::{alter_request, create_replicated, text};
 use chronik_tests::wire::Connection;
 use chronik_tests::{http, lock, paths, stored};
 use chronik_wal::compress::{Compression, CompressionLevels, compress_into};
@@ -40,7 +40,7 @@ fn is_advertised(connection: &mut Connection) -> bool {
 }
 
 fn alter(connection: &mut Connection, name: &str, configs: &[(&str, &str)]) -> ErrorCode {
-    let request = alteration(CLIENT_METRICS, name, configs);
+    let request = alter_request(CLIENT_METRICS, name, configs);
     let response: IncrementalAlterConfigsResponse =
         connection.request(ApiKey::IncrementalAlterConfigs, 1, &request).unwrap();
     ErrorCode::from_wire(response.responses[0].error_code)
@@ -210,7 +210,7 @@ const FORMATS: &str = "5179717";
 fn on_demand_a_subscription_is_stored_as_a_fixture() {
     let node = Broker::start_with("fixture", stored::options());
     create_subscription(&node);
-    stored::keep(FORMATS, node);
+    stored::save_fixture(FORMATS, node);
 }
 
 #[test]

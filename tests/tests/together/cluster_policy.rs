@@ -42,7 +42,7 @@ fn a_drained_node_gets_no_partitions_until_it_is_added_again() {
 fn health_warns_of_few_replicas_and_of_node_files_that_disagree() {
     let _machine = lock::machine_shared();
     let mut cluster = Cluster::prepare("warnings", Options::default().shards(&[1, 1, 1]));
-    cluster.set_more(2, "[kafka.log]\nretention.ms = 5000\n");
+    cluster.set_extra_config(2, "[kafka.log]\nretention.ms = 5000\n");
     cluster.start_all();
     for (name, factor) in [("one", 1), ("two", 2), ("three", 3)] {
         cluster.command(&format!("topic create {name} --replicas {factor}"));

@@ -7,7 +7,7 @@ use chronik_tests::{http, lock};
 const RECORDS: usize = 600;
 
 /// Starts a cluster and produces records to six partitions.
-fn filled(name: &str) -> Cluster {
+fn start_with_records(name: &str) -> Cluster {
     let mut cluster = Cluster::start(name);
     cluster.command("topic create kept --partitions 6");
     let value = "x".repeat(5_000);
@@ -18,7 +18,7 @@ fn filled(name: &str) -> Cluster {
     cluster
 }
 
-fn assert_whole(cluster: &mut Cluster) {
+fn assert_intact(cluster: &mut Cluster) {
     cluster.wait_healthy(FORM_TIMEOUT);
     assert_eq!(
         cluster.command("consume kept --from beginning --until-end --format %o").lines().count(),
@@ -29,10 +29,10 @@ fn assert_whole(cluster: &mut Cluster) {
 #[test]
 fn all_nodes_return_at_new_addresses() {
     let _machine = lock::machine_shared();
-    let mut cluster = filled("new-addresses");
+    let mut cluster = start_with_records("new-addresses");
     let old = cluster.raft_address(2);
     cluster.ids().into_iter().for_each(|id| cluster.kill(id));
-    cluster.move_all();
+    cluster.reassign_ports();
     cluster.spawn(1);
     let tried = [old, cluster.raft_address(2)].map(|address| format!("{address}: connection refused"));
     cluster.wait("the log names the node, both addresses and the reason", FORM_TIMEOUT, |cluster| {
@@ -41,7 +41,7 @@ fn all_nodes_return_at_new_addresses() {
     });
     cluster.spawn(2);
     cluster.spawn(3);
-    assert_whole(&mut cluster);
+    assert_intact(&mut cluster);
 }
 
 /// Mimics a rolling restart of a Kubernetes StatefulSet with ephemeral volumes: each node is wiped as soon as
@@ -49,7 +49,7 @@ fn all_nodes_return_at_new_addresses() {
 #[test]
 fn rolling_restart_gated_on_readiness_loses_nothing_on_empty_disks() {
     let _machine = lock::machine_shared();
-    let mut cluster = filled("rollout");
+    let mut cluster = start_with_records("rollout");
     // Node 3 is wiped a second time. It then starts from a metadata image that still has the other nodes' old
     // directory ids.
     for id in [3, 2, 1, 3] {
@@ -60,5 +60,5 @@ fn rolling_restart_gated_on_readiness_loses_nothing_on_empty_disks() {
             http::get(&cluster.admin_address(id), "/health/ready").is_ok_and(|(status, _)| status == 200)
         });
     }
-    assert_whole(&mut cluster);
+    assert_intact(&mut cluster);
 }

@@ -27,10 +27,10 @@ fn every_node_reports_all_nodes_and_the_current_leaders() {
     let mut cluster = Cluster::start("views");
     create_replicated(&mut cluster.connect(2), TOPIC, PARTITIONS, &[]);
     check_each_node_lists_all(&mut cluster);
-    leaders_are_real(&mut cluster);
-    a_change_is_known_everywhere(&mut cluster);
+    check_only_leaders_accept_records(&mut cluster);
+    check_change_propagates(&mut cluster);
     check_restarted_node_lists_new_topics(&mut cluster);
-    with_the_majority_gone(&mut cluster);
+    check_without_quorum(&mut cluster);
     leaders_are_spread(&mut cluster);
 }
 
@@ -66,7 +66,7 @@ fn leaders_are_spread(cluster: &mut Cluster) {
 }
 
 /// A node accepts records only for the partitions that Metadata says it leads.
-fn leaders_are_real(cluster: &mut Cluster) {
+fn check_only_leaders_accept_records(cluster: &mut Cluster) {
     let taken_by_leaders = |cluster: &mut Cluster| -> Result<(), String> {
         let leaders = cluster.wait_leaders(TOPIC, CHANGE_TIMEOUT);
         for id in cluster.ids() {
@@ -88,7 +88,7 @@ fn leaders_are_real(cluster: &mut Cluster) {
 }
 
 /// Measures the time until the first and the last remaining node report the new leaders after a kill.
-fn a_change_is_known_everywhere(cluster: &mut Cluster) {
+fn check_change_propagates(cluster: &mut Cluster) {
     for victim in cluster.ids() {
         let before = cluster.wait_leaders(TOPIC, CHANGE_TIMEOUT);
         cluster.kill(victim);
@@ -135,13 +135,13 @@ fn check_restarted_node_lists_new_topics(cluster: &mut Cluster) {
             Err(error) => assert!(started.elapsed() < FORM_TIMEOUT, "{error:#}"),
         }
     };
-    let (responded, at_first) = (started.elapsed(), known(&first));
+    let (responded, known_initially) = (started.elapsed(), known(&first));
     cluster.wait("the restarted node lists all new topics", CHANGE_TIMEOUT, |cluster| {
         cluster.view(3).is_some_and(|view| known(&view) == 20)
     });
     let all = started.elapsed();
     report(&format!(
-        "the first response came {responded:?} after the restart and listed {at_first} of 20 new topics; all \
+        "the first response came {responded:?} after the restart and listed {known_initially} of 20 new topics; all \
          were listed after {all:?}"
     ));
     cluster.wait_formed(FORM_TIMEOUT);
@@ -149,7 +149,7 @@ fn check_restarted_node_lists_new_topics(cluster: &mut Cluster) {
 
 /// With two of three nodes down, no write is acknowledged, Metadata is served from memory, and `/health`
 /// reports the reason.
-fn with_the_majority_gone(cluster: &mut Cluster) {
+fn check_without_quorum(cluster: &mut Cluster) {
     let (left, records) = (2, produce_to_leader(cluster, 0));
     cluster.kill(1);
     cluster.kill(3);

@@ -19,8 +19,8 @@ fn single_node_history_has_no_anomalies_across_kills() {
     options.settings.clear();
     let mut cluster = Cluster::start_with("workload-one", options);
     create(&mut cluster.connect(1), "load", 3, &[]);
-    let load = Load::start(&workload::Options::usual(&cluster.bootstrap(), "load", 3));
-    load.wait_group_settled(PROGRESS_TIMEOUT);
+    let load = Load::start(&workload::Options::standard(&cluster.bootstrap(), "load", 3));
+    load.wait_group_stable(PROGRESS_TIMEOUT);
     for _ in 0..3 {
         load.wait_progress("before a kill", 300, PROGRESS_TIMEOUT);
         cluster.kill(1);
@@ -39,7 +39,7 @@ fn on_demand_apache_kafka_history_has_no_anomalies_across_kills() {
     let _machine = lock::machine_shared();
     let mut kafka = ReferenceKafka::start_three(&[]);
     create_replicated(&mut Connection::open(&kafka.address()), "load", 3, &[]);
-    let load = Load::start(&workload::Options::usual(&kafka.addresses().join(","), "load", 3));
+    let load = Load::start(&workload::Options::standard(&kafka.addresses().join(","), "load", 3));
     for number in [1, 2, 3] {
         load.wait_progress("before a kill", 1000, PROGRESS_TIMEOUT);
         kafka.kill(number);

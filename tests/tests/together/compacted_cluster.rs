@@ -3,7 +3,7 @@
 
 use chronik_net::codec::ErrorCode;
 use chronik_tests::cluster::{Cluster, FORM_TIMEOUT, Options};
-use chronik_tests::process::{eventually, soon};
+use chronik_tests::process::{eventually, poll_until};
 use chronik_tests::records::now_ms;
 use chronik_tests::topics::create_replicated;
 use chronik_tests::wire::Connection;
@@ -105,7 +105,7 @@ fn every_replica_keeps_the_latest_value_of_each_key_across_kills() {
         // Followers also serve a client that reports a rack, so this reads each replica's own files.
         let mut connection = cluster.connect(id).in_rack("anywhere");
         let (mut found, mut count) = Default::default();
-        let is_right = soon(FORM_TIMEOUT, || {
+        let is_right = poll_until(FORM_TIMEOUT, || {
             (found, count) = read_replica(&mut connection);
             found == wanted && count < written / 2
         });

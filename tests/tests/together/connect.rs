@@ -62,7 +62,7 @@ impl Worker {
         http::send(&self.address, method, path, body, WORK_TIMEOUT).ok()
     }
 
-    fn make(&self, name: &str, class: &str, topic: &str, file: &Path) {
+    fn create_connector(&self, name: &str, class: &str, topic: &str, file: &Path) {
         let mut body = serde_json::json!({ "name": name, "config": {
             "connector.class": format!("org.apache.kafka.connect.file.FileStream{class}Connector"),
             "tasks.max": "1",
@@ -98,8 +98,8 @@ fn connect_keeps_its_connectors_and_positions() {
     let (from, to) = (directory.path().join("from.txt"), directory.path().join("to.txt"));
     append(&from, 0..500);
     let worker = Worker::start(&broker, directory.path());
-    worker.make("source", "Source", "lines", &from);
-    worker.make("sink", "Sink", "lines", &to);
+    worker.create_connector("source", "Source", "lines", &from);
+    worker.create_connector("sink", "Sink", "lines", &to);
     let wanted = |count: u32| (0..count).map(|number| format!("line {number}")).collect::<Vec<_>>();
     eventually("the lines reach the sink file", WORK_TIMEOUT, || lines(&to) == wanted(500));
     // Kill the worker in the middle of its work.

@@ -7,7 +7,7 @@ use chronik_net::codec::{
 };
 use chronik_tests::broker::{Broker, Options};
 use chronik_tests::http;
-use chronik_tests::process::{eventually, soon};
+use chronik_tests::process::{eventually, poll_until};
 use chronik_tests::records::{batch, idempotent_batch, read_all};
 use chronik_tests::topics::create;
 use chronik_tests::wire::{Connection, produce_request};
@@ -26,7 +26,7 @@ const PRODUCERS: usize = 16;
 /// Pause between two requests to the broker, across all clients. A shard that is more than 70 percent busy
 /// does not accept a moving connection. A debug build on a slow machine reaches that load at a thousand
 /// requests per second, and this pause limits the rate to a fifth of that.
-const PACE: Duration = Duration::from_millis(5);
+const REQUEST_INTERVAL: Duration = Duration::from_millis(5);
 /// Number of batches per producer. It exceeds the number of requests that the broker observes before it
 /// decides to move a connection.
 const BATCHES: i32 = 150;
@@ -52,9 +52,9 @@ fn start(name: &str) -> (Broker, usize) {
 }
 
 /// Pauses one of `clients` concurrent clients between two of its requests, so that together they send one
-/// request per `PACE`.
+/// request per `REQUEST_INTERVAL`.
 fn pause_of_one_of(clients: usize) {
-    std::thread::sleep(PACE * u32::try_from(clients).expect("a small number"));
+    std::thread::sleep(REQUEST_INTERVAL * u32::try_from(clients).expect("a small number"));
 }
 
 fn metric(broker: &Broker, series: &str) -> usize {
@@ -89,7 +89,7 @@ fn assert_none_is_gone(broker: &Broker) {
 /// only when a request arrives a few seconds later.
 fn work_until_moved_to(owner: usize, broker: &Broker, mut work: impl FnMut()) -> usize {
     let mut rounds = 0;
-    let has_moved = soon(TIMEOUT, || {
+    let has_moved = poll_until(TIMEOUT, || {
         work();
         rounds += 1;
         have_moved_to(owner, broker)
@@ -133,7 +133,7 @@ fn producers_keep_order_acks_and_sequences() {
         };
         let producing: Vec<_> =
             connections.into_iter().enumerate().map(|one| scope.spawn(move || produce(one))).collect();
-        let has_moved = soon(TIMEOUT, || have_moved_to(owner, &broker));
+        let has_moved = poll_until(TIMEOUT, || have_moved_to(owner, &broker));
         is_enough.store(true, Ordering::Relaxed);
         let producers: Vec<_> = producing.into_iter().map(|one| one.join().expect("a producer")).collect();
         assert!(has_moved, "connections moved to each shard: {:?}", moved(&broker));
@@ -175,7 +175,7 @@ fn requests_on_their_own_shard_send_no_cross_shard_messages() {
         let sum = |name: &str| (0..shards).map(|shard| series(name, shard)).sum::<usize>();
         let others = usize::from(shards) - 1;
         assert!(
-            soon(TIMEOUT, || {
+            poll_until(TIMEOUT, || {
                 work();
                 sum("connections_moved_total") == others
             }),

@@ -36,19 +36,19 @@ impl Shell {
     }
 
     /// Runs a command that must succeed, and returns its standard output.
-    fn done(&self, line: &str) -> String {
+    fn run_ok(&self, line: &str) -> String {
         let output = self.run(line);
         assert!(output.status.success(), "{line}: {output:?}");
         String::from_utf8(output.stdout).expect("text")
     }
 
     fn json(&self, line: &str) -> Value {
-        let text = self.done(&format!("{line} --json"));
+        let text = self.run_ok(&format!("{line} --json"));
         serde_json::from_str(&text).unwrap_or_else(|error| panic!("{line}: {error}: {text}"))
     }
 
     /// Runs a command that must fail, and returns its standard error.
-    fn rejected(&self, line: &str) -> String {
+    fn run_failing(&self, line: &str) -> String {
         let output = self.run(line);
         assert!(!output.status.success(), "{line}: {output:?}");
         let text = String::from_utf8(output.stderr).expect("text");
@@ -109,47 +109,49 @@ fn dumps(broker: &Broker) {
 }
 
 fn topics(shell: &Shell) {
-    assert_eq!(shell.done("topic list"), "");
-    let created = shell.done("topic create orders --partitions 3 --config retention.ms=86400000");
+    assert_eq!(shell.run_ok("topic list"), "");
+    let created = shell.run_ok("topic create orders --partitions 3 --config retention.ms=86400000");
     assert_eq!(created, "topic orders was created: 3 partition(s)\n");
-    assert!(shell.rejected("topic create orders").contains("TOPIC_ALREADY_EXISTS"));
-    shell.done("topic create orders --if-not-exists");
-    assert!(shell.rejected("topic create x --config retention.msec=1").contains("retention.ms"));
-    assert!(shell.rejected("topic create x --replicas 3").contains("INVALID_REPLICATION_FACTOR"));
+    assert!(shell.run_failing("topic create orders").contains("TOPIC_ALREADY_EXISTS"));
+    shell.run_ok("topic create orders --if-not-exists");
+    assert!(shell.run_failing("topic create x --config retention.msec=1").contains("retention.ms"));
+    assert!(shell.run_failing("topic create x --replicas 3").contains("INVALID_REPLICATION_FACTOR"));
     let list = "TOPIC   PARTITIONS  REPLICAS  STATE\norders  3           1         ok\n";
-    assert_eq!(shell.done("topic list"), list);
+    assert_eq!(shell.run_ok("topic list"), list);
 
-    shell.done("topic alter orders --partitions 4 --config max.message.bytes=2000 --reset retention.ms");
+    shell.run_ok("topic alter orders --partitions 4 --config max.message.bytes=2000 --reset retention.ms");
     let reported = &shell.json("topic describe orders")["topics"][0];
     assert_eq!(reported["partitions"].as_array().map(Vec::len), Some(4));
     assert_eq!(reported["configs"], serde_json::json!({ "max.message.bytes": "2000" }));
-    assert!(shell.rejected("topic alter orders --partitions 2").contains("INVALID_PARTITIONS"));
-    assert!(shell.rejected("topic alter orders --replicas 2").contains("add nodes first"));
+    assert!(shell.run_failing("topic alter orders --partitions 2").contains("INVALID_PARTITIONS"));
+    assert!(shell.run_failing("topic alter orders --replicas 2").contains("add nodes first"));
     assert!(
-        shell.rejected("topic alter orders").contains("--partitions"),
+        shell.run_failing("topic alter orders").contains("--partitions"),
         "the error must list the settings that can be changed"
     );
     assert!(
-        shell.rejected("topic describe order").contains("there is no topic 'order' (did you mean 'orders'?)")
+        shell
+            .run_failing("topic describe order")
+            .contains("there is no topic 'order' (did you mean 'orders'?)")
     );
 
-    assert_eq!(shell.done("topic delete orders"), "topic orders is deleted\n");
-    assert!(shell.rejected("topic delete orders").contains("there is no such topic"));
-    shell.done("topic delete orders --if-exists");
+    assert_eq!(shell.run_ok("topic delete orders"), "topic orders is deleted\n");
+    assert!(shell.run_failing("topic delete orders").contains("there is no such topic"));
+    shell.run_ok("topic delete orders --if-exists");
 }
 
 fn records_in_and_out(shell: &Shell) {
-    shell.done("topic create numbers --partitions 3");
+    shell.run_ok("topic create numbers --partitions 3");
     let all: Vec<String> = (1..=20_000).map(|number| number.to_string()).collect();
     let reported = shell.produce("produce numbers", all.join("\n").as_bytes());
     assert_eq!(reported, "20000 record(s) stored in numbers\n");
-    let out = shell.done("consume numbers --from beginning --until-end");
+    let out = shell.run_ok("consume numbers --from beginning --until-end");
     let mut read: Vec<u32> = out.lines().map(|line| line.parse().expect("a number")).collect();
     read.sort_unstable();
     assert_eq!(read, (1..=20_000).collect::<Vec<u32>>());
 
     // Cover every codec, a key, a header, non-UTF-8 bytes and a tombstone.
-    shell.done("topic create mixed");
+    shell.run_ok("topic create mixed");
     for codec in ["none", "gzip", "snappy", "lz4", "zstd"] {
         let line = format!(
             "produce mixed --key-separator : --null NULL --header 'from=a test' --compression {codec}"
@@ -166,27 +168,27 @@ fn records_in_and_out(shell: &Shell) {
     assert_eq!(raw, expected, "{}", raw.escape_ascii());
 
     // The JSON output is lossless: producing it to another topic creates an identical copy.
-    let json = shell.done("consume mixed --until-end --json");
-    shell.done("topic create copy");
+    let json = shell.run_ok("consume mixed --until-end --json");
+    shell.run_ok("topic create copy");
     shell.produce("produce copy --from-json", json.as_bytes());
-    let copy = shell.done("consume copy --until-end --json");
+    let copy = shell.run_ok("consume copy --until-end --json");
     assert_eq!(copy.replace("\"copy\"", "\"mixed\""), json);
 
-    assert_eq!(shell.done("consume mixed --from 3 --count 1 --format %k"), "k2\n");
-    assert_eq!(shell.done("consume mixed --from -1 --until-end --format %o"), "9\n");
-    assert_eq!(shell.done("consume mixed --from 1h --until-end --format %o").lines().count(), 10);
-    assert_eq!(shell.done("consume mixed --from end --until-end"), "");
-    assert_eq!(shell.done("consume mixed --from 2100-01-01 --until-end"), "");
+    assert_eq!(shell.run_ok("consume mixed --from 3 --count 1 --format %k"), "k2\n");
+    assert_eq!(shell.run_ok("consume mixed --from -1 --until-end --format %o"), "9\n");
+    assert_eq!(shell.run_ok("consume mixed --from 1h --until-end --format %o").lines().count(), 10);
+    assert_eq!(shell.run_ok("consume mixed --from end --until-end"), "");
+    assert_eq!(shell.run_ok("consume mixed --from 2100-01-01 --until-end"), "");
 
     // With an empty delimiter, the whole input is one record.
     let whole = shell.produce("produce copy --delimiter '' --json", b"one\ntwo\n");
     assert!(whole.contains("\"stored\": 1"), "{whole}");
-    assert_eq!(shell.done("consume copy --from -1 --until-end --delimiter ''"), "one\ntwo\n");
+    assert_eq!(shell.run_ok("consume copy --from -1 --until-end --delimiter ''"), "one\ntwo\n");
 }
 
 /// The reader of a pipe gets each record immediately, and may close the pipe at any time.
 fn pipes(shell: &Shell) {
-    shell.done("topic create pipe");
+    shell.run_ok("topic create pipe");
     let mut consume = shell.command("consume pipe --from beginning");
     consume.stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut consumer = Process::spawn("consume", &mut consume).expect("the command starts");
@@ -225,19 +227,19 @@ fn pipes(shell: &Shell) {
 
 fn rejections(shell: &Shell) {
     for line in ["produce nowhere", "consume nowhere"] {
-        let text = shell.rejected(line);
+        let text = shell.run_failing(line);
         let remedy = format!("create it with: chronik-server topic create nowhere --bootstrap {}", shell.0);
         assert!(text.contains("there is no topic 'nowhere'") && text.contains(&remedy), "{text}");
     }
-    assert!(!shell.done("topic list").contains("nowhere"), "the failed commands created no topic");
+    assert!(!shell.run_ok("topic list").contains("nowhere"), "the failed commands created no topic");
     assert!(
         shell
-            .rejected("consume pipe --partition 7")
+            .run_failing("consume pipe --partition 7")
             .contains("there is no partition pipe-7; the partitions are 0 to 0")
     );
-    assert!(shell.rejected("consume pipe --from yesterday").contains("must be beginning, end, an offset"));
-    assert!(shell.rejected("consume pipe --format values").contains("must be value, key-value"));
-    assert!(shell.rejected("produce pipe --file /nowhere").contains("cannot read /nowhere"));
+    assert!(shell.run_failing("consume pipe --from yesterday").contains("must be beginning, end, an offset"));
+    assert!(shell.run_failing("consume pipe --format values").contains("must be value, key-value"));
+    assert!(shell.run_failing("produce pipe --file /nowhere").contains("cannot read /nowhere"));
     let unreachable = Shell("127.0.0.1:1".to_owned()).run("topic list");
     assert_eq!(unreachable.status.code(), Some(3), "{unreachable:?}");
 
@@ -252,7 +254,7 @@ fn rejections(shell: &Shell) {
     assert!(variable.ends_with("did you mean CHRONIK_DATA_DIR?\n"), "{variable}");
 
     // Lines that cannot be stored are reported, and all other lines are stored.
-    shell.done("topic create small --config max.message.bytes=1000");
+    shell.run_ok("topic create small --config max.message.bytes=1000");
     let long = "x".repeat(2000);
     let input = format!("k:1\nk:{long}\nno key\nk:4\n");
     let output = shell.with_input("produce small --key-separator :", input.as_bytes());
@@ -261,19 +263,19 @@ fn rejections(shell: &Shell) {
     assert!(text.contains("line 2 is not stored: MESSAGE_TOO_LARGE"), "{text}");
     assert!(text.contains("line 3 is not stored: no ':' between key and value"), "{text}");
     assert_eq!(String::from_utf8_lossy(&output.stdout), "2 record(s) stored in small, 2 not stored\n");
-    assert_eq!(shell.done("consume small --until-end"), "1\n4\n");
+    assert_eq!(shell.run_ok("consume small --until-end"), "1\n4\n");
 }
 
 fn groups(shell: &Shell) {
-    assert_eq!(shell.done("group list"), "");
-    assert_eq!(shell.done("consume mixed --group readers --count 3 --format %o"), "0\n1\n2\n");
+    assert_eq!(shell.run_ok("group list"), "");
+    assert_eq!(shell.run_ok("consume mixed --group readers --count 3 --format %o"), "0\n1\n2\n");
     assert_eq!(
-        shell.done("consume mixed --group readers --count 2 --format %o"),
+        shell.run_ok("consume mixed --group readers --count 2 --format %o"),
         "3\n4\n",
         "the group resumes from its committed offset"
     );
     let list = "GROUP    STATE  TYPE\nreaders  Empty  classic\n";
-    assert_eq!(shell.done("group list"), list);
+    assert_eq!(shell.run_ok("group list"), list);
     let reported = &shell.json("group describe readers")["groups"][0]["partitions"][0];
     assert_eq!(
         (&reported["committed"], &reported["end"], &reported["lag"]),
@@ -283,9 +285,9 @@ fn groups(shell: &Shell) {
     let shown = shell.json("group reset readers --to earliest --dry-run");
     assert_eq!((&shown["offsets"][0]["from"], &shown["offsets"][0]["to"]), (&5.into(), &0.into()));
     assert_eq!(shell.json("group describe readers")["groups"][0]["partitions"][0]["committed"], 5);
-    shell.done("group reset readers --to 8");
-    assert_eq!(shell.done("consume mixed --group readers --until-end --format %o"), "8\n9\n");
-    assert!(shell.rejected("group reset nobody --to 8").contains("there is no group 'nobody'"));
+    shell.run_ok("group reset readers --to 8");
+    assert_eq!(shell.run_ok("consume mixed --group readers --until-end --format %o"), "8\n9\n");
+    assert!(shell.run_failing("group reset nobody --to 8").contains("there is no group 'nobody'"));
 
     // A group with an active member cannot be reset or deleted. On SIGINT, the member commits the offsets of
     // the records that it has printed, and leaves the group.
@@ -293,16 +295,16 @@ fn groups(shell: &Shell) {
     let mut one = Process::spawn("consume", consume.stdout(Stdio::piped())).expect("the command starts");
     let mut output = BufReader::new(one.child().stdout.take().expect("a pipe"));
     output.read_line(&mut String::new()).expect("the consumer prints a record");
-    assert!(shell.rejected("group reset shared --to latest").contains("stop them before resetting"));
-    assert!(shell.rejected("group delete shared").contains("it has members"));
+    assert!(shell.run_failing("group reset shared --to latest").contains("stop them before resetting"));
+    assert!(shell.run_failing("group delete shared").contains("it has members"));
     one.signal(libc::SIGINT);
     let drained = std::io::copy(&mut output, &mut std::io::sink()).expect("the consumer closes its output");
     assert!(one.wait(TIMEOUT).expect("the consumer exits").success(), "{drained}");
     let state = &shell.json("group describe shared")["groups"][0]["state"];
     assert_eq!(state, "Empty", "the member must have left the group");
 
-    assert_eq!(shell.done("group delete readers"), "group readers is deleted\n");
-    assert!(shell.rejected("group describe readers").contains("there is no group 'readers'"));
+    assert_eq!(shell.run_ok("group delete readers"), "group readers is deleted\n");
+    assert!(shell.run_failing("group describe readers").contains("there is no group 'readers'"));
 }
 
 #[test]
@@ -330,23 +332,23 @@ fn input_saved_on_windows(broker: &Broker, shell: &Shell) {
         let record: Value = serde_json::from_str(line).unwrap();
         format!("{} {}", record["key"], record["value"])
     };
-    let stored: Vec<String> = shell.done("consume saved --until-end --json").lines().map(record).collect();
+    let stored: Vec<String> = shell.run_ok("consume saved --until-end --json").lines().map(record).collect();
     assert_eq!(stored, [r#""k" "v""#, r#""k" null"#, r#""1.10" "12345678901234567890123""#]);
 }
 
 fn control_characters_in_a_group_id(shell: &Shell) {
-    let (group, shown) = ("g\nforged\x1b[2J\u{9b}", r"g\nforged\u{1b}[2J\u{9b}");
+    let (group, escaped) = ("g\nforged\x1b[2J\u{9b}", r"g\nforged\u{1b}[2J\u{9b}");
     let check = |text: String| {
-        assert!(text.contains(shown) && !text.contains(['\x1b', '\u{9b}']), "{text:?}");
+        assert!(text.contains(escaped) && !text.contains(['\x1b', '\u{9b}']), "{text:?}");
     };
-    shell.done(&format!("consume saved --group '{group}' --count 1"));
-    check(shell.done("group list"));
-    check(shell.done(&format!("group describe '{group}'")));
-    check(shell.done(&format!("group reset '{group}' --to earliest")));
-    assert!(!shell.done("group list --json").contains(['\x1b', '\u{9b}']));
+    shell.run_ok(&format!("consume saved --group '{group}' --count 1"));
+    check(shell.run_ok("group list"));
+    check(shell.run_ok(&format!("group describe '{group}'")));
+    check(shell.run_ok(&format!("group reset '{group}' --to earliest")));
+    assert!(!shell.run_ok("group list --json").contains(['\x1b', '\u{9b}']));
     assert_eq!(shell.json("group list")["groups"][0]["group"], group);
-    check(shell.done(&format!("group delete '{group}'")));
-    check(shell.rejected(&format!("group reset '{group}' --to earliest")));
+    check(shell.run_ok(&format!("group delete '{group}'")));
+    check(shell.run_failing(&format!("group reset '{group}' --to earliest")));
 }
 
 /// As in Kafka, DeleteRecords is rejected only if the topic's sole cleanup policy is `compact`.
@@ -359,5 +361,5 @@ fn an_empty_cleanup_policy(broker: &Broker, shell: &Shell) {
         shell.produce(&format!("produce {topic} --key-separator :"), b"k:1\nk:2\n");
         assert_eq!(topics::try_delete_records(&mut connection, topic, 1).0, code, "{topic}");
     }
-    assert_eq!(shell.done("consume kept --until-end"), "2\n");
+    assert_eq!(shell.run_ok("consume kept --until-end"), "2\n");
 }

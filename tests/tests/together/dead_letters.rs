@@ -10,7 +10,7 @@ use chronik_tests::cluster::{Cluster, FORM_TIMEOUT, Options};
 use chronik_tests::groups::{ACCEPT, FROM_START, QUICK, REJECT, ShareTestMember, init_share_group};
 use chronik_tests::process::eventually;
 use chronik_tests::records::{batch, read_all};
-use chronik_tests::topics::{alter, alter_group, alteration, create, create_replicated, delete};
+use chronik_tests::topics::{alter, alter_group, alter_request, create, create_replicated, delete};
 use chronik_tests::{http, lock, paths, stored};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -36,14 +36,17 @@ fn rejected_records_reach_a_new_topic_although_their_leader_is_killed() {
     let (leader, values) = (cluster.leader("jobs", 0), ["a", "b", "c", "d", "e", "f"]);
     assert_eq!(cluster.connect(leader).produce("jobs", 0, batch(&values)).unwrap().error, ErrorCode::None);
     let mut member = ShareTestMember::new(&cluster.address(leader), "jobs", "one");
-    assert_eq!(member.take(6), [(0, 5, 1)]);
+    assert_eq!(member.fetch_until_acquired(6), [(0, 5, 1)]);
     assert_eq!(member.acknowledge(&[(0, 0, ACCEPT), (1, 2, REJECT), (3, 3, ACCEPT), (4, 4, REJECT)]), 0);
 
     cluster.kill(leader);
     cluster.restart(leader);
     cluster.wait_healthy(FORM_TIMEOUT);
     let leader = cluster.leader("jobs", 0);
-    assert_eq!(ShareTestMember::new(&cluster.address(leader), "jobs", "other").take(6), [(5, 5, 2)]);
+    assert_eq!(
+        ShareTestMember::new(&cluster.address(leader), "jobs", "other").fetch_until_acquired(6),
+        [(5, 5, 2)]
+    );
     eventually("the topic is created", TIMEOUT, || cluster.command("topic list").contains("dlq.jobs"));
     eventually("the rejected records are in the dead-letter topic", TIMEOUT, || {
         let leader = cluster.leader("dlq.jobs", 0);
@@ -64,7 +67,7 @@ fn a_topic_that_does_not_allow_dead_letters_gets_none_and_the_loss_is_reported()
     assert_eq!(connection.produce("jobs", 0, batch(&["a", "b"])).unwrap().error, ErrorCode::None);
     let reject = |node: &Broker, offset, counter: &str| {
         let mut member = ShareTestMember::new(&node.address(), "jobs", "one");
-        assert_eq!(member.take(2)[0].0, offset);
+        assert_eq!(member.fetch_until_acquired(2)[0].0, offset);
         assert_eq!(member.acknowledge(&[(offset, offset, REJECT)]), 0);
         eventually(counter, TIMEOUT, || http::metric(&node.admin_address(), counter) == 1.0);
     };
@@ -95,24 +98,24 @@ fn on_demand_dead_letters_are_stored_as_a_fixture() {
     ["jobs", "dlq_jobs"]
         .into_iter()
         .for_each(|topic| create(connection, topic, 1, &[("retention.ms", "-1")]));
-    let creates = alteration(4, "", &[("errors.deadletterqueue.auto.create.topics.enable", "true")]);
+    let creates = alter_request(4, "", &[("errors.deadletterqueue.auto.create.topics.enable", "true")]);
     let _: IncrementalAlterConfigsResponse =
         connection.request(ApiKey::IncrementalAlterConfigs, 1, &creates).unwrap();
     alter_group(connection, "jobs", &CONFIGS);
     init_share_group(std::slice::from_ref(&address), "jobs", "jobs", 1);
     assert_eq!(connection.produce("jobs", 0, batch(&["a", "b"])).unwrap().error, ErrorCode::None);
     let mut member = ShareTestMember::new(&address, "jobs", "one");
-    assert_eq!((member.take(2), member.acknowledge(&[(0, 0, REJECT)])), (vec![(0, 1, 1)], 0));
+    assert_eq!((member.fetch_until_acquired(2), member.acknowledge(&[(0, 0, REJECT)])), (vec![(0, 1, 1)], 0));
     eventually("the node warns", TIMEOUT, || node.log().contains("waiting for the dead-letter topic"));
-    stored::keep(FORMATS, node);
+    stored::save_fixture(FORMATS, node);
 }
 
 #[test]
-fn stored_dead_letters_open_whole() {
+fn stored_dead_letters_open_intact() {
     let _machine = lock::machine_shared();
     let directory = paths::scratch("stored-dead-letters");
     let node = stored::open(FORMATS, directory.path());
-    assert_eq!(ShareTestMember::new(&node.address(), "jobs", "other").take(2), [(1, 1, 2)]);
+    assert_eq!(ShareTestMember::new(&node.address(), "jobs", "other").fetch_until_acquired(2), [(1, 1, 2)]);
     delete(&mut node.connect(), "dlq_jobs");
     eventually("the rejected record reaches the dead-letter topic", TIMEOUT, || {
         http::metric(&node.admin_address(), "chronik_share_dead_letters_total") == 1.0

@@ -128,7 +128,7 @@ fn node_survives_running_out_of_descriptors_and_recovers() {
 }
 
 #[test]
-fn a_limit_that_is_too_low_is_refused_with_the_remedy() {
+fn a_limit_that_is_too_low_is_rejected_with_the_remedy() {
     let mut broker = Broker::prepare("too-few-files", Options::default().shards(1).open_files(128));
     broker.spawn();
     let (status, log) = broker.wait_for_failed_start(TIMEOUT);

@@ -15,7 +15,7 @@ use chronik_tests::wire::Connection;
 use chronik_tests::{lock, number, report};
 use std::time::{Duration, Instant};
 
-const SETTLE_TIMEOUT: Duration = Duration::from_secs(20);
+const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(20);
 /// Maximum time a partition may be without a leader after losing one.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(2);
 /// Interval between two rounds of Metadata requests.
@@ -79,7 +79,7 @@ fn check_no_topics_before_all_register() {
         }
     }
     cluster.spawn(3);
-    cluster.wait_formed(SETTLE_TIMEOUT);
+    cluster.wait_formed(CONVERGENCE_TIMEOUT);
     let view = cluster.view(3).expect("a response");
     assert!(!view.topics.contains_key("too-early"), "the rejected topic was not created: {view:?}");
 }

@@ -15,7 +15,7 @@ use chronik_tests::{lock, report};
 use std::time::{Duration, Instant};
 
 const TOPIC: &str = "raft-test";
-const SETTLE_TIMEOUT: Duration = Duration::from_secs(20);
+const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(20);
 
 #[test]
 #[ignore = "needs Python: run tests/run-ignored"]
@@ -30,7 +30,7 @@ fn metadata_names_the_leader_that_raft_elected() {
     // led by a replica other than its first.
     for victim in cluster.ids() {
         cluster.kill(victim);
-        cluster.wait_leaders(TOPIC, SETTLE_TIMEOUT);
+        cluster.wait_leaders(TOPIC, CONVERGENCE_TIMEOUT);
         produce_everywhere(&mut cluster, &mut produced);
         not_first += count_non_preferred_leaders(&cluster);
         cluster.restart(victim);
@@ -48,7 +48,7 @@ fn metadata_names_the_leader_that_raft_elected() {
             run("field_report_001", client.arg("field_report_001").arg(cluster.address(id)).arg(TOPIC));
         }
     }
-    for (partition, leader) in cluster.wait_leaders(TOPIC, SETTLE_TIMEOUT) {
+    for (partition, leader) in cluster.wait_leaders(TOPIC, CONVERGENCE_TIMEOUT) {
         let read = read_all(&mut cluster.connect(leader), TOPIC, partition).expect("readable").len();
         let least = produced[usize::try_from(partition).expect("a small number")];
         assert!(
@@ -72,7 +72,7 @@ fn count_non_preferred_leaders(cluster: &Cluster) -> usize {
 fn produce_everywhere(cluster: &mut Cluster, produced: &mut [usize; 3]) {
     for id in cluster.running() {
         for partition in 0..3 {
-            let deadline = Instant::now() + SETTLE_TIMEOUT;
+            let deadline = Instant::now() + CONVERGENCE_TIMEOUT;
             let mut rejections = Vec::new();
             loop {
                 let leader = cluster.view(id).and_then(|view| Some(view.leaders(TOPIC)?[&partition]));

@@ -116,5 +116,5 @@ fn on_demand_writes_the_directory() {
     std::thread::sleep(Duration::from_secs(3));
     let one = idempotent_batch(PRODUCER, 0, IDEMPOTENT - 1, &[(IDEMPOTENT - 1).to_string()]);
     let _ = broker.connect().produce("counted", 0, one);
-    stored::keep(COMMIT, broker);
+    stored::save_fixture(COMMIT, broker);
 }

@@ -13,7 +13,7 @@ use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use serde_json::json;
 
-type Given = Vec<BTreeSet<Slot>>;
+type Assignments = Vec<BTreeSet<Slot>>;
 
 #[derive(Clone, Debug)]
 struct Case {
@@ -29,7 +29,7 @@ impl Case {
         self.assignor.map_or("sticky", Assignor::name)
     }
 
-    fn assign(&self) -> Given {
+    fn assign(&self) -> Assignments {
         let tasks = || {
             let workers = self.members.iter().zip(0..).map(|(member, process)| Worker {
                 process,
@@ -39,13 +39,14 @@ impl Case {
             let shapes: Vec<_> = self.counts.iter().map(|count| (*count, true)).collect();
             sticky(&shapes, 0, &workers.collect::<Vec<_>>()).into_iter().map(|worker| worker.active).collect()
         };
-        let given = self.assignor.map_or_else(tasks, |assignor| assignor.assign(&self.counts, &self.members));
-        given.into_iter().map(BTreeSet::from_iter).collect()
+        let assigned =
+            self.assignor.map_or_else(tasks, |assignor| assignor.assign(&self.counts, &self.members));
+        assigned.into_iter().map(BTreeSet::from_iter).collect()
     }
 
     fn change(&mut self, rng: &mut SmallRng) {
-        for (given, member) in self.assign().into_iter().zip(&mut self.members) {
-            member.had = given.into_iter().collect();
+        for (assigned, member) in self.assign().into_iter().zip(&mut self.members) {
+            member.had = assigned.into_iter().collect();
         }
         self.members.retain(|_| rng.random_bool(0.8));
         self.counts[0] += rng.random_range(0..3);
@@ -61,28 +62,29 @@ impl Case {
 
     /// Returns the imbalance (the sum of the squares of the members' partition counts) and the number of
     /// partitions revoked from members.
-    fn costs(&self, given: &Given) -> [usize; 2] {
+    fn costs(&self, assigned: &Assignments) -> [usize; 2] {
         let taken = self
             .members
             .iter()
-            .zip(given)
+            .zip(assigned)
             .map(|(member, now)| member.had.iter().filter(|slot| !now.contains(slot)).count());
-        [given.iter().map(|hand| hand.len().pow(2)).sum(), taken.sum()]
+        [assigned.iter().map(|member_assignment| member_assignment.len().pow(2)).sum(), taken.sum()]
     }
 
-    fn check(&self, ours: &Given, kafkas: &Given) {
-        let all = |given: &Given| given.iter().flatten().copied().collect::<BTreeSet<Slot>>();
+    fn check(&self, ours: &Assignments, kafkas: &Assignments) {
+        let all = |assigned: &Assignments| assigned.iter().flatten().copied().collect::<BTreeSet<Slot>>();
         assert_eq!(all(ours), all(kafkas), "{self:?}");
         assert!(
-            self.members
+            self.members.iter().zip(ours).all(|(member, member_assignment)| member_assignment
                 .iter()
-                .zip(ours)
-                .all(|(member, hand)| hand.iter().all(|(topic, _)| member.topics.contains(topic))),
+                .all(|(topic, _)| member.topics.contains(topic))),
             "{self:?}"
         );
         match self.assignor {
             Some(Assignor::Range) => assert_eq!(ours, kafkas, "{self:?}"),
-            Some(Assignor::Simple) => assert!(ours.iter().all(|hand| !hand.is_empty()), "{self:?}"),
+            Some(Assignor::Simple) => {
+                assert!(ours.iter().all(|member_assignment| !member_assignment.is_empty()), "{self:?}")
+            }
             _ => {
                 assert_eq!(ours.iter().flatten().count(), all(ours).len(), "{self:?}");
                 assert!(
@@ -124,7 +126,8 @@ fn assignors_match_kafkas_assignors() {
     });
     std::fs::write(&file, serde_json::Value::from_iter(written).to_string()).expect("a file can be written");
     run("assignors", java().arg("assignors").arg(&file));
-    let results: Vec<Given> = serde_json::from_slice(&std::fs::read(&file).expect("results")).expect("JSON");
+    let results: Vec<Assignments> =
+        serde_json::from_slice(&std::fs::read(&file).expect("results")).expect("JSON");
     assert_eq!(results.len(), cases.len());
     let mut sums: BTreeMap<_, (usize, usize)> = BTreeMap::new();
     for (case, kafkas) in cases.iter().zip(results) {

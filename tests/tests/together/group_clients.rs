@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use chronik_net::codec::modern::{ModernRequest, ModernResponse};
 use chronik_tests::cluster::{Cluster, FORM_TIMEOUT, Options};
-use chronik_tests::groups::{FROM_START, about};
-use chronik_tests::process::{Process, soon};
+use chronik_tests::groups::{FROM_START, describe_request};
+use chronik_tests::process::{Process, poll_until};
 use chronik_tests::program::{go, java, python, run, scenario};
-use chronik_tests::subject::Subject;
+use chronik_tests::subject::BrokerUnderTest;
 use chronik_tests::toolchain::Toolchain;
 use chronik_tests::topics::{alter_group, create_replicated};
 use chronik_tests::{lock, paths};
@@ -66,7 +66,7 @@ fn streams() {
         return;
     }
     let _machine = lock::machine_shared();
-    let (subject, state) = (Subject::start("streams-groups"), paths::scratch("streams-state"));
+    let (subject, state) = (BrokerUnderTest::start("streams-groups"), paths::scratch("streams-state"));
     run("streams-groups", java().args(["streams-groups", &subject.address()]).arg(state.path()));
 }
 
@@ -120,7 +120,7 @@ fn read(cluster: &Cluster, client: &str, group: &str) -> Vec<i32> {
 /// received all of them.
 fn assert_all_consume(cluster: &mut Cluster, sent: &mut i32) {
     let first = *sent;
-    let each_reads = soon(TIMEOUT, || {
+    let has_each_consumed = poll_until(TIMEOUT, || {
         cluster.produce("numbers", *sent % 6, &[&sent.to_string()]);
         *sent += 1;
         std::thread::sleep(Duration::from_millis(30));
@@ -132,7 +132,7 @@ fn assert_all_consume(cluster: &mut Cluster, sent: &mut i32) {
         let numbers = CLIENTS.map(|client| read(cluster, client, group)).concat();
         (0..*sent).all(|number| numbers.contains(&number))
     };
-    let is_ok = each_reads && soon(TIMEOUT, || GROUPS.iter().all(has_all));
+    let is_ok = has_each_consumed && poll_until(TIMEOUT, || GROUPS.iter().all(has_all));
     assert!(
         is_ok,
         "the groups did not consume all of the numbers {first} to {sent}; the clients printed: {:#?}",
@@ -143,8 +143,9 @@ fn assert_all_consume(cluster: &mut Cluster, sent: &mut i32) {
 /// Waits until the consumer group is stable, and returns its members with their epochs. All members use the
 /// new protocol.
 fn consumers(cluster: &Cluster) -> BTreeMap<String, i32> {
-    let (request, mut members) = (ModernRequest::ConsumerGroupDescribe(about("consumer")), BTreeMap::new());
-    let mut tells = |id| {
+    let (request, mut members) =
+        (ModernRequest::ConsumerGroupDescribe(describe_request("consumer")), BTreeMap::new());
+    let mut describe_on = |id| {
         let ModernResponse::ConsumerGroupDescribe(all) = cluster.connect(id).send_modern_request(&request)
         else {
             return false;
@@ -153,6 +154,9 @@ fn consumers(cluster: &Cluster) -> BTreeMap<String, i32> {
         members = new.map(|member| (member.member_id.to_string(), member.member_epoch)).collect();
         members.len() == CLIENTS.len() && &*all.groups[0].state == "Stable"
     };
-    assert!(soon(TIMEOUT, || cluster.ids().into_iter().any(&mut tells)), "the group is not stable");
+    assert!(
+        poll_until(TIMEOUT, || cluster.ids().into_iter().any(&mut describe_on)),
+        "the group is not stable"
+    );
     members
 }

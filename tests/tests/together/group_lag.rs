@@ -7,8 +7,8 @@ use std::time::Duration;
 use chronik_net::codec::ApiKey;
 use chronik_net::codec::modern::{AlterShareOffsets, ModernRequest, ModernResponse, NewStart, NewStarts};
 use chronik_tests::cluster::{Cluster, FORM_TIMEOUT, Options};
-use chronik_tests::groups::about;
-use chronik_tests::process::{eventually, soon};
+use chronik_tests::groups::describe_request;
+use chronik_tests::process::{eventually, poll_until};
 use chronik_tests::topics::{create, text};
 use chronik_tests::transactions::find_coordinator;
 use chronik_tests::{http, lock};
@@ -43,15 +43,15 @@ fn send(cluster: &mut Cluster, request: &ModernRequest) -> ModernResponse {
 
 /// Sets a group's offsets, acting as member `a` if the group has members. Returns whether the request
 /// succeeded.
-fn put(cluster: &mut Cluster, (group, kind, offset): (&str, &str, i64)) -> bool {
+fn set_offsets(cluster: &mut Cluster, (group, kind, offset): (&str, &str, i64)) -> bool {
     let start = |partition| NewStart { partition, start_offset: offset };
     let topics = vec![NewStarts { topic_name: "t".into(), partitions: (0..PARTITIONS).map(start).collect() }];
     let request = match kind {
         "share" => {
             ModernRequest::AlterShareGroupOffsets(AlterShareOffsets { group_id: group.into(), topics })
         }
-        "streams" => ModernRequest::StreamsGroupDescribe(about(group)),
-        _ => ModernRequest::ConsumerGroupDescribe(about(group)),
+        "streams" => ModernRequest::StreamsGroupDescribe(describe_request(group)),
+        _ => ModernRequest::ConsumerGroupDescribe(describe_request(group)),
     };
     let epoch = match send(cluster, &request) {
         ModernResponse::AlterShareGroupOffsets(response) => return response.fault.is_none(),
@@ -78,7 +78,7 @@ fn put(cluster: &mut Cluster, (group, kind, offset): (&str, &str, i64)) -> bool 
 
 /// Queries the coordinator's node. Returns the lag series from `/metrics`, and the type and total lag of each
 /// group in `/v1/groups` that has offsets.
-fn shown(cluster: &mut Cluster) -> (Vec<String>, Vec<(Value, Value)>) {
+fn reported_lag(cluster: &mut Cluster) -> (Vec<String>, Vec<(Value, Value)>) {
     let coordinator = cluster.leader(OFFSETS, 0);
     let get = |path| http::get(&cluster.admin_address(coordinator), path).expect("a response").1;
     let mut series: Vec<String> = get("/metrics")
@@ -95,7 +95,7 @@ fn shown(cluster: &mut Cluster) -> (Vec<String>, Vec<(Value, Value)>) {
 
 /// Waits until lag is reported for exactly the partitions in `known`. A group's total lag must be reported
 /// only if `known` has all the partitions.
-fn shows(cluster: &mut Cluster, known: &[i32]) {
+fn wait_for_lag(cluster: &mut Cluster, known: &[i32]) {
     let line = |(group, _, offset): (&str, &str, i64), partition: i32| {
         let labels = format!("group=\"{group}\",topic=\"t\",partition=\"{partition}\"");
         format!("chronik_group_lag{{{labels}}} {}", lag(partition, offset))
@@ -107,9 +107,9 @@ fn shows(cluster: &mut Cluster, known: &[i32]) {
     });
     let expected = (series.collect(), sums.to_vec());
     assert!(
-        soon(TIMEOUT, || shown(cluster) == expected),
+        poll_until(TIMEOUT, || reported_lag(cluster) == expected),
         "found {:#?}\nexpected {expected:#?}",
-        shown(cluster)
+        reported_lag(cluster)
     );
 }
 
@@ -127,14 +127,17 @@ fn lag_includes_remote_partitions_and_is_unknown_while_one_is_down() {
     }
     create_groups("late", |request| send(&mut cluster, request));
     for group in GROUPS {
-        eventually(group.0, TIMEOUT, || put(&mut cluster, group));
+        eventually(group.0, TIMEOUT, || set_offsets(&mut cluster, group));
     }
-    shows(&mut cluster, &Vec::from_iter(0..PARTITIONS));
+    wait_for_lag(&mut cluster, &Vec::from_iter(0..PARTITIONS));
 
     let victim = cluster.leader(OFFSETS, 0) % 3 + 1;
     cluster.wait_healthy(FORM_TIMEOUT);
     cluster.kill(victim);
-    shows(&mut cluster, &Vec::from_iter((0..PARTITIONS).filter(|partition| leaders[partition] != victim)));
+    wait_for_lag(
+        &mut cluster,
+        &Vec::from_iter((0..PARTITIONS).filter(|partition| leaders[partition] != victim)),
+    );
     cluster.restart(victim);
-    shows(&mut cluster, &Vec::from_iter(0..PARTITIONS));
+    wait_for_lag(&mut cluster, &Vec::from_iter(0..PARTITIONS));
 }

@@ -18,9 +18,9 @@ use chronik_net::codec::modern::{
 };
 use chronik_tests::broker::{Broker, Options, server_binary};
 use chronik_tests::groups::{
-    ACCEPT, FROM_START, ShareTestMember, about, init_share_group, joining, topic_id,
+    ACCEPT, FROM_START, ShareTestMember, describe_request, init_share_group, join_heartbeat, topic_id,
 };
-use chronik_tests::process::{eventually, soon};
+use chronik_tests::process::{eventually, poll_until};
 use chronik_tests::program::run;
 use chronik_tests::reference::ReferenceKafka;
 use chronik_tests::toolchain::Toolchain;
@@ -55,7 +55,7 @@ pub(crate) fn create_groups(prefix: &str, mut send: impl FnMut(&ModernRequest) -
             instance_id: own.clone().filter(|_| member != "a"),
             rack_id: own.clone(),
             topic_regex,
-            ..joining(&name("consumer"), member, "t")
+            ..join_heartbeat(&name("consumer"), member, "t")
         };
         let share = ShareHeartbeat {
             group_id: name("share"),
@@ -87,7 +87,11 @@ pub(crate) fn create_groups(prefix: &str, mut send: impl FnMut(&ModernRequest) -
             ModernRequest::StreamsGroupHeartbeat(streams),
         ] {
             let mut response = || format!("{:?}", send(&request));
-            assert!(soon(TIMEOUT, || response().contains("Fault { code: 0")), "{request:?}: {}", response());
+            assert!(
+                poll_until(TIMEOUT, || response().contains("Fault { code: 0")),
+                "{request:?}: {}",
+                response()
+            );
         }
         std::thread::sleep(Duration::from_millis(300));
     }
@@ -96,7 +100,7 @@ pub(crate) fn create_groups(prefix: &str, mut send: impl FnMut(&ModernRequest) -
 /// Returns the Describe responses for the three groups, without the details that the coordinator records do
 /// not determine.
 fn described(prefix: &str, mut send: impl FnMut(&ModernRequest) -> ModernResponse) -> [ModernResponse; 3] {
-    let of = |kind| about(&format!("{prefix}-{kind}"));
+    let of = |kind| describe_request(&format!("{prefix}-{kind}"));
     let requests = [
         ModernRequest::ConsumerGroupDescribe(of("consumer")),
         ModernRequest::ShareGroupDescribe(of("share")),
@@ -173,7 +177,7 @@ fn serve(
         for action in actions {
             match action {
                 Action::Reply { response: GroupResponse::Modern(response), .. } => reply = Some(response),
-                Action::Share(request) => coordinator.share_answered(&request, 0, wall_ms),
+                Action::Share(request) => coordinator.on_share_reply(&request, 0, wall_ms),
                 Action::Append { token, records, .. } => {
                     let mut batch = BatchBuilder::new();
                     for record in records {
@@ -230,7 +234,11 @@ fn kafka_and_chronik_load_each_others_group_records() {
     kafka.wait_until_ready(1);
     let mut connection = Connection::open(&kafka.address());
     let mut loaded = || described("ours", |request| connection.send_modern_request(request));
-    assert!(soon(TIMEOUT, || loaded() == expected), "Kafka loaded\n{:?}\nexpected\n{expected:?}", loaded());
+    assert!(
+        poll_until(TIMEOUT, || loaded() == expected),
+        "Kafka loaded\n{:?}\nexpected\n{expected:?}",
+        loaded()
+    );
 }
 
 #[test]
@@ -249,7 +257,10 @@ fn kafka_dump_log_prints_every_record() {
     alter_group(&mut connection, "t", &[FROM_START]);
     init_share_group(&[broker.address()], "t", "t", 4);
     let mut member = ShareTestMember::new(&broker.address(), "t", "one");
-    assert_eq!((member.take(8), member.acknowledge(&[(0, 1, ACCEPT), (3, 5, ACCEPT)])), (vec![(0, 7, 1)], 0));
+    assert_eq!(
+        (member.fetch_until_acquired(8), member.acknowledge(&[(0, 1, ACCEPT), (3, 5, ACCEPT)])),
+        (vec![(0, 7, 1)], 0)
+    );
     // Records reach the partition files some time after the WAL, and a stop does not wait for that.
     let files = |topic| all_files(&broker.data_dir().join("data"), topic, ".log");
     let is_on_disk = |topic: &'static str| {

@@ -7,7 +7,7 @@ use std::time::Duration;
 use chronik_net::codec::modern::{ConsumerHeartbeat, ModernRequest, ModernResponse};
 use chronik_security::acl::{Operation, Permission, ResourceType};
 use chronik_tests::broker::{Broker, Options};
-use chronik_tests::groups::{following, joining};
+use chronik_tests::groups::{join_heartbeat, next_heartbeat};
 use chronik_tests::process::{Process, eventually};
 use chronik_tests::program::{go, java, python};
 use chronik_tests::toolchain::Toolchain;
@@ -37,10 +37,10 @@ fn counts(broker: &Broker) -> [u64; 2] {
 }
 
 /// Waits until six consecutive heartbeats are handled on the fast path.
-fn wait_for_fast_path(broker: &Broker, whose: &str, mut meanwhile: impl FnMut()) {
+fn wait_for_fast_path(broker: &Broker, client_name: &str, mut between_checks: impl FnMut()) {
     let mut since = counts(broker);
-    eventually(&format!("the heartbeats of {whose} take the fast path"), TIMEOUT, || {
-        meanwhile();
+    eventually(&format!("the heartbeats of {client_name} take the fast path"), TIMEOUT, || {
+        between_checks();
         let now = counts(broker);
         if now[0] - since[0] != now[1] - since[1] {
             since = now;
@@ -54,7 +54,7 @@ fn send(connection: &mut Connection, heartbeat: &mut ConsumerHeartbeat) -> i16 {
     let response = connection.send_modern_request(&ModernRequest::ConsumerGroupHeartbeat(heartbeat.clone()));
     let ModernResponse::ConsumerGroupHeartbeat(reply) = response else { panic!("{response:?}") };
     if reply.fault.is_none() {
-        *heartbeat = following(heartbeat, &reply);
+        *heartbeat = next_heartbeat(heartbeat, &reply);
     }
     reply.fault.code
 }
@@ -83,10 +83,10 @@ fn heartbeat_fast_path_is_reached_from_either_shard_and_still_checks_acls() {
         .fold(Options::default(), |options, (name, value)| options.kafka(name, value))
         .shards(2);
     let broker = start("heartbeats-moves", options);
-    let mut members = ["a", "b"].map(|id| (broker.connect(), joining("g", id, "numbers")));
+    let mut members = ["a", "b"].map(|id| (broker.connect(), join_heartbeat("g", id, "numbers")));
     let mut send_all = || members.each_mut().map(|(connection, heartbeat)| send(connection, heartbeat));
     wait_for_fast_path(&broker, "both", || _ = send_all());
-    let rule = acls::rule(ResourceType::Group, "g", "ANONYMOUS", Operation::Read, Permission::Deny);
+    let rule = acls::binding(ResourceType::Group, "g", "ANONYMOUS", Operation::Read, Permission::Deny);
     acls::create(&mut broker.connect(), &[rule]).expect("the ACL is created");
     assert_eq!(send_all(), [30; 2]);
 }

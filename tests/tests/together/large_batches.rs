@@ -17,7 +17,7 @@ const TOPIC: &str = "large";
 const VALUE_BYTES: usize = 400_000;
 /// Number of batches to send through the WAL before direct writes begin. A node uses direct writes only after
 /// it has written two WAL segments in a format that earlier versions can read.
-const BEFORE: u64 = 200;
+const WARMUP_BATCHES: u64 = 200;
 
 /// Returns a highly compressible value that contains its number.
 fn value(number: u64) -> Vec<u8> {
@@ -57,25 +57,28 @@ fn large_batches_are_written_once_and_outlive_a_kill() {
     let mut broker = Broker::start_with("large-batches", Options::default().shards(1));
     let mut connection = broker.connect();
     create(&mut connection, TOPIC, 1, &[]);
-    (0..BEFORE).for_each(|number| produce(&mut connection, TOPIC, number));
+    (0..WARMUP_BATCHES).for_each(|number| produce(&mut connection, TOPIC, number));
     let written = |broker: &Broker| {
         metric(broker, "chronik_wal_written_bytes_total") + metric(broker, "chronik_file_written_bytes_total")
     };
     let before = written(&broker);
-    (BEFORE..2 * BEFORE).for_each(|number| produce(&mut connection, TOPIC, number));
-    let a_byte = (written(&broker) - before) / (BEFORE as usize * VALUE_BYTES) as f64;
-    assert!(a_byte < 1.15, "{a_byte:.2} bytes were written to disk per byte produced");
+    (WARMUP_BATCHES..2 * WARMUP_BATCHES).for_each(|number| produce(&mut connection, TOPIC, number));
+    let write_amplification = (written(&broker) - before) / (WARMUP_BATCHES as usize * VALUE_BYTES) as f64;
+    assert!(
+        write_amplification < 1.15,
+        "{write_amplification:.2} bytes were written to disk per byte produced"
+    );
     broker.kill();
 
     let mut dump = Command::new(server_binary());
     let dumped = run("log dump", dump.args(["log", "dump"]).arg(broker.data_dir().join("wal/0")));
     assert!(dumped.contains("\n  placed group "), "the WAL refers to the directly written batches");
     broker.restart();
-    check(&broker, TOPIC, 2 * BEFORE);
-    produce(&mut broker.connect(), TOPIC, 2 * BEFORE);
+    check(&broker, TOPIC, 2 * WARMUP_BATCHES);
+    produce(&mut broker.connect(), TOPIC, 2 * WARMUP_BATCHES);
     broker.kill();
     broker.restart_with_shards(2);
-    check(&broker, TOPIC, 2 * BEFORE + 1);
+    check(&broker, TOPIC, 2 * WARMUP_BATCHES + 1);
 }
 
 #[test]
@@ -86,7 +89,7 @@ fn no_acknowledged_batch_is_lost_if_its_file_is_replaced_by_a_copy() {
     let mut connection = broker.connect();
     create(&mut connection, "other", 1, &[]);
     create(&mut connection, TOPIC, 1, &[]);
-    (0..BEFORE).for_each(|number| produce(&mut connection, "other", number));
+    (0..WARMUP_BATCHES).for_each(|number| produce(&mut connection, "other", number));
     (0..20).for_each(|number| produce(&mut connection, TOPIC, number));
     let path = broker.first_segment(TOPIC, 0);
     std::fs::copy(&path, path.with_extension("copy")).unwrap();
@@ -113,14 +116,14 @@ fn stored_directory_with_directly_written_batches_opens_intact() {
 
 #[test]
 #[ignore = "regenerates the fixture"]
-fn on_demand_writes_a_directory_with_placed_batches() {
+fn on_demand_writes_a_directory_with_directly_written_batches() {
     let broker = Broker::start_with("stored-places", stored::options());
     let mut connection = broker.connect();
     create(&mut connection, TOPIC, 1, &[]);
     create(&mut connection, "placed", 1, &[]);
     (0..10).for_each(|number| produce(&mut connection, "placed", number));
-    (0..BEFORE).for_each(|number| produce(&mut connection, TOPIC, number));
+    (0..WARMUP_BATCHES).for_each(|number| produce(&mut connection, TOPIC, number));
     delete(&mut connection, TOPIC);
     (10..12).for_each(|number| produce(&mut connection, "placed", number));
-    stored::keep(COMMIT, broker);
+    stored::save_fixture(COMMIT, broker);
 }

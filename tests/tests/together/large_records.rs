@@ -76,11 +76,11 @@ fn three_nodes_keep_records_as_large_as_a_request() {
     let leader = cluster.leader(TOPIC, 0);
     let large = value(2);
     produce(&mut cluster.connect(leader), &large, 0);
-    let away = cluster.ids().into_iter().find(|id| *id != leader).expect("a follower");
-    cluster.kill(away);
+    let follower = cluster.ids().into_iter().find(|id| *id != leader).expect("a follower");
+    cluster.kill(follower);
     produce(&mut cluster.connect(leader), b"small", 1);
     produce(&mut cluster.connect(leader), &large, 2);
-    cluster.restart(away);
+    cluster.restart(follower);
     cluster.wait_in_sync(TOPIC, FORM_TIMEOUT);
     cluster.kill(leader);
     let successor = cluster.leader(TOPIC, 0);

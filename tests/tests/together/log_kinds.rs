@@ -10,7 +10,7 @@
 use chronik_net::codec::{ApiKey, ErrorCode};
 use chronik_tests::broker::Broker;
 use chronik_tests::cluster::{Cluster, FORM_TIMEOUT};
-use chronik_tests::process::{Process, eventually, soon};
+use chronik_tests::process::{Process, eventually, poll_until};
 use chronik_tests::program::{go, java, node, python};
 use chronik_tests::records::now_ms;
 use chronik_tests::store::{TIERED, objects_below, wait_until_remote};
@@ -122,8 +122,8 @@ const LOGS: &[(&str, &[Step])] = &[
 
 /// The topics that come from another cluster. All but the first end in a gap, where that cluster has markers and
 /// aborted records.
-const MOVED: [&str; 4] = ["restored-tiered", "restored-compacted", "mirrored", "mirrored-tiered"];
-const MOVED_STEPS: &[Step] = &[
+const MIGRATED: [&str; 4] = ["restored-tiered", "restored-compacted", "mirrored", "mirrored-tiered"];
+const MIGRATED_STEPS: &[Step] = &[
     Transactional(0, "a b"),
     Commit(0),
     Plain("c"),
@@ -142,7 +142,7 @@ enum Outcome {
 }
 
 #[derive(Debug)]
-struct Written {
+struct WrittenRecord {
     offset: i64,
     key: &'static str,
     /// Empty for a tombstone.
@@ -165,7 +165,7 @@ impl Nodes {
     /// Sends a request to each node until one of them (the leader or the coordinator) returns error code 0.
     fn send<T>(&mut self, what: &str, mut request: impl FnMut(&mut Connection) -> (i16, T)) -> T {
         let (mut result, mut codes) = (None, Vec::new());
-        soon(FORM_TIMEOUT, || {
+        poll_until(FORM_TIMEOUT, || {
             codes.clear();
             result = self.0.iter_mut().find_map(|connection| {
                 let (code, value) = request(connection);
@@ -199,7 +199,7 @@ impl Nodes {
 #[derive(Debug, Default)]
 struct Log {
     topic: &'static str,
-    records: Vec<Written>,
+    records: Vec<WrittenRecord>,
     markers: Vec<i64>,
     producers: BTreeMap<u8, Producer>,
     start: i64,
@@ -229,22 +229,23 @@ impl Log {
     }
 
     /// Writes logs to another cluster, and restores or mirrors them. `cluster` must be empty.
-    fn moved(source: &Broker, cluster: &mut Cluster, url: &str) -> [Self; 4] {
-        let there = &mut Nodes(vec![source.connect()]);
-        let compacted = Self::write(there, MOVED[1], &[&[Roll], MOVED_STEPS].concat());
+    fn migrated(source: &Broker, cluster: &mut Cluster, url: &str) -> [Self; 4] {
+        let source_nodes = &mut Nodes(vec![source.connect()]);
+        let compacted = Self::write(source_nodes, MIGRATED[1], &[&[Roll], MIGRATED_STEPS].concat());
         eventually("the compacted topic is backed up", FORM_TIMEOUT, || {
             objects_below(Path::new(url)).iter().any(|(_, key)| key.next.0 >= compacted.end)
         });
-        let restored = Self::write(there, MOVED[0], MOVED_STEPS);
-        alter(&mut there.0[0], MOVED[0], &TIERED);
-        wait_until_remote(&mut there.0[0], MOVED[0], 0);
+        let restored = Self::write(source_nodes, MIGRATED[0], MIGRATED_STEPS);
+        alter(&mut source_nodes.0[0], MIGRATED[0], &TIERED);
+        wait_until_remote(&mut source_nodes.0[0], MIGRATED[0], 0);
         cluster.command(&format!("cluster restore --from {url}"));
-        let [mirrored, tiered] = [MOVED[2], MOVED[3]].map(|topic| Self::write(there, topic, MOVED_STEPS));
+        let [mirrored, tiered] =
+            [MIGRATED[2], MIGRATED[3]].map(|topic| Self::write(source_nodes, topic, MIGRATED_STEPS));
         cluster.command("mirror start old --topic mirrored.*");
         cluster.command("mirror promote --all");
-        let leader = cluster.leader(MOVED[3], 0);
-        alter(&mut cluster.connect(leader), MOVED[3], &TIERED);
-        wait_until_remote(&mut cluster.connect(leader), MOVED[3], 0);
+        let leader = cluster.leader(MIGRATED[3], 0);
+        alter(&mut cluster.connect(leader), MIGRATED[3], &TIERED);
+        wait_until_remote(&mut cluster.connect(leader), MIGRATED[3], 0);
         let mut logs = [restored, compacted, mirrored, tiered];
         for log in &mut logs[1..] {
             log.records.retain(|record| record.outcome == Outcome::Committed);
@@ -301,7 +302,12 @@ impl Log {
             let padding = vec![0_u8; if matches!(step, Large(_)) { SEGMENT_BYTES * 6 / 10 } else { 1 }];
             let (headers, bytes) = ([(&b"padding"[..], Some(&padding[..]))], value.as_deref());
             batch.push_with_headers(self.timestamp, Some(key.as_bytes()), bytes.map(str::as_bytes), &headers);
-            self.records.push(Written { offset: self.end, key, value: value.unwrap_or_default(), outcome });
+            self.records.push(WrittenRecord {
+                offset: self.end,
+                key,
+                value: value.unwrap_or_default(),
+                outcome,
+            });
             self.end += 1;
         }
         let records = batch.build().expect("a batch").freeze();
@@ -361,12 +367,12 @@ impl Log {
     }
 
     /// Returns the records that remain after truncation and compaction.
-    fn retained(&self) -> impl Iterator<Item = &Written> {
+    fn retained(&self) -> impl Iterator<Item = &WrittenRecord> {
         self.records.iter().filter(|record| record.offset >= self.start && !self.is_removed(record))
     }
 
-    fn is_removed(&self, record: &Written) -> bool {
-        let replaces = |other: &Written| {
+    fn is_removed(&self, record: &WrittenRecord) -> bool {
+        let replaces = |other: &WrittenRecord| {
             other.key == record.key
                 && other.outcome == Outcome::Committed
                 && (record.offset + 1..self.compacted_to).contains(&other.offset)
@@ -401,7 +407,7 @@ impl Log {
         let wanted: Vec<i64> = self.retained().map(|record| record.offset).collect();
         for (id, connection) in (1..).zip(&mut nodes.0) {
             let mut found = None;
-            let is_done = soon(FORM_TIMEOUT, || {
+            let is_done = poll_until(FORM_TIMEOUT, || {
                 found = self.stored(connection);
                 found.as_ref() == Some(&wanted)
             });
@@ -473,7 +479,7 @@ impl Reader {
         let name = format!("{}-{isolation}", client.name);
         let [output, errors] = ["out", "err"].map(|end| cluster.directory().join(format!("{name}.{end}")));
         let mut command = client.command(&cluster.bootstrap(), isolation);
-        command.args(LOGS.iter().map(|(topic, _)| topic)).args(MOVED).stdin(Stdio::null());
+        command.args(LOGS.iter().map(|(topic, _)| topic)).args(MIGRATED).stdin(Stdio::null());
         command.stdout(File::create(&output).expect("a file")).stderr(File::create(&errors).expect("a file"));
         let process = Process::spawn(&name, &mut command).expect("a reader starts");
         let knows_position = matches!(client.toolchain, Toolchain::Java | Toolchain::Python);
@@ -570,9 +576,9 @@ fn every_client_reads_every_kind_of_log() {
         super::tiered_topics::with_store(Default::default(), bucket.path()),
     );
     let mut cluster = Cluster::prepare("every-log", super::tiered_restore::options(url));
-    (1..=3).for_each(|id| cluster.set_more(id, &super::mirror_topics::table(&source.address())));
+    (1..=3).for_each(|id| cluster.set_extra_config(id, &super::mirror_topics::table(&source.address())));
     cluster.start_all();
-    let moved = Log::moved(&source, &mut cluster, url);
+    let moved = Log::migrated(&source, &mut cluster, url);
     drop(source);
     // Followers serve a client that reports a rack, so every replica can be checked.
     let mut nodes = Nodes(cluster.ids().into_iter().map(|id| cluster.connect(id).in_rack("any")).collect());

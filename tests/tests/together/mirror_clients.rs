@@ -55,8 +55,8 @@ fn every_client_s_group_continues_where_it_stopped() {
     let _machine = lock::machine_shared();
     let few = [("offsets.topic.num.partitions", "1"), ("transaction.state.log.num.partitions", "1")];
     let (kafka, files) = (ReferenceKafka::start(&few), paths::scratch("mirror-clients-files"));
-    let (there, lines) = (kafka.address(), files.path().join("lines"));
-    let connection = &mut Connection::open(&there);
+    let (source_address, lines) = (kafka.address(), files.path().join("lines"));
+    let connection = &mut Connection::open(&source_address);
     ["_schemas", "payments"].into_iter().for_each(|topic| create(connection, topic, 1, &[]));
     let line = |number: u32| ["key:value\n", ":value\n", "key:\n"][number as usize % 3];
     std::fs::write(&lines, (0..200_000).map(line).collect::<String>()).unwrap();
@@ -64,28 +64,29 @@ fn every_client_s_group_continues_where_it_stopped() {
         let mut kcat = Command::new("kcat");
         run(
             codec,
-            kcat.args(["-b", &there, "-PZ", "-K:", "-Ha=b", "-z", codec, "-t", "_schemas", "-l"]).arg(&lines),
+            kcat.args(["-b", &source_address, "-PZ", "-K:", "-Ha=b", "-z", codec, "-t", "_schemas", "-l"])
+                .arg(&lines),
         );
     }
-    run("transactions", java_class("Moving").args(["pay", &there]));
+    run("transactions", java_class("Moving").args(["pay", &source_address]));
     let groups =
         CLIENTS.map(|client| EPOCHS.map(|epoch| (client, format!("{client}-{epoch}"), epoch))).concat();
     groups.iter().for_each(|(_, group, epoch)| commit(connection, group, *epoch));
 
     let options = Options::default().kafka(few[0].0, "1").kafka("group.initial.rebalance.delay.ms", "0");
-    let mut mirror = mirror_of("mirror-groups", &there, options);
-    let here = mirror.address();
-    succeeds(&here, "start old --topic .* --group .*");
-    succeeds(&here, "promote --all");
-    assert_eq!(summary(&here, "_schemas"), (summary(&there, "_schemas").0, 1_000_000));
-    assert_eq!(committed_lines(&here, "payments"), ["committed"; 10]);
+    let mut mirror = mirror_of("mirror-groups", &source_address, options);
+    let mirror_address = mirror.address();
+    succeeds(&mirror_address, "start old --topic .* --group .*");
+    succeeds(&mirror_address, "promote --all");
+    assert_eq!(summary(&mirror_address, "_schemas"), (summary(&source_address, "_schemas").0, 1_000_000));
+    assert_eq!(committed_lines(&mirror_address, "payments"), ["committed"; 10]);
     for (client, group, _) in &groups {
         let (mut command, scenario) = match *client {
             "classic" | "consumer" => (java_class("Moving"), "resume"),
             "franz-go" => (go(), "resume"),
             _ => (python("resume.py"), *client),
         };
-        let output = run(group, command.args([scenario, &here, "_schemas", group]));
+        let output = run(group, command.args([scenario, &mirror_address, "_schemas", group]));
         assert!(output.contains(&format!("resumed at {COMMITTED}\n")), "{group}: {output}");
     }
     mirror.wait_for_file("payments", 0, b"committed");

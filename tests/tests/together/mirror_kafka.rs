@@ -36,7 +36,8 @@ fn kafka_is_moved_as_the_page_shows_while_a_node_is_killed() {
     let quick = [("log.cleaner.backoff.ms", "200"), ("group.initial.rebalance.delay.ms", "0")];
     let few = [("offsets.topic.num.partitions", "3"), ("transaction.state.log.num.partitions", "3")];
     let kafka = ReferenceKafka::start(&[quick, few].concat());
-    let (page, machine, there) = (Page::at(PAGE), Machine(paths::scratch("moving")), kafka.address());
+    let (page, machine, source_address) =
+        (Page::at(PAGE), Machine(paths::scratch("moving")), kafka.address());
     let [_, _, copy, _, switch, stop] = &page.commands()[..] else { panic!("{:?}", page.commands()) };
     let path = |line: &String| line.replace("chronik-server", "target/release/chronik-server");
     let import = format!("chronik-server config import {}", kafka.properties(1).display());
@@ -51,18 +52,25 @@ fn kafka_is_moved_as_the_page_shows_while_a_node_is_killed() {
     );
     for id in 1..=3 {
         std::fs::write(cluster.directory().join(format!("node{id}/old.properties")), "").unwrap();
-        cluster.set_more(id, &page.blocks("toml")[0].replace("kafka1:9093,kafka2:9093", &there));
+        cluster.set_extra_config(
+            id,
+            &page.blocks("toml")[0].replace("kafka1:9093,kafka2:9093", &source_address),
+        );
     }
     cluster.start_all();
-    let here = cluster.bootstrap();
+    let mirror_address = cluster.bootstrap();
     let follow = |lines: &[String]| {
-        lines.iter().map(|line| machine.run(&format!("{} -b {here}", path(line)))).collect::<String>()
+        lines
+            .iter()
+            .map(|line| machine.run(&format!("{} -b {mirror_address}", path(line))))
+            .collect::<String>()
     };
 
     let (started, killed) = (machine.0.path().join("started"), machine.0.path().join("killed"));
     let before = std::thread::scope(|scope| {
-        let load = scope
-            .spawn(|| run("before", java_class("Moving").args(["before", &there]).args([&started, &killed])));
+        let load = scope.spawn(|| {
+            run("before", java_class("Moving").args(["before", &source_address]).args([&started, &killed]))
+        });
         eventually("the applications run", 3 * TIMEOUT, || started.exists() || load.is_finished());
         follow(copy);
         let leader = cluster.leader("orders", 0);
@@ -76,16 +84,20 @@ fn kafka_is_moved_as_the_page_shows_while_a_node_is_killed() {
     assert!(switched.contains("no difference in"), "{switched}");
     cluster.wait_healthy(FORM_TIMEOUT);
     for topic in ["orders", "payments", "stamped"] {
-        let all = printed(&there, topic, "beginning");
+        let all = printed(&source_address, topic, "beginning");
         let time = all.iter().nth(all.len() / 2).and_then(|line| line.split(' ').nth(2)).expect("a record");
-        assert!(all == printed(&here, topic, "beginning"), "{topic} differs");
+        assert!(all == printed(&mirror_address, topic, "beginning"), "{topic} differs");
         assert!(
-            printed(&there, topic, &format!("s@{time}")) == printed(&here, topic, &format!("s@{time}")),
+            printed(&source_address, topic, &format!("s@{time}"))
+                == printed(&mirror_address, topic, &format!("s@{time}")),
             "{topic} by time"
         );
     }
-    assert_eq!(server(&here, "topic describe table").1.matches("cleanup.policy=compact").count(), 1);
+    assert_eq!(
+        server(&mirror_address, "topic describe table").1.matches("cleanup.policy=compact").count(),
+        1
+    );
     let sent = before.lines().find_map(|line| line.strip_prefix("sent ")).expect("the counts");
-    run("after", java_class("Moving").args(["after", &here]).args(sent.split(' ')));
+    run("after", java_class("Moving").args(["after", &mirror_address]).args(sent.split(' ')));
     follow(stop);
 }

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use chronik_net::codec::modern::ModernRequest;
 use chronik_net::codec::{ApiKey, ErrorCode};
 use chronik_tests::broker::{Broker, Options};
-use chronik_tests::groups::joining;
+use chronik_tests::groups::join_heartbeat;
 use chronik_tests::lock;
 use chronik_tests::process::eventually;
 use chronik_tests::records::now_ms;
@@ -43,17 +43,17 @@ pub(super) fn limit_fetches(
 fn partitions_that_end_in_a_marker_delay_nothing_after_a_restart() {
     let _machine = lock::machine_shared();
     let source = Broker::start_with("marker-source", options());
-    let (there, mut writer) = (&mut source.connect(), Writer::start(&source, "pay"));
+    let (source_connection, mut writer) = (&mut source.connect(), Writer::start(&source, "pay"));
     let topics: Vec<String> = (0..8).map(|number| format!("payments-{number}")).collect();
     for topic in &topics {
-        create(there, topic, 1, &[("cleanup.policy", "delete")]);
+        create(source_connection, topic, 1, &[("cleanup.policy", "delete")]);
         eventually("the record is written", TIMEOUT, || writer.write(topic, "paid") == 0);
     }
     assert_eq!(writer.end(true), 0);
     let mut mirror = mirror_of("marker-mirror", &source.address(), options());
-    let here = &mirror.address();
-    succeeds(here, "start old --topic .*");
-    succeeds(here, "status --wait");
+    let mirror_address = &mirror.address();
+    succeeds(mirror_address, "start old --topic .*");
+    succeeds(mirror_address, "status --wait");
     mirror.stop_cleanly();
     mirror.restart();
 
@@ -66,9 +66,9 @@ fn partitions_that_end_in_a_marker_delay_nothing_after_a_restart() {
     });
     let info = chronik_wal::batch::peek(&found.unwrap()).unwrap();
     assert!(info.is_control() && info.next_offset().0 == 2 && started_at.elapsed() < Duration::from_secs(20));
-    topics.iter().for_each(|topic| produce(there, topic, 0, &["later"]));
-    succeeds(here, "status --wait");
-    assert!(succeeds(here, "verify --all").ends_with("no difference in 16 records\n"));
+    topics.iter().for_each(|topic| produce(source_connection, topic, 0, &["later"]));
+    succeeds(mirror_address, "status --wait");
+    assert!(succeeds(mirror_address, "verify --all").ends_with("no difference in 16 records\n"));
 }
 
 #[test]
@@ -76,17 +76,17 @@ fn a_promotion_waits_for_consumers_but_not_for_a_deleted_topic_or_a_deselected_g
     let _machine = lock::machine_shared();
     let source =
         Broker::start_with("consumers-source", Options::default().kafka("offsets.topic.num.partitions", "1"));
-    let there = &mut source.connect();
+    let source_connection = &mut source.connect();
     for topic in ["orders", "gone", "_confluent-ksql-app_command_topic", "_confluent-metrics"] {
-        create(there, topic, 1, &[]);
-        produce(there, topic, 0, &["a", "b"]);
+        create(source_connection, topic, 1, &[]);
+        produce(source_connection, topic, 0, &["a", "b"]);
     }
     for group in ["billing", "monitor"] {
         assert_eq!(server(&source.address(), &format!("group reset {group} --topic orders --to 1")).0, 0);
     }
     let mirror = mirror_of("consumers-mirror", &source.address(), options());
-    let here = &mirror.address();
-    let started = succeeds(here, "start old --topic .* --group .*");
+    let mirror_address = &mirror.address();
+    let started = succeeds(mirror_address, "start old --topic .* --group .*");
     assert!(
         started.contains("mirroring 3 topics") && started.contains("not copied: topic _confluent-metrics"),
         "{started}"
@@ -95,20 +95,22 @@ fn a_promotion_waits_for_consumers_but_not_for_a_deleted_topic_or_a_deselected_g
         alter_code(&mut mirror.connect(), "orders", &[("retention.ms", "5")]),
         ErrorCode::PolicyViolation.code()
     );
-    succeeds(here, "status --wait");
+    succeeds(mirror_address, "status --wait");
 
-    find_coordinator(there, 0, "monitor");
-    there.send_modern_request(&ModernRequest::ConsumerGroupHeartbeat(joining("monitor", "member", "orders")));
-    delete(there, "gone");
+    find_coordinator(source_connection, 0, "monitor");
+    source_connection.send_modern_request(&ModernRequest::ConsumerGroupHeartbeat(join_heartbeat(
+        "monitor", "member", "orders",
+    )));
+    delete(source_connection, "gone");
     assert_eq!(
         server(&source.address(), "group reset billing --topic _confluent-ksql-app_command_topic --to 1").0,
         0
     );
-    let first = succeeds(here, "promote _confluent-ksql-app_command_topic");
+    let first = succeeds(mirror_address, "promote _confluent-ksql-app_command_topic");
     assert!(first.contains("\"billing\" also reads topic orders"), "{first}");
-    fails(here, "promote --all --timeout 12", "group monitor still has consumers at the source");
-    assert!(succeeds(here, "alter old --group billing").contains("groups: 'billing'"));
-    let promoted = succeeds(here, "promote --all");
+    fails(mirror_address, "promote --all --timeout 12", "group monitor still has consumers at the source");
+    assert!(succeeds(mirror_address, "alter old --group billing").contains("groups: 'billing'"));
+    let promoted = succeeds(mirror_address, "promote --all");
     for output in [
         "promoted 2 topics",
         "\"monitor\" matches no --group pattern",
@@ -116,43 +118,43 @@ fn a_promotion_waits_for_consumers_but_not_for_a_deleted_topic_or_a_deselected_g
     ] {
         assert!(promoted.contains(output), "{promoted}");
     }
-    assert_eq!(committed(here, "billing"), [1, 1]);
-    fails(here, "verify gone", "the topic does not exist at the source");
+    assert_eq!(committed(mirror_address, "billing"), [1, 1]);
+    fails(mirror_address, "verify gone", "the topic does not exist at the source");
 }
 
 #[test]
 fn verify_outlasts_a_quota_and_reports_what_is_missing() {
     let _machine = lock::machine_shared();
     let source = Broker::start("verify-source");
-    let there = &mut source.connect();
-    create(there, "history", 1, &[("retention.ms", "60000"), ("segment.ms", "1000")]);
-    create(there, "large", 1, &[]);
+    let source_connection = &mut source.connect();
+    create(source_connection, "history", 1, &[("retention.ms", "60000"), ("segment.ms", "1000")]);
+    create(source_connection, "large", 1, &[]);
     let mut builder = BatchBuilder::new();
     builder.push(now_ms() - 3_600_000, None, Some(b"old"));
-    there.produce("history", 0, builder.build().unwrap()).expect("a response");
-    produce(there, "history", 0, &["new"]);
-    (0..6).for_each(|_| produce(there, "large", 0, &[&"x".repeat(600_000)]));
+    source_connection.produce("history", 0, builder.build().unwrap()).expect("a response");
+    produce(source_connection, "history", 0, &["new"]);
+    (0..6).for_each(|_| produce(source_connection, "large", 0, &[&"x".repeat(600_000)]));
     let mirror = mirror_of(
         "verify-mirror",
         &source.address(),
         options().kafka("log.retention.check.interval.ms", "100"),
     );
-    let (here, local) = (&mirror.address(), &mut mirror.connect());
-    succeeds(here, "start old --topic .*");
-    succeeds(here, "status --wait");
-    limit_fetches(there, ("client-id", "chronik-server"), 250_000.0);
+    let (mirror_address, local) = (&mirror.address(), &mut mirror.connect());
+    succeeds(mirror_address, "start old --topic .*");
+    succeeds(mirror_address, "status --wait");
+    limit_fetches(source_connection, ("client-id", "chronik-server"), 250_000.0);
     assert!(
-        succeeds(here, "verify --all").ends_with("no difference in 8 records\n"),
+        succeeds(mirror_address, "verify --all").ends_with("no difference in 8 records\n"),
         "a mirror applies no retention"
     );
 
-    succeeds(here, "pause history");
-    produce(there, "history", 0, &["while paused"]);
-    fails(here, "verify history", "the mirror is paused and lacks the last 1 offsets");
-    succeeds(here, "promote history");
+    succeeds(mirror_address, "pause history");
+    produce(source_connection, "history", 0, &["while paused"]);
+    fails(mirror_address, "verify history", "the mirror is paused and lacks the last 1 offsets");
+    succeeds(mirror_address, "promote history");
     alter(local, "history", &[("retention.ms", "600000")]);
     eventually("retention applies", TIMEOUT, || list_offset(local, "history", 0, -2).1 > 0);
-    fails(here, "verify history", "the record at offset 0 was deleted here");
+    fails(mirror_address, "verify history", "the record at offset 0 was deleted here");
 }
 
 #[test]
@@ -168,10 +170,10 @@ fn check_names_an_unreadable_group_and_acls_that_would_not_be_enforced() {
         assert_eq!(server(&source.address(), arguments).0, 0);
     }
     let mirror = mirror_of("hidden-mirror", &source.address(), options());
-    let here = &mirror.address();
-    fails(here, "check old", "group theirs: the source's ACLs do not allow DESCRIBE");
-    fails(here, "start old --topic t --acls", "add [authorization] to the node files");
-    succeeds(here, "start old --topic t");
-    fails(here, "alter old --group .*", "nothing was changed: group theirs");
-    fails(here, "alter olt --rate 0", "nothing is mirrored from a source named olt");
+    let mirror_address = &mirror.address();
+    fails(mirror_address, "check old", "group theirs: the source's ACLs do not allow DESCRIBE");
+    fails(mirror_address, "start old --topic t --acls", "add [authorization] to the node files");
+    succeeds(mirror_address, "start old --topic t");
+    fails(mirror_address, "alter old --group .*", "nothing was changed: group theirs");
+    fails(mirror_address, "alter olt --rate 0", "nothing is mirrored from a source named olt");
 }

@@ -21,9 +21,9 @@ const NEW_HOST: &str = "127.0.0.2";
 /// Each application has a user, a topic and a group of its name.
 const APPLICATIONS: [&str; 2] = ["orders", "payments"];
 
-struct Team(Machine);
+struct Fixture(Machine);
 
-impl Team {
+impl Fixture {
     fn path(&self, name: &str) -> String {
         self.0.0.path().join(name).display().to_string()
     }
@@ -116,28 +116,28 @@ fn two_applications_leave_a_secured_kafka_one_after_the_other() {
         return;
     }
     let _machine = lock::machine_shared();
-    let (team, page) =
-        (Team(Machine(paths::scratch("secured-move"))), Page::at("core/docs/moving-from-kafka.md"));
+    let (fixture, page) =
+        (Fixture(Machine(paths::scratch("secured-move"))), Page::at("core/docs/moving-from-kafka.md"));
     let [import, start, copy, one_at_a_time, switch, stop] = &page.commands()[..] else {
         panic!("{:?}", page.commands())
     };
-    team.create_stores();
-    let kafka = team.start_kafka();
+    fixture.create_stores();
+    let kafka = fixture.start_kafka();
     let clients = (1..=3).map(|number| {
         let text = std::fs::read_to_string(kafka.properties(number)).unwrap();
-        std::fs::write(team.path(&format!("kafka{number}.properties")), &text).unwrap();
+        std::fs::write(fixture.path(&format!("kafka{number}.properties")), &text).unwrap();
         text.split("CLIENTS://").nth(1).and_then(|rest| rest.split(',').next()).unwrap().to_owned()
     });
-    let there = clients.collect::<Vec<_>>().join(",");
-    let here = there.replace("127.0.0.1", NEW_HOST);
-    let at_kafka = |command: &str| team.run(&format!("{command} -b {}", kafka.address()));
+    let source_address = clients.collect::<Vec<_>>().join(",");
+    let mirror_address = source_address.replace("127.0.0.1", NEW_HOST);
+    let at_kafka = |command: &str| fixture.run(&format!("{command} -b {}", kafka.address()));
     let add_user =
         |user: &str| format!("echo {user}-secret | chronik-server user add {user} --password-file -");
     for (file, user) in [("old", "mirror"), ("orders", "orders"), ("payments", "payments")] {
         at_kafka(&add_user(user));
-        team.write_client_properties(file, user);
+        fixture.write_client_properties(file, user);
     }
-    team.write_client_properties("admin", "admin");
+    fixture.write_client_properties("admin", "admin");
     let on_topics = "--operation Read --operation DescribeConfigs --topic '*'";
     for rule in [
         on_topics,
@@ -155,30 +155,30 @@ fn two_applications_leave_a_secured_kafka_one_after_the_other() {
         at_kafka(&format!("chronik-server acl add {}", rules(name)));
     }
     for name in APPLICATIONS {
-        team.produce(&there, name, 1..=20_000);
-        team.consume(&there, name, 1..=300);
+        fixture.produce(&source_address, name, 1..=20_000);
+        fixture.consume(&source_address, name, 1..=300);
     }
 
-    let imported = team.run(&import[0]);
+    let imported = fixture.run(&import[0]);
     assert!(!imported.contains("-secret"), "{imported}");
     for id in 1..=3 {
-        let file = team.path(&format!("node-{id}.toml"));
+        let file = fixture.path(&format!("node-{id}.toml"));
         let text = std::fs::read_to_string(&file).unwrap().replace("127.0.0.1", NEW_HOST);
         let text =
             text.replace(&format!("{NEW_HOST}:{}", 9_643 + id), &format!("{NEW_HOST}:{}", free_port()));
-        let source = page.blocks("toml")[0].replace("kafka1:9093,kafka2:9093", &there);
+        let source = page.blocks("toml")[0].replace("kafka1:9093,kafka2:9093", &source_address);
         std::fs::write(&file, format!("shards = 2\n{text}\n{source}")).unwrap();
     }
-    let mut nodes = [1, 2, 3].map(|id| team.start_node(&start[0], id));
-    let as_admin = |command: &str| format!("{command} -b {here} --command-config admin.properties");
-    let follow = |lines: &[String]| lines.iter().map(|line| team.run(&as_admin(line))).collect::<String>();
+    let mut nodes = [1, 2, 3].map(|id| fixture.start_node(&start[0], id));
+    let as_admin = |command: &str| format!("{command} -b {mirror_address} --command-config admin.properties");
+    let follow = |lines: &[String]| lines.iter().map(|line| fixture.run(&as_admin(line))).collect::<String>();
     let wait_healthy = || {
-        let health = Team::line(&as_admin("chronik-server cluster health"));
-        eventually("the cluster is healthy", 2 * TIMEOUT, || team.0.try_run(&health).status.success());
+        let health = Fixture::line(&as_admin("chronik-server cluster health"));
+        eventually("the cluster is healthy", 2 * TIMEOUT, || fixture.0.try_run(&health).status.success());
     };
     let mut restart = |id: usize| {
         nodes[id - 1].kill();
-        nodes[id - 1] = team.start_node(&start[0], id);
+        nodes[id - 1] = fixture.start_node(&start[0], id);
         wait_healthy();
     };
     wait_healthy();
@@ -195,17 +195,17 @@ fn two_applications_leave_a_secured_kafka_one_after_the_other() {
 
     assert!(follow(one_at_a_time).contains("no difference in 20000 records"));
     at_kafka(&format!("chronik-server acl delete {}", rules("orders")));
-    team.produce(&here, "orders", 20_001..=20_100);
+    fixture.produce(&mirror_address, "orders", 20_001..=20_100);
     restart(2);
-    team.produce(&there, "payments", 20_001..=20_050);
-    team.consume(&there, "payments", 301..=900);
+    fixture.produce(&source_address, "payments", 20_001..=20_050);
+    fixture.consume(&source_address, "payments", 301..=900);
     restart(3);
     assert!(follow(switch).contains("no difference in 40050 records"));
     follow(stop);
-    team.produce(&here, "payments", 20_051..=20_100);
-    team.consume(&here, "orders", 301..=20_100);
-    team.consume(&here, "payments", 901..=20_100);
+    fixture.produce(&mirror_address, "payments", 20_051..=20_100);
+    fixture.consume(&mirror_address, "orders", 301..=20_100);
+    fixture.consume(&mirror_address, "payments", 901..=20_100);
     for id in 1..=3 {
-        assert!(!std::fs::read_to_string(team.path(&format!("{id}.log"))).unwrap().contains("-secret"));
+        assert!(!std::fs::read_to_string(fixture.path(&format!("{id}.log"))).unwrap().contains("-secret"));
     }
 }

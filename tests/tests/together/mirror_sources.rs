@@ -9,7 +9,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use chronik_tests::broker::{Broker, Options};
 use chronik_tests::process::eventually;
 use chronik_tests::records::{batch, read_from};
-use chronik_tests::secured::{self, Listener, Secured, password_in};
+use chronik_tests::secured::{self, Listener, SecuredCluster, password_in};
 use chronik_tests::store::list_offset;
 use chronik_tests::topics::text;
 use chronik_tests::{lock, paths};
@@ -53,7 +53,7 @@ struct Script {
     /// The records of every Fetch response below the end.
     records: Vec<u8>,
     /// Bytes that replace the next responses of an API, after the correlation id. Empty for silence.
-    instead: Option<(i16, Vec<u8>)>,
+    response_override: Option<(i16, Vec<u8>)>,
     /// Whether each response announces 2 GiB.
     is_huge: bool,
     is_deleted: bool,
@@ -95,7 +95,7 @@ fn serve(mut stream: TcpStream, port: u16, script: &Mutex<Script>) -> std::io::R
         let header = RequestHeader::decode(&mut request, 1).unwrap();
         let mut response = BytesMut::new();
         response.put_i32(header.correlation_id);
-        match &script.instead {
+        match &script.response_override {
             Some((api, bytes)) if *api == header.request_api_key && bytes.is_empty() => continue,
             Some((api, bytes)) if *api == header.request_api_key => response.put_slice(bytes),
             _ => respond(&script, port, &header, &mut request, &mut response).unwrap(),
@@ -181,29 +181,31 @@ fn a_misbehaving_source_ends_neither_the_node_nor_the_mirror_s_records() {
         ..Script::default()
     });
     let mut mirror = mirror_of("scripted", &format!("127.0.0.1:{}", source.port), Options::default());
-    let here = &mirror.address();
-    fails(here, "start old --topic t", "it has more than 10000 partitions");
+    let mirror_address = &mirror.address();
+    fails(mirror_address, "start old --topic t", "it has more than 10000 partitions");
     let incomplete = &batch_at(START + 1, "second")[..65];
     source.change(|script| {
         (script.partitions, script.records) = (1, [&batch_at(START, "first"), incomplete].concat())
     });
-    succeeds(here, "start old --topic t");
-    succeeds(here, "status --wait");
+    succeeds(mirror_address, "start old --topic t");
+    succeeds(mirror_address, "status --wait");
     eventually("the log start follows", TIMEOUT, || {
         list_offset(&mut mirror.connect(), "t", 0, -2).1 == START
     });
 
     // Invalid responses are tried again.
     source.change(|script| script.is_huge = true);
-    status_shows(here, "the response has an invalid length");
+    status_shows(mirror_address, "the response has an invalid length");
     let many = [[0; 4], i32::MAX.to_be_bytes()].concat();
-    source.change(|script| (script.is_huge, script.instead) = (false, Some((METADATA, many.clone()))));
-    status_shows(here, "the response is invalid: field Brokers");
-    source.change(|script| script.instead = Some((FETCH, [&[0; 6][..], &many].concat())));
-    status_shows(here, "bytes are needed");
+    source.change(|script| {
+        (script.is_huge, script.response_override) = (false, Some((METADATA, many.clone())))
+    });
+    status_shows(mirror_address, "the response is invalid: field Brokers");
+    source.change(|script| script.response_override = Some((FETCH, [&[0; 6][..], &many].concat())));
+    status_shows(mirror_address, "bytes are needed");
 
-    source.change(|script| (script.instead, script.reported_start) = (None, Some(START + 900)));
-    status_shows(here, "the source reports the log start 5000000900 beyond its end");
+    source.change(|script| (script.response_override, script.reported_start) = (None, Some(START + 900)));
+    status_shows(mirror_address, "the source reports the log start 5000000900 beyond its end");
     source.change(|script| script.reported_start = None);
 
     // An invalid batch fails the topic, after the valid ones are copied.
@@ -211,27 +213,31 @@ fn a_misbehaving_source_ends_neither_the_node_nor_the_mirror_s_records() {
     corrupt[70] ^= 1;
     let valid = [batch_at(START, "first"), batch_at(START + 1, "second")].concat();
     source.change(|script| {
-        (script.instead, script.end, script.records) = (None, START + 3, [&valid[..], &corrupt].concat())
+        (script.response_override, script.end, script.records) =
+            (None, START + 3, [&valid[..], &corrupt].concat())
     });
-    status_shows(here, "the source's batch at offset 5000000002 is invalid");
+    status_shows(mirror_address, "the source's batch at offset 5000000002 is invalid");
     source.change(|script| script.records = [valid.clone(), batch_at(START + 900, "misplaced")].concat());
-    succeeds(here, "resume t");
-    status_shows(here, "is beyond its high watermark 5000000003");
+    succeeds(mirror_address, "resume t");
+    status_shows(mirror_address, "is beyond its high watermark 5000000003");
     source.change(|script| {
         (script.end, script.records) = (i64::MAX, [valid.clone(), batch_at(i64::MAX - 5, "far")].concat())
     });
-    succeeds(here, "resume t");
-    status_shows(here, "cannot skip to an offset above 2^42");
+    succeeds(mirror_address, "resume t");
+    status_shows(mirror_address, "cannot skip to an offset above 2^42");
     source.change(|script| (script.end, script.records) = (START + 1, batch_at(START, "first")));
-    succeeds(here, "resume t");
-    status_shows(here, "the source ends at offset 5000000001, but the mirror has records up to 5000000002");
+    succeeds(mirror_address, "resume t");
+    status_shows(
+        mirror_address,
+        "the source ends at offset 5000000001, but the mirror has records up to 5000000002",
+    );
 
     // A source that stays silent delays neither a shutdown nor a restart.
     source.change(|script| {
-        (script.end, script.records, script.instead) = (START + 2, valid, Some((FETCH, Vec::new())))
+        (script.end, script.records, script.response_override) = (START + 2, valid, Some((FETCH, Vec::new())))
     });
-    succeeds(here, "resume t");
-    fails(here, "status --wait --timeout 1", "topic t has not caught up");
+    succeeds(mirror_address, "resume t");
+    fails(mirror_address, "status --wait --timeout 1", "topic t has not caught up");
     mirror.stop_cleanly();
     mirror.restart();
     let read = read_from(&mut mirror.connect(), "t", 0, START).unwrap();
@@ -248,66 +254,70 @@ fn a_topic_without_an_id_that_disappears_and_returns_is_not_continued() {
         ..Script::default()
     });
     let mirror = mirror_of("returning", &format!("127.0.0.1:{}", source.port), Options::default());
-    let here = &mirror.address();
-    succeeds(here, "start old --topic t");
-    succeeds(here, "status --wait");
+    let mirror_address = &mirror.address();
+    succeeds(mirror_address, "start old --topic t");
+    succeeds(mirror_address, "status --wait");
     source.change(|script| script.is_deleted = true);
-    status_shows(here, "the topic does not exist at the source");
+    status_shows(mirror_address, "the topic does not exist at the source");
     // The new topic no longer has the offset that could be compared.
     source.change(|script| {
         (script.is_deleted, script.start, script.end, script.records) = (false, 1, 2, batch_at(1, "new"))
     });
-    status_shows(here, "the topic was deleted and created again at the source");
+    status_shows(mirror_address, "the topic was deleted and created again at the source");
     assert_eq!(list_offset(&mut mirror.connect(), "t", 0, -1).1, 1);
 }
 
 #[test]
 fn a_secured_source_is_mirrored_as_far_as_its_acls_allow() {
     let _machine = lock::machine_shared();
-    let source = Secured::start("secured-source", &secured::Options::nodes(1));
+    let source = SecuredCluster::start("secured-source", &secured::Options::nodes(1));
     let directory = paths::scratch("secured-mirror");
     let properties = directory.path().join("old.properties");
-    source.done(&format!("user add mirror --generate --write-config {}", properties.display()));
+    source.run_ok(&format!("user add mirror --generate --write-config {}", properties.display()));
     for rule in ["Read --topic open", "DescribeConfigs --topic *", "Describe --topic *", "Describe --cluster"]
     {
-        source.done(&format!("acl add --allow-principal User:mirror --operation {rule}"));
+        source.run_ok(&format!("acl add --allow-principal User:mirror --operation {rule}"));
     }
     std::fs::write(directory.path().join("records"), "one\ntwo\n").unwrap();
     for topic in ["open", "closed"] {
-        source.done(&format!("topic create {topic} --partitions 1"));
-        source.done(&format!("produce {topic} --file {}", directory.path().join("records").display()));
+        source.run_ok(&format!("topic create {topic} --partitions 1"));
+        source.run_ok(&format!("produce {topic} --file {}", directory.path().join("records").display()));
     }
-    let (right, password) = (std::fs::read_to_string(&properties).unwrap(), password_in(&properties));
-    std::fs::write(&properties, right.replace(&password, "a-wrong-password")).unwrap();
+    let (valid_properties, password) =
+        (std::fs::read_to_string(&properties).unwrap(), password_in(&properties));
+    std::fs::write(&properties, valid_properties.replace(&password, "a-wrong-password")).unwrap();
     let tables = format!(
         "{}command_config = {properties:?}\n[authorization]\nsuper_users = [\"User:ANONYMOUS\"]\n",
-        table(&source.bootstrap(Listener::Clients))
+        table(&source.bootstrap(Listener::SaslSsl))
     );
     let mut mirror = Broker::start_with("secured-mirror", Options { tables, ..Options::default() });
-    let here = &mirror.address();
-    fails(here, "check old", "password");
-    std::fs::write(&properties, right).unwrap();
+    let mirror_address = &mirror.address();
+    fails(mirror_address, "check old", "password");
+    std::fs::write(&properties, valid_properties).unwrap();
     mirror.process().signal(libc::SIGHUP);
     eventually("the password is accepted", TIMEOUT, || {
-        server(here, "mirror check old").1.contains("not copied: user mirror")
+        server(mirror_address, "mirror check old").1.contains("not copied: user mirror")
     });
     fails(
-        here,
+        mirror_address,
         "start old --topic .* --acls",
         "topic closed cannot be mirrored: the source's ACLs do not allow READ",
     );
-    succeeds(here, "status open --wait");
-    status_shows(here, "TOPIC_AUTHORIZATION_FAILED");
-    assert!(succeeds(here, "verify open").ends_with("no difference in 2 records\n"));
+    succeeds(mirror_address, "status open --wait");
+    status_shows(mirror_address, "TOPIC_AUTHORIZATION_FAILED");
+    assert!(succeeds(mirror_address, "verify open").ends_with("no difference in 2 records\n"));
 
     // Only the ACLs that the mirror has created are deleted with the source's.
-    let acls = || server(here, "acl list").1;
+    let acls = || server(mirror_address, "acl list").1;
     eventually("the ACLs are copied", TIMEOUT, || acls().matches("User:mirror").count() == 4);
-    assert_eq!(server(here, "acl add --allow-principal User:own --operation Read --topic open").0, 0);
-    source.done("acl delete --allow-principal User:mirror --operation Describe --topic *");
-    succeeds(here, "promote open");
+    assert_eq!(
+        server(mirror_address, "acl add --allow-principal User:own --operation Read --topic open").0,
+        0
+    );
+    source.run_ok("acl delete --allow-principal User:mirror --operation Describe --topic *");
+    succeeds(mirror_address, "promote open");
     eventually("an ACL is deleted", TIMEOUT, || acls().matches("User:mirror").count() == 3);
     assert!(acls().contains("User:own"));
-    let shown = [mirror.log(), succeeds(here, "status --json")].concat();
-    assert!(!shown.contains(&password) && !shown.contains("a-wrong-password"));
+    let output = [mirror.log(), succeeds(mirror_address, "status --json")].concat();
+    assert!(!output.contains(&password) && !output.contains("a-wrong-password"));
 }

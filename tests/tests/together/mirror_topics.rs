@@ -99,7 +99,7 @@ fn records(connection: &mut Connection, topic: &str, mut offset: i64) -> Vec<(i6
 
 fn three_nodes(name: &str, source: &Broker, options: Options) -> Cluster {
     let mut cluster = Cluster::prepare(name, options.kafka("offsets.topic.num.partitions", "3"));
-    (1..=3).for_each(|id| cluster.set_more(id, &table(&source.address())));
+    (1..=3).for_each(|id| cluster.set_extra_config(id, &table(&source.address())));
     cluster.start_all();
     cluster
 }
@@ -114,13 +114,20 @@ pub(super) fn committed(bootstrap: &str, group: &str) -> Vec<i64> {
 fn a_cluster_is_moved_through_a_kill_and_keeps_its_offsets() {
     let _machine = lock::machine_shared();
     let source = Broker::start("move-source");
-    let there = &mut source.connect();
-    create(there, "orders", 3, &[("retention.ms", "123456789"), ("min.cleanable.dirty.ratio", "0.25")]);
-    create(there, "payments", 1, &[]);
-    create(there, "other", 1, &[]);
-    let first_id = there.init_producer_id();
-    produce(there, "orders", 0, &["a"]);
-    there.produce("orders", 0, idempotent_batch(first_id, 0, 0, &["b", "c"])).expect("a response");
+    let source_connection = &mut source.connect();
+    create(
+        source_connection,
+        "orders",
+        3,
+        &[("retention.ms", "123456789"), ("min.cleanable.dirty.ratio", "0.25")],
+    );
+    create(source_connection, "payments", 1, &[]);
+    create(source_connection, "other", 1, &[]);
+    let first_id = source_connection.init_producer_id();
+    produce(source_connection, "orders", 0, &["a"]);
+    source_connection
+        .produce("orders", 0, idempotent_batch(first_id, 0, 0, &["b", "c"]))
+        .expect("a response");
     let mut writer = Writer::start(&source, "pay");
     for (value, commits) in [("kept", Some(true)), ("aborted", Some(false)), ("open", None)] {
         eventually("the transaction begins", TIMEOUT, || writer.write("payments", value) == 0);
@@ -131,17 +138,17 @@ fn a_cluster_is_moved_through_a_kill_and_keeps_its_offsets() {
     }
 
     let mut cluster = three_nodes("move", &source, Options::default());
-    let here = &cluster.bootstrap();
-    let checked = succeeds(here, "check old");
+    let mirror_address = &cluster.bootstrap();
+    let checked = succeeds(mirror_address, "check old");
     assert!(
         checked.contains("min.cleanable.dirty.ratio=0.25") && checked.contains("groups: moved-early, waits"),
         "{checked}"
     );
     assert!(
-        succeeds(here, "start old --topic orders.* --topic payments --group .*")
+        succeeds(mirror_address, "start old --topic orders.* --topic payments --group .*")
             .contains("mirroring 2 topics")
     );
-    status_shows(here, "a transaction is open at the source at offset 4");
+    status_shows(mirror_address, "a transaction is open at the source at offset 4");
     assert!(cluster.command("topic describe orders").contains("retention.ms=123456789"));
 
     // Clients cannot change a mirror, or take the name of a future one.
@@ -153,7 +160,7 @@ fn a_cluster_is_moved_through_a_kill_and_keeps_its_offsets() {
         rejection.error == ErrorCode::PolicyViolation && format!("{rejection:?}").contains("mirror promote")
     );
     assert_eq!(try_delete_records(leader, "payments", 1).0, ErrorCode::PolicyViolation.code());
-    assert!(server(here, "topic alter payments --partitions 2").1.contains("POLICY_VIOLATION"));
+    assert!(server(mirror_address, "topic alter payments --partitions 2").1.contains("POLICY_VIOLATION"));
     assert_eq!(
         leader.metadata("orders-2", true).expect("a response").topics[0].error,
         ErrorCode::UnknownTopicOrPartition
@@ -161,29 +168,32 @@ fn a_cluster_is_moved_through_a_kill_and_keeps_its_offsets() {
     assert!(!cluster.command("topic list").contains("other"));
 
     // A group that has committed here is left alone, also after its coordinator has restarted.
-    eventually("the offsets are copied", TIMEOUT, || committed(here, "moved-early") == [2, 0, 0]);
+    eventually("the offsets are copied", TIMEOUT, || committed(mirror_address, "moved-early") == [2, 0, 0]);
     cluster.command("group reset moved-early --topic orders --to 3");
     for round in 0..3 {
-        (0..30).for_each(|number| produce(there, "orders", number % 3, &["under load"]));
+        (0..30).for_each(|number| produce(source_connection, "orders", number % 3, &["under load"]));
         cluster.kill(round + 1);
-        (0..30).for_each(|number| produce(there, "orders", number % 3, &["one node down"]));
-        succeeds(here, "status orders --wait");
+        (0..30).for_each(|number| produce(source_connection, "orders", number % 3, &["one node down"]));
+        succeeds(mirror_address, "status orders --wait");
         cluster.restart(round + 1);
         cluster.wait_in_sync("orders", FORM_TIMEOUT);
     }
     assert_eq!(server(&source.address(), "topic alter orders --partitions 4").0, 0);
-    produce(there, "orders", 3, &["new partition"]);
+    produce(source_connection, "orders", 3, &["new partition"]);
     for group in ["waits", "moved-early"] {
         assert_eq!(server(&source.address(), &format!("group reset {group} --topic orders --to 1")).0, 0);
     }
-    fails(here, "promote --all --timeout 2", "nothing was promoted");
+    fails(mirror_address, "promote --all --timeout 2", "nothing was promoted");
     assert_eq!(writer.end(true), 0);
-    let promoted = succeeds(here, "promote --all");
+    let promoted = succeeds(mirror_address, "promote --all");
     assert!(
         promoted.contains("promoted 2 topics") && promoted.contains("\"moved-early\" has already run here")
     );
-    assert!(succeeds(here, "verify --all").ends_with("no difference in 186 records\n"));
-    assert_eq!((committed(here, "waits"), committed(here, "moved-early")), (vec![1; 4], vec![3, 0, 0]));
+    assert!(succeeds(mirror_address, "verify --all").ends_with("no difference in 186 records\n"));
+    assert_eq!(
+        (committed(mirror_address, "waits"), committed(mirror_address, "moved-early")),
+        (vec![1; 4], vec![3, 0, 0])
+    );
 
     // A new producer draws the id that the source's producer had.
     let leader = cluster.leader("orders", 0);
@@ -191,22 +201,26 @@ fn a_cluster_is_moved_through_a_kill_and_keeps_its_offsets() {
     let written =
         leader.produce("orders", 0, idempotent_batch(first_id, 0, 0, &["d", "e"])).expect("a response");
     assert_eq!((written.error, written.base_offset), (ErrorCode::None, 63));
-    produce(there, "orders", 0, &["forgotten producer"]);
-    status_shows(here, "topic orders is promoted, but its source has 1 offset beyond");
-    fails(here, "verify orders", "the record at offset 63 was written to the source, but was not copied");
+    produce(source_connection, "orders", 0, &["forgotten producer"]);
+    status_shows(mirror_address, "topic orders is promoted, but its source has 1 offset beyond");
+    fails(
+        mirror_address,
+        "verify orders",
+        "the record at offset 63 was written to the source, but was not copied",
+    );
     assert_eq!(records(leader, "orders", 63), [(63, "d".to_owned()), (64, "e".to_owned())]);
-    fails(here, "resume orders", "already promoted");
-    succeeds(here, "stop old");
-    assert_eq!(succeeds(here, "status"), "there are no mirror topics\n");
+    fails(mirror_address, "resume orders", "already promoted");
+    succeeds(mirror_address, "stop old");
+    assert_eq!(succeeds(mirror_address, "status"), "there are no mirror topics\n");
 }
 
 #[test]
-fn a_leader_that_is_cut_off_during_a_failover_appends_nothing_later() {
+fn a_leader_that_is_isolated_during_a_failover_appends_nothing_later() {
     let _machine = lock::machine_shared();
     let source = Broker::start("cut-source");
-    let there = &mut source.connect();
-    create(there, "t", 1, &[]);
-    produce(there, "t", 0, &["copied"]);
+    let source_connection = &mut source.connect();
+    create(source_connection, "t", 1, &[]);
+    produce(source_connection, "t", 0, &["copied"]);
     let mut cluster = three_nodes("cut-mirror", &source, Options::default().cuts().fixed_leaders());
     succeeds(&cluster.bootstrap(), "start old --topic t");
     succeeds(&cluster.bootstrap(), "status --wait");
@@ -214,12 +228,12 @@ fn a_leader_that_is_cut_off_during_a_failover_appends_nothing_later() {
     cluster.cuts().isolate(old, &cluster.ids());
     let other = old % 3 + 1;
     succeeds(&cluster.address(other), "failover t");
-    produce(there, "t", 0, &["too late", "too late"]);
+    produce(source_connection, "t", 0, &["too late", "too late"]);
     eventually("the majority accepts a client's record", TIMEOUT, || {
         let written = |id| cluster.connect(id).produce("t", 0, batch(&["client"])).expect("a response").error;
         [other, other % 3 + 1].into_iter().any(|id| written(id) == ErrorCode::None)
     });
-    produce(there, "t", 0, &["at the mirror's end"]);
+    produce(source_connection, "t", 0, &["at the mirror's end"]);
     cluster.cuts().heal();
     cluster.wait_in_sync("t", FORM_TIMEOUT);
     cluster.command(&format!("cluster move-leader t 0 {old}"));
@@ -233,39 +247,39 @@ fn a_leader_that_is_cut_off_during_a_failover_appends_nothing_later() {
 fn a_mirror_follows_the_log_start_and_stops_at_a_source_that_has_changed() {
     let _machine = lock::machine_shared();
     let mut source = Broker::start("changed-source");
-    let there = &mut source.connect();
+    let source_connection = &mut source.connect();
     for topic in ["cut", "emptied", "overtaken", "latest", "recreated", "tail"] {
-        create(there, topic, 1, &[]);
-        produce(there, topic, 0, &["0", "1", "2"]);
+        create(source_connection, topic, 1, &[]);
+        produce(source_connection, topic, 0, &["0", "1", "2"]);
     }
-    delete_records(there, "cut", 2);
-    delete_records(there, "emptied", 3);
+    delete_records(source_connection, "cut", 2);
+    delete_records(source_connection, "emptied", 3);
     let mut mirror = mirror_of("changed-mirror", &source.address(), broker::Options::default());
-    let (here, local) = (&mirror.address(), &mut mirror.connect());
-    succeeds(here, "start old --topic cut|emptied|overtaken|recreated|tail");
-    succeeds(here, "start old --topic latest --from latest");
-    succeeds(here, "status --wait");
-    succeeds(here, "pause overtaken");
+    let (mirror_address, local) = (&mirror.address(), &mut mirror.connect());
+    succeeds(mirror_address, "start old --topic cut|emptied|overtaken|recreated|tail");
+    succeeds(mirror_address, "start old --topic latest --from latest");
+    succeeds(mirror_address, "status --wait");
+    succeeds(mirror_address, "pause overtaken");
     for topic in ["overtaken", "overtaken", "latest"] {
-        produce(there, topic, 0, &["x", "y"]);
+        produce(source_connection, topic, 0, &["x", "y"]);
     }
-    delete_records(there, "overtaken", 5);
-    status_shows(here, "paused     4");
-    succeeds(here, "resume overtaken");
-    status_shows(here, "source old deleted 2 offsets before they were copied");
+    delete_records(source_connection, "overtaken", 5);
+    status_shows(mirror_address, "paused     4");
+    succeeds(mirror_address, "resume overtaken");
+    status_shows(mirror_address, "source old deleted 2 offsets before they were copied");
     assert_eq!(http::metric(&mirror.admin_address(), "chronik_mirror_lost_offsets_total"), 2.0);
     for (topic, start, end) in [("cut", 2, 3), ("emptied", 3, 3), ("overtaken", 5, 7), ("latest", 3, 5)] {
         eventually(topic, TIMEOUT, || {
             [-2, -1].map(|which| list_offset(local, topic, 0, which).1) == [start, end]
         });
     }
-    assert!(succeeds(here, "verify --all").ends_with("no difference in 11 records\n"));
+    assert!(succeeds(mirror_address, "verify --all").ends_with("no difference in 11 records\n"));
 
-    delete(there, "recreated");
-    create(there, "recreated", 1, &[]);
-    produce(there, "recreated", 0, &["a", "b", "c", "d"]);
-    status_shows(here, "the topic was deleted and created again at the source");
-    fails(here, "promote recreated", "has failed");
+    delete(source_connection, "recreated");
+    create(source_connection, "recreated", 1, &[]);
+    produce(source_connection, "recreated", 0, &["a", "b", "c", "d"]);
+    status_shows(mirror_address, "the topic was deleted and created again at the source");
+    fails(mirror_address, "promote recreated", "has failed");
 
     // The source is restored from a copy, and then gets other records at the same offsets.
     source.stop_cleanly();
@@ -279,7 +293,7 @@ fn a_mirror_follows_the_log_start_and_stops_at_a_source_that_has_changed() {
     assert!(copied.expect("cp starts").success());
     source.restart();
     produce(&mut source.connect(), "tail", 0, &["lost"]);
-    succeeds(here, "status tail --wait");
+    succeeds(mirror_address, "status tail --wait");
     mirror.kill();
     source.kill();
     std::fs::remove_dir_all(source.data_dir()).unwrap();
@@ -288,18 +302,18 @@ fn a_mirror_follows_the_log_start_and_stops_at_a_source_that_has_changed() {
     produce(&mut source.connect(), "tail", 0, &["else"]);
     produce(&mut source.connect(), "tail", 0, &["more"]);
     mirror.restart();
-    status_shows(here, "the source's records at offset 3 differ");
-    fails(here, "verify tail", "the record at offset 3 differs");
+    status_shows(mirror_address, "the source's records at offset 3 differ");
+    fails(mirror_address, "verify tail", "the record at offset 3 differs");
 
     source.kill();
     std::fs::remove_dir_all(source.data_dir()).unwrap();
     source.restart();
-    status_shows(here, "cut        old     failed");
+    status_shows(mirror_address, "cut        old     failed");
     assert!(
         http::get(&mirror.admin_address(), "/health").expect("a response").1.contains("failed mirror topics")
     );
     source.kill();
-    assert!(succeeds(here, "failover --all").contains("promoted 6 topics"));
+    assert!(succeeds(mirror_address, "failover --all").contains("promoted 6 topics"));
     let local = &mut mirror.connect();
     produce(local, "tail", 0, &["new"]);
     let values: Vec<String> = records(local, "tail", 0).into_iter().map(|(_, value)| value).collect();
@@ -313,40 +327,40 @@ fn mirrors_work_with_compaction_write_caching_tiered_storage_and_a_rate_limit() 
     let bucket = paths::scratch("mirror-bucket");
     let compacting = || broker::Options::default().kafka("log.cleaner.backoff.ms", "100");
     let source = Broker::start_with("features-source", compacting());
-    let there = &mut source.connect();
-    create(there, "table", 1, &[("cleanup.policy", "compact"), ("max.compaction.lag.ms", "200")]);
-    create(there, "events", 1, &[("max.message.bytes", "5000000")]);
+    let source_connection = &mut source.connect();
+    create(source_connection, "table", 1, &[("cleanup.policy", "compact"), ("max.compaction.lag.ms", "200")]);
+    create(source_connection, "events", 1, &[("max.message.bytes", "5000000")]);
     let mut mirror = mirror_of(
         "features",
         &source.address(),
         super::tiered_topics::with_store(compacting(), bucket.path()),
     );
-    let (here, local) = (&mirror.address(), &mut mirror.connect());
-    succeeds(here, "start old --topic .* --rate 1MiB");
+    let (mirror_address, local) = (&mirror.address(), &mut mirror.connect());
+    succeeds(mirror_address, "start old --topic .* --rate 1MiB");
     alter(local, "table", &[("write.caching", "true")]);
     eventually("tiered storage is available", TIMEOUT, || alter_code(local, "events", &TIERED) == 0);
     let started_at = std::time::Instant::now();
-    produce(there, "events", 0, &[&"large".repeat(600_000)]);
-    produce(there, "events", 0, &["small"]);
+    produce(source_connection, "events", 0, &[&"large".repeat(600_000)]);
+    produce(source_connection, "events", 0, &["small"]);
     eventually("both records are copied", TIMEOUT, || list_offset(local, "events", 0, -1).1 == 2);
     assert!(started_at.elapsed() > Duration::from_secs(2), "3 MB take three seconds");
-    succeeds(here, "start old --rate 0");
+    succeeds(mirror_address, "start old --rate 0");
     let mut number = 0;
     eventually("both sides have compacted", TIMEOUT, || {
         let mut builder = BatchBuilder::new();
         number += 1;
         builder.push(now_ms(), Some(format!("{}", number % 3).as_bytes()), Some(b"v"));
-        there.produce("table", 0, builder.build().unwrap()).expect("a response");
+        source_connection.produce("table", 0, builder.build().unwrap()).expect("a response");
         let is_compacted =
             |side: &mut Connection| records(side, "table", 0).first().is_some_and(|(offset, _)| *offset > 10);
-        is_compacted(there) && is_compacted(local)
+        is_compacted(source_connection) && is_compacted(local)
     });
     wait_until_remote(local, "events", 0);
     mirror.kill();
-    produce(there, "events", 0, &["after the restart"]);
+    produce(source_connection, "events", 0, &["after the restart"]);
     mirror.restart();
-    succeeds(here, "status --wait");
-    let report: Value = serde_json::from_str(&succeeds(here, "verify --all --json")).expect("JSON");
+    succeeds(mirror_address, "status --wait");
+    let report: Value = serde_json::from_str(&succeeds(mirror_address, "verify --all --json")).expect("JSON");
     assert_eq!(report["partitions"][0]["equal"], 3, "{report}");
 }
 
@@ -354,28 +368,28 @@ fn mirrors_work_with_compaction_write_caching_tiered_storage_and_a_rate_limit() 
 fn a_promotion_of_all_topics_leaves_no_topic_and_no_group_behind() {
     let _machine = lock::machine_shared();
     let source = Broker::start("all-source");
-    let there = &mut source.connect();
-    create(there, "first", 1, &[]);
-    produce(there, "first", 0, &["a", "b"]);
+    let source_connection = &mut source.connect();
+    create(source_connection, "first", 1, &[]);
+    produce(source_connection, "first", 0, &["a", "b"]);
     assert_eq!(server(&source.address(), "group reset readers --topic first --to 1").0, 0);
     let options = broker::Options::default().kafka("offsets.topic.num.partitions", "1");
     let mirror = mirror_of("all", &source.address(), options);
-    let here = &mirror.address();
+    let mirror_address = &mirror.address();
     create(&mut mirror.connect(), "taken", 1, &[]);
-    succeeds(here, "start old --topic .* --group .*");
-    eventually("the offsets are copied", TIMEOUT, || committed(here, "readers") == [1]);
+    succeeds(mirror_address, "start old --topic .* --group .*");
+    eventually("the offsets are copied", TIMEOUT, || committed(mirror_address, "readers") == [1]);
 
     // Neither topic existed at the last search.
     for topic in ["late", "taken"] {
-        create(there, topic, 1, &[]);
-        produce(there, topic, 0, &["c"]);
+        create(source_connection, topic, 1, &[]);
+        produce(source_connection, topic, 0, &["c"]);
     }
-    fails(here, "promote --all", "topic taken of old is not mirrored");
-    assert_eq!(server(here, "topic delete taken").0, 0);
-    assert_eq!(server(here, "group delete readers").0, 0);
-    assert!(succeeds(here, "promote --all").contains("promoted 3 topics"));
-    assert!(succeeds(here, "verify --all").ends_with("no difference in 4 records\n"));
-    assert_eq!(committed(here, "readers"), [1]);
+    fails(mirror_address, "promote --all", "topic taken of old is not mirrored");
+    assert_eq!(server(mirror_address, "topic delete taken").0, 0);
+    assert_eq!(server(mirror_address, "group delete readers").0, 0);
+    assert!(succeeds(mirror_address, "promote --all").contains("promoted 3 topics"));
+    assert!(succeeds(mirror_address, "verify --all").ends_with("no difference in 4 records\n"));
+    assert_eq!(committed(mirror_address, "readers"), [1]);
 }
 
 #[test]
@@ -388,20 +402,23 @@ fn a_share_group_continues_at_its_start_offset_unless_it_has_run_here() {
         alter_group(&mut node.connect(), topic, &[FROM_START]);
         init_share_group(&[node.address()], topic, topic, 1);
         let mut member = ShareTestMember::new(&node.address(), topic, "one");
-        assert_eq!((member.take(4), member.acknowledge(&[(0, last, ACCEPT)])), (vec![(0, 3, 1)], 0));
+        assert_eq!(
+            (member.fetch_until_acquired(4), member.acknowledge(&[(0, last, ACCEPT)])),
+            (vec![(0, 3, 1)], 0)
+        );
     };
     for topic in ["waits", "early"] {
         create(&mut source.connect(), topic, 1, &[]);
         produce(&mut source.connect(), topic, 0, &["a", "b", "c", "d"]);
         accept(&source, topic, 1);
     }
-    let here = &mirror.address();
-    succeeds(here, "start old --topic .* --group .*");
-    succeeds(here, "status --wait");
+    let mirror_address = &mirror.address();
+    succeeds(mirror_address, "start old --topic .* --group .*");
+    succeeds(mirror_address, "status --wait");
     accept(&mirror, "early", 2);
-    assert!(succeeds(here, "promote --all").contains("\"early\" has already run here"));
-    assert_eq!(ShareTestMember::new(here, "waits", "two").take(4), [(2, 3, 1)]);
-    assert_eq!(ShareTestMember::new(here, "early", "two").take(4), [(3, 3, 2)]);
+    assert!(succeeds(mirror_address, "promote --all").contains("\"early\" has already run here"));
+    assert_eq!(ShareTestMember::new(mirror_address, "waits", "two").fetch_until_acquired(4), [(2, 3, 1)]);
+    assert_eq!(ShareTestMember::new(mirror_address, "early", "two").fetch_until_acquired(4), [(3, 3, 2)]);
 }
 
 #[test]
@@ -411,7 +428,7 @@ fn two_clusters_that_mirror_each_other_make_no_loop() {
     nodes.iter_mut().for_each(Broker::stop_cleanly);
     let [one, other] = [(0, 1), (1, 0)].map(|(own, source)| {
         let options = broker::Options { tables: table(&nodes[source].address()), ..Default::default() };
-        let mut node = Broker::prepare("mutual", options).on_port_of(&nodes[own]);
+        let mut node = Broker::prepare("mutual", options).reuse_port_of(&nodes[own]);
         node.restart();
         node
     });
@@ -437,15 +454,17 @@ fn mistakes_of_the_user_are_explained() {
     let mut cluster = Cluster::prepare("mistakes", Options::default());
     let itself = format!("[mirrors.itself]\nbootstrap = {:?}\n", cluster.address(1));
     (1..=3).for_each(|id| {
-        cluster
-            .set_more(id, &(itself.clone() + &if id < 3 { table(&source.address()) } else { String::new() }))
+        cluster.set_extra_config(
+            id,
+            &(itself.clone() + &if id < 3 { table(&source.address()) } else { String::new() }),
+        )
     });
     cluster.start_all();
-    let here = &cluster.bootstrap();
+    let mirror_address = &cluster.bootstrap();
     cluster.command("topic create taken");
-    fails(here, "start itself --topic .*", "this cluster itself");
-    fails(here, "check olt", "(did you mean old?)");
-    fails(here, "start old --topic .*", "[mirrors.old] is missing from the node file of node 3");
+    fails(mirror_address, "start itself --topic .*", "this cluster itself");
+    fails(mirror_address, "check olt", "(did you mean old?)");
+    fails(mirror_address, "start old --topic .*", "[mirrors.old] is missing from the node file of node 3");
     let file = cluster.directory().join("node3/node.toml");
     let good = std::fs::read_to_string(&file).unwrap() + &table(&source.address());
     for (text, is_valid) in [(good.replace("bootstrap", "botstrap"), false), (good, true)] {
@@ -458,21 +477,21 @@ fn mistakes_of_the_user_are_explained() {
                 .success()
         );
         eventually("the node file is read", TIMEOUT, || match is_valid {
-            true => !server(here, "mirror check old").1.contains("is missing"),
+            true => !server(mirror_address, "mirror check old").1.contains("is missing"),
             false => cluster.log(3).contains("cannot reload [mirrors]"),
         });
     }
-    fails(here, "start old", "--topic");
-    fails(here, "start old --topic *", "'*' is not a regular expression");
+    fails(mirror_address, "start old", "--topic");
+    fails(mirror_address, "start old --topic *", "'*' is not a regular expression");
     fails(
-        here,
+        mirror_address,
         "start old --topic taken",
         "nothing was started: topic taken cannot be mirrored: this cluster already has",
     );
-    fails(here, "start old --topic .*", "mirroring 1 topic");
-    fails(here, "promote fre", "did you mean 'free'?");
-    fails(here, "stop old", "topic free still mirrors old");
-    assert_eq!(server(here, "mirror promote").0, 2);
+    fails(mirror_address, "start old --topic .*", "mirroring 1 topic");
+    fails(mirror_address, "promote fre", "did you mean 'free'?");
+    fails(mirror_address, "stop old", "topic free still mirrors old");
+    assert_eq!(server(mirror_address, "mirror promote").0, 2);
 }
 
 /// The commit that introduced the formats of mirror topics.
@@ -482,12 +501,12 @@ const FORMATS: &str = "7d4c9a5";
 #[ignore = "writes tests/fixtures"]
 fn on_demand_mirrors_are_stored_as_a_fixture() {
     let source = Broker::start("fixture-source");
-    let there = &mut source.connect();
+    let source_connection = &mut source.connect();
     for topic in ["paused", "promoted"] {
-        create(there, topic, 1, &[("retention.ms", "-1")]);
-        produce(there, topic, 0, &["gone"]);
-        produce(there, topic, 0, &["kept"]);
-        delete_records(there, topic, 1);
+        create(source_connection, topic, 1, &[("retention.ms", "-1")]);
+        produce(source_connection, topic, 0, &["gone"]);
+        produce(source_connection, topic, 0, &["kept"]);
+        delete_records(source_connection, topic, 1);
     }
     server(&source.address(), "group reset readers --topic paused --to 2");
     let mirror =
@@ -495,11 +514,11 @@ fn on_demand_mirrors_are_stored_as_a_fixture() {
     for arguments in ["start old --topic p.* --group .*", "promote promoted", "pause paused"] {
         succeeds(&mirror.address(), arguments);
     }
-    stored::keep(FORMATS, mirror);
+    stored::save_fixture(FORMATS, mirror);
 }
 
 #[test]
-fn stored_mirrors_open_whole() {
+fn stored_mirrors_open_intact() {
     let _machine = lock::machine_shared();
     let directory = paths::scratch("stored-mirrors");
     let broker = stored::open(FORMATS, directory.path());

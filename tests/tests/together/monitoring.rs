@@ -11,7 +11,7 @@ use chronik_tests::broker::Broker;
 use chronik_tests::cluster::{Cluster, FORM_TIMEOUT, Options};
 use chronik_tests::documents::{Page, tables, words};
 use chronik_tests::process::{Process, free_port};
-use chronik_tests::secured::{self, Secured, certificates};
+use chronik_tests::secured::{self, SecuredCluster, certificates};
 use chronik_tests::store::TIERED;
 use chronik_tests::toolchain::{self, Toolchain};
 use chronik_tests::topics::{create, create_replicated, create_replicated_code};
@@ -238,7 +238,7 @@ fn with_targets(config: &str, targets: &[String]) -> String {
 
 /// Starts three nodes with every feature that has metrics of its own. Their certificate is valid for one day.
 fn three_nodes(directory: &Path, source: &Broker) -> Cluster {
-    certificates::authority(directory);
+    certificates::create_ca(directory);
     certificates::renew(directory, directory);
     let mut options = Options::default().kafka("offsets.topic.num.partitions", "3");
     options.settings.extend(["wal_dir = \"wal-disk\"", "disk_reserve = \"64MiB\""].map(str::to_owned));
@@ -250,7 +250,7 @@ fn three_nodes(directory: &Path, source: &Broker) -> Cluster {
          [tls]\ncertificate = {certificate:?}\nkey = {key:?}\ntrusted = {trusted:?}\nlinks = \"require\"\n",
         table(&source.address())
     );
-    cluster.ids().into_iter().for_each(|id| cluster.set_more(id, &tables));
+    cluster.ids().into_iter().for_each(|id| cluster.set_extra_config(id, &tables));
     cluster.start_all();
     cluster
 }
@@ -352,10 +352,10 @@ fn prometheus_scrapes_a_secured_node_as_the_page_shows() {
         return;
     }
     let _machine = lock::machine_shared();
-    let cluster = Secured::start("monitoring-secured", &secured::Options::nodes(1));
+    let cluster = SecuredCluster::start("monitoring-secured", &secured::Options::nodes(1));
     let directory = cluster.directory();
     cluster.add_user("prometheus", "a password for scrapes");
-    cluster.done("acl add --allow-principal User:prometheus --operation Describe --cluster");
+    cluster.run_ok("acl add --allow-principal User:prometheus --operation Describe --cluster");
     fs::copy(cluster.files().join("ca.pem"), directory.join("ca.pem")).expect("the CA can be copied");
     let config = with_targets(Page::at(PAGE).blocks("yaml")[1], &[cluster.admin_address(1)]);
     let prometheus = Prometheus::start(directory, &format!("global: {{scrape_interval: 15s}}\n{config}"));

@@ -150,7 +150,7 @@ fn assert_even(when: &str, seconds: u64) {
 #[test]
 #[ignore = "measures CPU time; needs root and a release build"]
 fn on_demand_twelve_shards_share_the_load_at_once_and_after_a_rolling_restart() {
-    let _machine = lock::alone();
+    let _machine = lock::machine_exclusive();
     let mut network = Network::start("--shards 4", 0);
     let _load = network.load(20_000, 120);
     sleep(Duration::from_secs(1));
@@ -168,7 +168,7 @@ fn on_demand_twelve_shards_share_the_load_at_once_and_after_a_rolling_restart() 
 #[test]
 #[ignore = "takes eleven minutes; needs root, vde2 and ethtool"]
 fn on_demand_leaders_stay_for_ten_minutes_with_80_ms_between_the_nodes() {
-    let _machine = lock::alone();
+    let _machine = lock::machine_exclusive();
     let network = Network::start("--shards 2 --election-timeout-ms 1500", 80);
     sleep(Duration::from_secs(15));
     // Count only re-elections. The metric also counts the first leader of each partition, including those of

@@ -19,12 +19,12 @@ const RATE: usize = 1 << 20;
 const BATCH: usize = RATE / 50;
 /// Number of batches that pass unthrottled after an idle period (one second's quota), plus a few for
 /// rounding.
-const FREE: usize = 55;
+const BURST_BATCHES: usize = 55;
 /// The client id of the test client.
 const CLIENT: &str = "chronik-tests";
 
 /// Sets a quota for `client_id`, or the default quota for all client ids if it is `None`.
-pub(super) fn limit(connection: &mut Connection, client_id: Option<&str>, key: &'static str, value: f64) {
+pub(super) fn set_quota(connection: &mut Connection, client_id: Option<&str>, key: &'static str, value: f64) {
     let part =
         EntityData::default().with_entity_type(text("client-id")).with_entity_name(client_id.map(text));
     let change = OpData::default().with_key(text(key)).with_value(value);
@@ -37,8 +37,8 @@ pub(super) fn limit(connection: &mut Connection, client_id: Option<&str>, key: &
 
 /// Returns the minimum time that the quota allows for sending `batches` batches after an idle period. Each
 /// connection may send one extra batch before it is throttled.
-fn least(batches: usize, connections: usize) -> Duration {
-    Duration::from_secs_f64(((batches - FREE - connections) * BATCH) as f64 / RATE as f64)
+fn min_duration(batches: usize, connections: usize) -> Duration {
+    Duration::from_secs_f64(((batches - BURST_BATCHES - connections) * BATCH) as f64 / RATE as f64)
 }
 
 #[test]
@@ -47,8 +47,8 @@ fn producer_quota_applies_to_one_connection_and_to_many_together() {
     let mut connection = broker.connect();
     create(&mut connection, TOPIC, 2, &[]);
     // The more specific quota takes precedence.
-    limit(&mut connection, None, "producer_byte_rate", 1.0);
-    limit(&mut connection, Some(CLIENT), "producer_byte_rate", RATE as f64);
+    set_quota(&mut connection, None, "producer_byte_rate", 1.0);
+    set_quota(&mut connection, Some(CLIENT), "producer_byte_rate", RATE as f64);
     let send = |connection: &mut Connection, batches: usize| {
         for number in 0..batches {
             let partition = i32::from(number % 2 == 1);
@@ -64,7 +64,7 @@ fn producer_quota_applies_to_one_connection_and_to_many_together() {
         });
         let took = began.elapsed();
         assert!(
-            took > least(round * 200, connections),
+            took > min_duration(round * 200, connections),
             "{connections} connections were not throttled enough: finished after {took:?}"
         );
     }
@@ -75,7 +75,7 @@ fn producer_with_acks_0_is_throttled_too() {
     let broker = Broker::start("quotas-silent");
     let mut connection = broker.connect();
     create(&mut connection, TOPIC, 1, &[]);
-    limit(&mut connection, Some(CLIENT), "producer_byte_rate", RATE as f64);
+    set_quota(&mut connection, Some(CLIENT), "producer_byte_rate", RATE as f64);
     let began = Instant::now();
     for _ in 0..150 {
         let header = connection.header(ApiKey::Produce, 9);
@@ -86,7 +86,7 @@ fn producer_with_acks_0_is_throttled_too() {
     }
     connection.metadata_all().expect("a response");
     let took = began.elapsed();
-    assert!(took > least(150, 1), "three seconds' worth of quota was sent in only {took:?}");
+    assert!(took > min_duration(150, 1), "three seconds' worth of quota was sent in only {took:?}");
 }
 
 #[test]
@@ -95,7 +95,7 @@ fn a_batch_larger_than_the_quota_is_fetched() {
     let mut connection = broker.connect();
     create(&mut connection, TOPIC, 1, &[]);
     connection.produce(TOPIC, 0, batch(&[vec![7; 100_000]])).expect("a response");
-    limit(&mut connection, Some(CLIENT), "consumer_byte_rate", 1_000.0);
+    set_quota(&mut connection, Some(CLIENT), "consumer_byte_rate", 1_000.0);
     let response = connection.fetch(TOPIC, 0, 0, 10_000).expect("a response");
     assert!(
         response.record_bytes() > 100_000,
@@ -104,7 +104,7 @@ fn a_batch_larger_than_the_quota_is_fetched() {
 }
 
 /// Creates a topic of twenty partitions. Returns the error code and the throttle time.
-fn make(broker: &Broker, name: &str, version: i16) -> (i16, i32) {
+fn create_topic(broker: &Broker, name: &str, version: i16) -> (i16, i32) {
     let topic = CreatableTopic::default()
         .with_name(TopicName(text(name)))
         .with_num_partitions(20)
@@ -120,14 +120,14 @@ fn topic_creation_over_quota_is_rejected_or_throttled() {
     let broker = Broker::start("quotas-topics");
     let mut connection = broker.connect();
     create(&mut connection, TOPIC, 1, &[]);
-    limit(&mut connection, Some(CLIENT), "controller_mutation_rate", 0.01);
-    let (code, wait_ms) = make(&broker, "older", 5);
+    set_quota(&mut connection, Some(CLIENT), "controller_mutation_rate", 0.01);
+    let (code, wait_ms) = create_topic(&broker, "older", 5);
     assert!(
         code == 0 && wait_ms > 1_000_000,
         "version 5 must succeed and be throttled, but got error code {code} and a throttle time of \
          {wait_ms} ms"
     );
-    let (code, wait_ms) = make(&broker, "newer", 6);
+    let (code, wait_ms) = create_topic(&broker, "newer", 6);
     assert!(
         code == 89 && wait_ms > 1_000_000,
         "version 6 must be rejected and throttled, but got error code {code} and a throttle time of \

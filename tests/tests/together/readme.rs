@@ -17,13 +17,14 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(40);
 /// Maximum length of the README, so that it fits on two screens.
 const LINES_MAX: usize = 90;
 /// The server's path as the manual shows it.
-const SHOWN: &str = "target/release/chronik-server";
+const DOCUMENTED_SERVER_PATH: &str = "target/release/chronik-server";
 
 /// Rewrites a command line to use this build's server and this repository's files.
-fn here(line: &str) -> String {
+fn with_local_server(line: &str) -> String {
     let server = server_binary();
     let deployed = format!("{}/core/deploy", paths::repository().display());
-    line.replace(SHOWN, server.to_str().expect("the path is valid UTF-8")).replace("core/deploy", &deployed)
+    line.replace(DOCUMENTED_SERVER_PATH, server.to_str().expect("the path is valid UTF-8"))
+        .replace("core/deploy", &deployed)
 }
 
 #[test]
@@ -34,10 +35,11 @@ fn readme_is_short_and_begins_with_how_to_run_the_broker() {
     assert_eq!(blocks[0], ["cargo run --release --bin chronik-server"]);
     let test = "cargo test --workspace --locked";
     assert!(blocks.contains(&vec![test.to_owned()]), "the README must show how to run the tests");
-    let gate = std::fs::read_to_string(paths::repository().join(".ci/run")).expect(".ci/run can be read");
-    assert!(gate.contains(test), ".ci/run runs the README's test command");
+    let ci_script =
+        std::fs::read_to_string(paths::repository().join(".ci/run")).expect(".ci/run can be read");
+    assert!(ci_script.contains(test), ".ci/run runs the README's test command");
     assert!(blocks.contains(&vec!["tests/run-ignored".to_owned()]), "it shows how to run the ignored tests");
-    assert!(gate.contains("\ntests/run-ignored --yes\n"), ".ci/run runs the ignored tests");
+    assert!(ci_script.contains("\ntests/run-ignored --yes\n"), ".ci/run runs the ignored tests");
     // The program that bench/compare starts is tested by tests/bench_compare.rs.
     let compare = std::fs::read_to_string(paths::repository().join("bench/compare"))
         .expect("bench/compare can be read");
@@ -57,10 +59,10 @@ fn a_broker_with_nothing_configured_serves_what_the_pages_show() {
     let mut command = Command::new(server_binary());
     command.current_dir(directory.path());
     let mut server = Process::start("chronik-server", &mut command, &log).expect("the broker starts");
-    let listens = || std::net::TcpStream::connect("127.0.0.1:9092").is_ok();
-    eventually("127.0.0.1:9092 answers", Duration::from_secs(20), listens);
+    let is_listening = || std::net::TcpStream::connect("127.0.0.1:9092").is_ok();
+    eventually("127.0.0.1:9092 answers", Duration::from_secs(20), is_listening);
 
-    let shell = |line: &String| run(line, Command::new("sh").args(["-c", &here(line)]));
+    let shell = |line: &String| run(line, Command::new("sh").args(["-c", &with_local_server(line)]));
     let first: Vec<String> = Page::at("README.md").commands()[1].iter().map(shell).collect();
     assert_eq!(first.last().and_then(|output| output.lines().last()), Some("1000"), "{first:?}");
     let pages = Page::at("core/docs/works-with.md").commands();
@@ -97,24 +99,29 @@ fn three_nodes_start_and_are_inspected_as_the_page_shows() {
     let _ports = lock::acquire("default-ports");
     let directory = paths::scratch("readme-three");
     let blocks = Page::at("core/docs/operations.md").commands();
-    let starts = blocks.iter().find(|block| block.len() == 4 && block[1].starts_with(SHOWN));
+    let starts = blocks.iter().find(|block| block.len() == 4 && block[1].starts_with(DOCUMENTED_SERVER_PATH));
     let starts = &starts.expect("the page shows three nodes")[1..];
     let start = |(number, line): (usize, &String)| {
-        let line = format!("exec {}", here(line.trim_end_matches('&')));
+        let line = format!("exec {}", with_local_server(line.trim_end_matches('&')));
         let mut command = Command::new("sh");
         command.args(["-c", &line]).current_dir(directory.path());
         let log = directory.path().join(format!("server{number}.log"));
         Process::start("chronik-server", &mut command, &log).expect("the node starts")
     };
     let mut nodes: Vec<Process> = starts.iter().enumerate().map(start).collect();
-    let looks = blocks
+    let inspect_commands = blocks
         .iter()
         .find(|block| block[0].contains("cluster health"))
         .expect("the page shows `cluster health`");
-    let run_line = |line: &str| Command::new("sh").args(["-c", &here(line)]).output().expect("sh starts");
-    eventually("the three nodes are healthy", START_TIMEOUT, || run_line(&looks[0]).status.success());
-    let outputs: Vec<String> =
-        looks.iter().map(|line| String::from_utf8_lossy(&run_line(line).stdout).into_owned()).collect();
+    let run_line =
+        |line: &str| Command::new("sh").args(["-c", &with_local_server(line)]).output().expect("sh starts");
+    eventually("the three nodes are healthy", START_TIMEOUT, || {
+        run_line(&inspect_commands[0]).status.success()
+    });
+    let outputs: Vec<String> = inspect_commands
+        .iter()
+        .map(|line| String::from_utf8_lossy(&run_line(line).stdout).into_owned())
+        .collect();
     assert_eq!(outputs[0], "healthy\n");
     assert!(outputs[1].contains("nodes 3 (3 up)"), "{}", outputs[1]);
     for node in 1..=3 {

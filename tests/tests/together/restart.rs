@@ -152,9 +152,9 @@ fn a_kill_while_the_shards_change_is_harmless() {
 
 /// glommio sets SO_REUSEPORT, so without an explicit check two servers would silently share one port.
 #[test]
-fn a_busy_port_is_refused() {
+fn a_busy_port_is_rejected() {
     let first = Broker::start("port-first");
-    let mut second = Broker::prepare("port-second", Options::default()).on_port_of(&first);
+    let mut second = Broker::prepare("port-second", Options::default()).reuse_port_of(&first);
     second.spawn();
     let (status, log) = second.wait_for_failed_start(Duration::from_secs(10));
     assert!(!status.success() && log.contains(&first.address()), "the error names the address:\n{log}");
@@ -162,7 +162,7 @@ fn a_busy_port_is_refused() {
 }
 
 #[test]
-fn a_directory_in_use_is_refused() {
+fn a_directory_in_use_is_rejected() {
     let first = Broker::start("lock-first");
     let mut second = Broker::prepare("lock-second", Options::default().data_dir(&first.data_dir()));
     second.spawn();

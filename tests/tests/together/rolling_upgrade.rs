@@ -10,7 +10,7 @@ use std::path::PathBuf;
 use chronik_net::codec::modern::{ModernRequest, ModernResponse};
 use chronik_tests::broker::server_binary;
 use chronik_tests::cluster::{Cluster, FORM_TIMEOUT, Options};
-use chronik_tests::groups::{FROM_START, ShareTestMember, init_share_group, joining};
+use chronik_tests::groups::{FROM_START, ShareTestMember, init_share_group, join_heartbeat};
 use chronik_tests::process::eventually;
 use chronik_tests::store::{TIERED, list_offset};
 use chronik_tests::topics::{alter_code, alter_group, create_replicated, create_replicated_code};
@@ -31,8 +31,8 @@ fn offers_consumer_groups(cluster: &Cluster) -> bool {
     response[10..].chunks(6).any(|api| api[..2] == CONSUMER_GROUP_HEARTBEAT.to_be_bytes())
 }
 
-fn error_of_joining(cluster: &Cluster, node: i32) -> i16 {
-    let request = ModernRequest::ConsumerGroupHeartbeat(joining("modern", "one", "load"));
+fn join_error(cluster: &Cluster, node: i32) -> i16 {
+    let request = ModernRequest::ConsumerGroupHeartbeat(join_heartbeat("modern", "one", "load"));
     match cluster.connect(node).send_modern_request(&request) {
         ModernResponse::ConsumerGroupHeartbeat(response) => response.fault.code,
         other => panic!("{other:?}"),
@@ -55,14 +55,14 @@ fn on_demand_upgrade_loses_nothing_and_new_features_wait_for_the_last_node() {
     cluster.wait_formed(FORM_TIMEOUT);
     let must_wait = !offers_consumer_groups(&cluster);
     create_replicated(&mut cluster.connect(1), "load", 3, &[]);
-    let load = Load::start(&workload::Options::usual(&cluster.bootstrap(), "load", 3));
-    load.wait_group_settled(FORM_TIMEOUT);
+    let load = Load::start(&workload::Options::standard(&cluster.bootstrap(), "load", 3));
+    load.wait_group_stable(FORM_TIMEOUT);
     // The third step restarts the only node that still runs the older version, so that an upgraded node
     // becomes the active controller.
     let steps = [(1, &newer), (2, &newer), (3, &older), (2, &older), (2, &newer), (3, &newer)];
     for (step, (node, version)) in steps.into_iter().enumerate() {
         if step > 0 {
-            assert_eq!(error_of_joining(&cluster, 1) == UNSUPPORTED_VERSION, must_wait, "step {step}");
+            assert_eq!(join_error(&cluster, 1) == UNSUPPORTED_VERSION, must_wait, "step {step}");
             let cached = create_replicated_code(&mut cluster.connect(1), "cached", 1, -1, &CACHING);
             assert_eq!(cached, INVALID_CONFIG, "step {step}");
             let tiered = create_replicated_code(&mut cluster.connect(1), "tiered", 1, -1, &TIERED);
@@ -71,11 +71,11 @@ fn on_demand_upgrade_loses_nothing_and_new_features_wait_for_the_last_node() {
         cluster.stop(node);
         if (node, version) == (2, &older) {
             // A rollback begins with one start without the store, which lowers the data directory's level.
-            cluster.set_more(node, "");
+            cluster.set_extra_config(node, "");
             cluster.restart(node);
             cluster.stop(node);
         }
-        cluster.set_more(node, if *version == newer { &store } else { "" });
+        cluster.set_extra_config(node, if *version == newer { &store } else { "" });
         cluster.spawn_version(node, version);
         cluster.wait_healthy(FORM_TIMEOUT);
         for requested in 1..=3 {
@@ -83,9 +83,7 @@ fn on_demand_upgrade_loses_nothing_and_new_features_wait_for_the_last_node() {
         }
         load.wait_progress("after a step", 300, FORM_TIMEOUT);
     }
-    eventually("a consumer joins", FORM_TIMEOUT, || {
-        (1..=3).any(|node| error_of_joining(&cluster, node) == 0)
-    });
+    eventually("a consumer joins", FORM_TIMEOUT, || (1..=3).any(|node| join_error(&cluster, node) == 0));
     eventually("write caching can be set", FORM_TIMEOUT, || {
         create_replicated_code(&mut cluster.connect(1), "cached", 1, -1, &CACHING) == 0
     });
@@ -93,7 +91,10 @@ fn on_demand_upgrade_loses_nothing_and_new_features_wait_for_the_last_node() {
     alter_group(&mut cluster.connect(1), "load", &[FROM_START]);
     init_share_group(&addresses, "load", "load", 3);
     let leader = cluster.leader("load", 0);
-    assert_eq!(ShareTestMember::new(&cluster.address(leader), "load", "one").take(5), [(0, 4, 1)]);
+    assert_eq!(
+        ShareTestMember::new(&cluster.address(leader), "load", "one").fetch_until_acquired(5),
+        [(0, 4, 1)]
+    );
     eventually("tiered storage can be enabled", FORM_TIMEOUT, || {
         alter_code(&mut cluster.connect(1), "load", &[TIERED[0], TIERED[1], ("segment.ms", "1000")]) == 0
     });

@@ -2,7 +2,7 @@
 //! with kcat and with confluent-kafka, and the output must be identical to the input.
 
 use chronik_tests::program::{python, run};
-use chronik_tests::subject::Subject;
+use chronik_tests::subject::BrokerUnderTest;
 use chronik_tests::toolchain::Toolchain;
 use chronik_tests::{lock, paths};
 use std::fs::File;
@@ -37,7 +37,7 @@ fn a_million_lines_through_kcat() {
         return;
     }
     let _machine = lock::machine_shared();
-    let subject = Subject::start("kcat");
+    let subject = BrokerUnderTest::start("kcat");
     let directory = paths::scratch("kcat-lines");
     let (input, output) = (directory.path().join("lines.txt"), directory.path().join("read.txt"));
     write_lines(&input);
@@ -67,14 +67,14 @@ fn a_million_lines_through_confluent_kafka() {
         return;
     }
     let _machine = lock::machine_shared();
-    let subject = Subject::start("million");
+    let subject = BrokerUnderTest::start("million");
     let directory = paths::scratch("million");
     let input = directory.path().join("lines.txt");
     write_lines(&input);
     run("million", python("with_confluent.py").arg("million").arg(subject.address()).arg(input));
 }
 
-fn kcat(subject: &Subject) -> Command {
+fn kcat(subject: &BrokerUnderTest) -> Command {
     let mut command = Command::new("kcat");
     command.arg("-b").arg(subject.address());
     command

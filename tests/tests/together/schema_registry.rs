@@ -2,7 +2,7 @@
 //! broker, and a move to another cluster, with the same ids.
 
 use chronik_tests::broker::Broker;
-use chronik_tests::process::{Process, free_port, soon};
+use chronik_tests::process::{Process, free_port, poll_until};
 use chronik_tests::toolchain::{self, Toolchain};
 use chronik_tests::wire::Connection;
 use chronik_tests::{lock, paths, records};
@@ -41,7 +41,7 @@ impl Registry {
         command.env("QUARKUS_MANAGEMENT_PORT", free_port().to_string());
         let process = Process::start("registry", &mut command, &log).expect("java starts");
         let registry = Self { _process: process, address: format!("127.0.0.1:{port}"), log };
-        let is_ready = soon(START_TIMEOUT, || {
+        let is_ready = poll_until(START_TIMEOUT, || {
             let log = registry.log();
             READY_LINES.iter().all(|line| log.contains(line))
         });

@@ -8,8 +8,8 @@ use std::process::Command;
 
 use chronik_tests::broker::server_binary;
 use chronik_tests::program::{java, run};
-use chronik_tests::secured::certificates::{Files, Time, issue};
-use chronik_tests::secured::{CLIENT_SETUPS, ClientSecurity, Listener, Options, Secured, password_in};
+use chronik_tests::secured::certificates::{Files, Validity, issue};
+use chronik_tests::secured::{CLIENT_SETUPS, ClientSecurity, Listener, Options, SecuredCluster, password_in};
 use chronik_tests::{lock, toolchain::Toolchain};
 
 use super::transactions::{TXN_CLIENTS, TxnClient};
@@ -25,21 +25,21 @@ fn every_client_authenticates_with_every_configuration_and_no_secret_leaks() {
     let _machine = lock::machine_shared();
     let (mut cluster, certificate) =
         through_all("secured-clients", &Options::nodes(1).log("trace"), &CLIENT_SETUPS);
-    no_secrets(&mut cluster, &certificate);
+    assert_no_secrets(&mut cluster, &certificate);
 }
 
 #[test]
 #[ignore = "needs Java, Python, Go and Node: run tests/run-ignored"]
 fn every_client_connects_to_three_nodes_through_every_listener() {
-    let _machine = lock::alone();
+    let _machine = lock::machine_exclusive();
     through_all("secured-clients-three", &Options::nodes(3), &CLIENT_SETUPS[2..]);
 }
 
-fn through_all(name: &str, options: &Options, setups: &[ClientSecurity]) -> (Secured, Files) {
+fn through_all(name: &str, options: &Options, setups: &[ClientSecurity]) -> (SecuredCluster, Files) {
     let txn_producers: Vec<&TxnClient> =
         TXN_CLIENTS.iter().filter(|(toolchain, ..)| toolchain.ready()).collect();
-    let cluster = Secured::start(name, options);
-    let certificate = issue(&cluster.files(), cluster.directory(), USER.0, Time::Good);
+    let cluster = SecuredCluster::start(name, options);
+    let certificate = issue(&cluster.files(), cluster.directory(), USER.0, Validity::Valid);
     cluster.add_user(USER.0, USER.1);
     allow(&cluster);
     std::thread::scope(|scope| {
@@ -55,22 +55,22 @@ fn through_all(name: &str, options: &Options, setups: &[ClientSecurity]) -> (Sec
 }
 
 /// Grants the user and the certificate's principal exactly the permissions that the programs need.
-fn allow(cluster: &Secured) {
-    let whom = format!("acl add --allow-principal User:{0} --allow-principal User:CN={0}", USER.0);
-    cluster.done("topic create moved --partitions 1 --config compression.type=gzip");
-    cluster.done(&format!("{whom} --operation Write --operation Read --topic moved"));
+fn allow(cluster: &SecuredCluster) {
+    let acl_command = format!("acl add --allow-principal User:{0} --allow-principal User:CN={0}", USER.0);
+    cluster.run_ok("topic create moved --partitions 1 --config compression.type=gzip");
+    cluster.run_ok(&format!("{acl_command} --operation Write --operation Read --topic moved"));
     // Consumers that join no group must still specify a group id.
-    cluster.done(&format!("{whom} --operation Read --group unused --prefixed"));
+    cluster.run_ok(&format!("{acl_command} --operation Read --group unused --prefixed"));
     let each = |flag: &str| PREFIXES.map(|prefix| format!("{flag} {prefix}")).join(" ");
     let (topics, groups, transactions) = (each("--topic"), each("--group"), each("--transactional-id"));
-    cluster.done(&format!("{whom} --producer {topics} {transactions} --prefixed"));
-    cluster.done(&format!("{whom} --consumer {topics} {groups} --prefixed"));
+    cluster.run_ok(&format!("{acl_command} --producer {topics} {transactions} --prefixed"));
+    cluster.run_ok(&format!("{acl_command} --consumer {topics} {groups} --prefixed"));
     // The Java program deletes the topics that it has created.
-    cluster.done(&format!("{whom} --operation Delete --topic java- --prefixed"));
+    cluster.run_ok(&format!("{acl_command} --operation Delete --topic java- --prefixed"));
 }
 
 fn with_every_setup(
-    cluster: &Secured,
+    cluster: &SecuredCluster,
     setups: &[ClientSecurity],
     certificate: &Files,
     scenario: &str,
@@ -85,7 +85,7 @@ fn with_every_setup(
 }
 
 /// Runs all configurations in one Java process, because starting a JVM takes longer than running them.
-fn through_java(cluster: &Secured, setups: &[ClientSecurity], certificate: &Files) {
+fn through_java(cluster: &SecuredCluster, setups: &[ClientSecurity], certificate: &Files) {
     let mut command = java();
     command.arg("ways");
     for setup in setups {
@@ -100,7 +100,7 @@ fn through_java(cluster: &Secured, setups: &[ClientSecurity], certificate: &File
 
 /// Asserts that no password or key appears in the server log (even at trace level), in the node's responses,
 /// or in readable form on its disk.
-fn no_secrets(cluster: &mut Secured, certificate: &Files) {
+fn assert_no_secrets(cluster: &mut SecuredCluster, certificate: &Files) {
     let files = cluster.files();
     let read = |path: &std::path::Path| std::fs::read_to_string(path).expect("a text file");
     let mut secrets = vec![USER.1.to_owned(), password_in(&cluster.admin_properties())];
@@ -120,7 +120,7 @@ fn no_secrets(cluster: &mut Secured, certificate: &Files) {
     }
     if Toolchain::Java.ready() {
         let mut configs = chronik_tests::program::java_class("org.apache.kafka.tools.ConfigCommand");
-        configs.args(["--bootstrap-server", &cluster.address(1, Listener::Clients), "--command-config"]);
+        configs.args(["--bootstrap-server", &cluster.address(1, Listener::SaslSsl), "--command-config"]);
         configs.arg(cluster.admin_properties()).args(["--entity-type", "brokers", "--entity-name", "1"]);
         texts.push((
             "DescribeConfigs".to_owned(),

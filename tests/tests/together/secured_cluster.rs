@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use chronik_tests::lock;
 use chronik_tests::process::eventually;
-use chronik_tests::secured::{Listener, Load, Options, REAUTHENTICATING, Secured, certificates, command_as};
+use chronik_tests::secured::{
+    Listener, Load, Options, REAUTHENTICATING, SecuredCluster, certificates, command_as,
+};
 
 /// Time limit for a change to reach every node on a busy machine. It normally takes much less.
 const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(60);
@@ -17,33 +19,34 @@ const USER: (&str, &str) = ("sender", "secret-of-the-sender");
 #[test]
 #[ignore = "needs Java, Go, Node and curl: run tests/run-ignored"]
 fn three_secured_nodes_restart_and_change_under_load() {
-    let _machine = lock::alone();
-    let mut cluster = Secured::start("secured-cluster", &Options::nodes(3));
+    let _machine = lock::machine_exclusive();
+    let mut cluster = SecuredCluster::start("secured-cluster", &Options::nodes(3));
     cluster.add_user(USER.0, USER.1);
     let ready = REAUTHENTICATING.into_iter().filter(|(_, toolchain, _)| toolchain.ready());
     let mut loads: Vec<Load> = ready
         .map(|(topic, _, program)| {
-            cluster.done(&format!("topic create {topic} --partitions 1"));
-            cluster.done(&format!("acl add --allow-principal User:sender --operation Write --topic {topic}"));
+            cluster.run_ok(&format!("topic create {topic} --partitions 1"));
+            cluster
+                .run_ok(&format!("acl add --allow-principal User:sender --operation Write --topic {topic}"));
             Load::start(&cluster, topic, program, USER)
         })
         .collect();
-    let mut go_on = |what: &str| loads.iter_mut().for_each(|load| load.wait_progress(what));
-    go_on("at the start");
+    let mut wait_progress = |what: &str| loads.iter_mut().for_each(|load| load.wait_progress(what));
+    wait_progress("at the start");
     for id in cluster.ids() {
         cluster.stop(id);
-        go_on("with one node stopped");
+        wait_progress("with one node stopped");
         cluster.spawn(id);
         cluster.wait_healthy();
     }
     new_certificates(&cluster);
-    go_on("all nodes have new certificates");
+    wait_progress("all nodes have new certificates");
     check_acls_on_every_node(&cluster);
-    go_on("after users and ACLs were changed");
+    wait_progress("after users and ACLs were changed");
     loads.into_iter().for_each(|load| load.finish(&cluster));
 }
 
-fn new_certificates(cluster: &Secured) {
+fn new_certificates(cluster: &SecuredCluster) {
     for id in cluster.ids() {
         certificates::renew(&cluster.files(), &cluster.files().join(format!("node-{id}")));
         cluster.signal(id, libc::SIGHUP);
@@ -60,22 +63,24 @@ fn new_certificates(cluster: &Secured) {
 
 /// Checks that a user and an ACL that are created through one node take effect on every node, and that
 /// deleting the ACL does too.
-fn check_acls_on_every_node(cluster: &Secured) {
+fn check_acls_on_every_node(cluster: &SecuredCluster) {
     let properties = cluster.directory().join("reader.properties");
-    cluster.done("topic create read --partitions 1");
-    cluster.done(&format!("user add reader --generate --write-config {}", properties.display()));
-    let sees = |id: i32| {
-        let address = cluster.address(id, Listener::Clients);
+    cluster.run_ok("topic create read --partitions 1");
+    cluster.run_ok(&format!("user add reader --generate --write-config {}", properties.display()));
+    let can_describe = |id: i32| {
+        let address = cluster.address(id, Listener::SaslSsl);
         let output = command_as(&properties, &["topic", "list", "--bootstrap", &address])
             .output()
             .expect("chronik-server starts");
         output.status.success() && String::from_utf8_lossy(&output.stdout).contains("read ")
     };
-    let right = "--allow-principal User:reader --operation Describe --topic read";
-    for (change, holds) in [("add", true), ("delete", false)] {
-        cluster.done(&format!("acl {change} {right}"));
+    let acl_flags = "--allow-principal User:reader --operation Describe --topic read";
+    for (change, is_granted) in [("add", true), ("delete", false)] {
+        cluster.run_ok(&format!("acl {change} {acl_flags}"));
         for id in cluster.ids() {
-            eventually(&format!("acl {change} on node {id}"), PROPAGATION_TIMEOUT, || sees(id) == holds);
+            eventually(&format!("acl {change} on node {id}"), PROPAGATION_TIMEOUT, || {
+                can_describe(id) == is_granted
+            });
         }
     }
 }

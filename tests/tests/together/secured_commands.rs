@@ -5,7 +5,7 @@
 //! directory.
 
 use chronik_tests::lock;
-use chronik_tests::secured::{Options, Secured, command_as, password_in};
+use chronik_tests::secured::{Options, SecuredCluster, command_as, password_in};
 
 /// Functions that encode text as different editors save it: UTF-8 with a byte order mark and CRLF line
 /// endings, CR line endings, and UTF-16 as Windows PowerShell writes it.
@@ -20,11 +20,11 @@ const EDITORS: [fn(&str) -> Vec<u8>; 3] = [
 #[test]
 fn files_are_read_as_any_editor_saves_them() {
     let _machine = lock::machine_shared();
-    let mut cluster = Secured::start("saved-files", &Options::nodes(1));
+    let mut cluster = SecuredCluster::start("saved-files", &Options::nodes(1));
     let home = cluster.directory().to_owned();
     let files = [cluster.files().join("node-1/node.toml"), cluster.admin_properties()];
     let texts = files.each_ref().map(|path| std::fs::read_to_string(path).unwrap());
-    cluster.done("topic create t --partitions 1");
+    cluster.run_ok("topic create t --partitions 1");
     std::fs::write(home.join("records"), "one\n").unwrap();
     for (number, save) in EDITORS.into_iter().enumerate() {
         cluster.stop(1);
@@ -50,10 +50,10 @@ fn files_are_read_as_any_editor_saves_them() {
 #[test]
 fn a_missing_acl_is_reported_as_such() {
     let _machine = lock::machine_shared();
-    let cluster = Secured::start("missing-acl", &Options::nodes(1));
+    let cluster = SecuredCluster::start("missing-acl", &Options::nodes(1));
     let properties = cluster.directory().join("bob.properties");
-    cluster.done(&format!("user add bob --generate --write-config {}", properties.display()));
-    cluster.done("topic create t --partitions 1");
+    cluster.run_ok(&format!("user add bob --generate --write-config {}", properties.display()));
+    cluster.run_ok("topic create t --partitions 1");
     let as_bob = |line: &str| {
         let output = command_as(&properties, &line.split(' ').collect::<Vec<_>>()).output().unwrap();
         (output.status.code(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
@@ -76,6 +76,6 @@ fn a_missing_acl_is_reported_as_such() {
     }
     // The error message suggests a command. Running that command must grant the missing permission.
     let text = as_bob("cluster status").1;
-    cluster.done(&text.rsplit_once("chronik-server ").unwrap().1.replace("NAME", "bob"));
+    cluster.run_ok(&text.rsplit_once("chronik-server ").unwrap().1.replace("NAME", "bob"));
     assert_eq!(as_bob("cluster status").0, Some(0));
 }

@@ -4,7 +4,7 @@
 use std::time::{Duration, Instant};
 
 use chronik_tests::lock;
-use chronik_tests::secured::{Load, Options, REAUTHENTICATING, Secured};
+use chronik_tests::secured::{Load, Options, REAUTHENTICATING, SecuredCluster};
 
 /// SASL session lifetime in milliseconds. Clients re-authenticate slightly earlier.
 const LIFETIME: &str = "4000";
@@ -15,30 +15,31 @@ const USER: (&str, &str) = ("sender", "secret-of-the-sender");
 #[test]
 #[ignore = "needs Java, Go, Node and curl: run tests/run-ignored"]
 fn clients_reauthenticate_while_producing() {
-    let _machine = lock::alone();
+    let _machine = lock::machine_exclusive();
     let options = Options::nodes(1).kafka("connections.max.reauth.ms", LIFETIME);
-    let cluster = Secured::start("secured-renewal", &options);
+    let cluster = SecuredCluster::start("secured-renewal", &options);
     cluster.add_user(USER.0, USER.1);
     let ready = REAUTHENTICATING.into_iter().filter(|(_, toolchain, _)| toolchain.ready());
     let mut loads: Vec<Load> = ready
         .map(|(topic, _, program)| {
-            cluster.done(&format!("topic create {topic} --partitions 1"));
-            cluster.done(&format!("acl add --allow-principal User:sender --operation Write --topic {topic}"));
+            cluster.run_ok(&format!("topic create {topic} --partitions 1"));
+            cluster
+                .run_ok(&format!("acl add --allow-principal User:sender --operation Write --topic {topic}"));
             Load::start(&cluster, topic, program, USER)
         })
         .collect();
     loads.iter_mut().for_each(|load| load.wait_progress("at the start"));
-    let (started, before) = (Instant::now(), logins(&cluster));
+    let (started, before) = (Instant::now(), authentication_count(&cluster));
     while started.elapsed() < DURATION {
         loads.iter_mut().for_each(|load| load.wait_progress("while sessions expire"));
     }
-    let renewed = logins(&cluster) - before;
+    let renewed = authentication_count(&cluster) - before;
     assert!(renewed >= 2 * loads.len(), "only {renewed} re-authentications by {} clients", loads.len());
     loads.into_iter().for_each(|load| load.finish(&cluster));
 }
 
 /// Returns the number of successful authentications.
-fn logins(cluster: &Secured) -> usize {
+fn authentication_count(cluster: &SecuredCluster) -> usize {
     let metrics = cluster.admin_page(1, "/metrics");
     let wanted = "chronik_logins_total{mechanism=\"SCRAM-SHA-512\",outcome=\"succeeded\"} ";
     let line = metrics.lines().find_map(|line| line.strip_prefix(wanted));

@@ -24,7 +24,7 @@ const STEPS: [&str; 3] = ["accept", "dial", "require"];
 #[test]
 #[ignore = "slow: run tests/run-ignored"]
 fn a_plain_cluster_becomes_secured_under_load() {
-    let _machine = lock::alone();
+    let _machine = lock::machine_exclusive();
     let mut cluster = Cluster::start("secured-rolling");
     let scratch = paths::scratch("secured-rolling-files");
     let (files, ports) = (scratch.path().join("secured"), [(); 3].map(|()| free_port()));
@@ -37,12 +37,12 @@ fn a_plain_cluster_becomes_secured_under_load() {
 
     create_replicated(&mut cluster.connect(1), "kept", 3, &[]);
     cluster.wait_in_sync("kept", FORM_TIMEOUT);
-    let load = Load::start(&workload::Options::usual(&cluster.bootstrap(), "kept", 3));
+    let load = Load::start(&workload::Options::standard(&cluster.bootstrap(), "kept", 3));
     load.wait_progress("while the cluster uses plaintext", 100, PROGRESS_TIMEOUT);
     for links in STEPS {
         for (id, port) in cluster.ids().into_iter().zip(ports) {
             cluster.stop(id);
-            cluster.set_more(id, &secured(&files.join(format!("node-{id}")), links, port));
+            cluster.set_extra_config(id, &secured(&files.join(format!("node-{id}")), links, port));
             cluster.restart(id);
             cluster.wait_formed(FORM_TIMEOUT);
             cluster.wait_in_sync("kept", FORM_TIMEOUT);

@@ -3,7 +3,7 @@
 
 use chronik_tests::broker::bench_binary;
 use chronik_tests::program::{java, run};
-use chronik_tests::secured::{CLIENT_SETUPS, Listener, Options, Secured, command_as};
+use chronik_tests::secured::{CLIENT_SETUPS, Listener, Options, SecuredCluster, command_as};
 use chronik_tests::web::Browser;
 use chronik_tests::{lock, paths, toolchain::Toolchain};
 use jsonwebtoken::jwk::Jwk;
@@ -21,15 +21,15 @@ fn tokens_authenticate_clients_and_are_never_logged() {
     run("provider", java().arg("provider").arg(provider.path()));
     let options = Options { tokens: Some(provider.path().to_owned()), ..Options::nodes(3).log("debug") };
     std::fs::write(provider.path().join("secret"), "known to all nodes, and to nobody else\n").unwrap();
-    let cluster = Secured::start("secured-tokens", &options);
+    let cluster = SecuredCluster::start("secured-tokens", &options);
     for user in ["alice", "bob", "eve"] {
         cluster.add_user(user, user);
     }
-    cluster.done("acl add --allow-principal User:alice --operation Describe --topic hers");
-    cluster.done("topic create hers --partitions 1");
+    cluster.run_ok("acl add --allow-principal User:alice --operation Describe --topic hers");
+    cluster.run_ok("topic create hers --partitions 1");
 
     let mut command = java();
-    command.args(["tokens", &cluster.bootstrap(Listener::Clients)]);
+    command.args(["tokens", &cluster.bootstrap(Listener::SaslSsl)]);
     command.arg(cluster.admin_properties()).arg(provider.path());
     let text = run("tokens", CLIENT_SETUPS[0].configure(&mut command, &cluster, ("nobody", "nothing"), None));
 
@@ -76,7 +76,7 @@ fn a_token_of_100_kb_is_accepted_and_a_subject_is_logged_as_text() {
     write("keys.json", &json!({ "keys": [jwk] }).to_string());
     write("secret", "a secret that only the nodes of this test share\n");
     let options = Options { tokens: Some(provider.path().to_owned()), consoles: true, ..Options::nodes(1) };
-    let cluster = Secured::start("long-token", &options);
+    let cluster = SecuredCluster::start("long-token", &options);
 
     let list_as = |subject: &str, groups: Value| {
         let now_s = chronik_tests::records::now_ms() / 1_000;

@@ -2,8 +2,8 @@
 //! wrote. Also tests that untrusted Java clients are rejected with the expected exceptions.
 
 use chronik_tests::program::{java, run};
-use chronik_tests::secured::certificates::{Time, authority, issue};
-use chronik_tests::secured::{CLIENT_SETUPS, Listener, Options, Secured};
+use chronik_tests::secured::certificates::{Validity, create_ca, issue};
+use chronik_tests::secured::{CLIENT_SETUPS, Listener, Options, SecuredCluster};
 use chronik_tests::{lock, toolchain::Toolchain};
 
 #[test]
@@ -13,25 +13,25 @@ fn kafka_tools_administer_the_node_and_untrusted_clients_are_rejected() {
         return;
     }
     let _machine = lock::machine_shared();
-    let cluster = Secured::start("secured-tools", &Options::nodes(1));
+    let cluster = SecuredCluster::start("secured-tools", &Options::nodes(1));
     std::thread::scope(|scope| {
         scope.spawn(|| {
             let mut tools = java();
-            tools.arg("security-tools").arg(cluster.address(1, Listener::Clients));
+            tools.arg("security-tools").arg(cluster.address(1, Listener::SaslSsl));
             run("security-tools", tools.arg(cluster.admin_properties()));
         });
         scope.spawn(|| rejections(&cluster));
     });
 }
 
-fn rejections(cluster: &Secured) {
-    let (directory, strange) = (cluster.directory(), cluster.directory().join("strange"));
-    authority(&strange);
-    let untrusted = issue(&strange, directory, "stranger", Time::Good);
-    let expired = issue(&cluster.files(), directory, "expired", Time::Over);
+fn rejections(cluster: &SecuredCluster) {
+    let (directory, untrusted_directory) = (cluster.directory(), cluster.directory().join("strange"));
+    create_ca(&untrusted_directory);
+    let untrusted = issue(&untrusted_directory, directory, "stranger", Validity::Valid);
+    let expired = issue(&cluster.files(), directory, "expired", Validity::Expired);
     let mut command = java();
     command.arg("refusals");
-    for listener in [Listener::Clients, Listener::Inside, Listener::Certified] {
+    for listener in [Listener::SaslSsl, Listener::SaslPlaintext, Listener::Mtls] {
         command.arg(cluster.address(1, listener));
     }
     command.arg(cluster.admin_properties());

@@ -42,7 +42,7 @@ fn assert_holds(connection: &mut Connection, topic: &str, count: usize) {
 }
 
 /// Deletes the topic, and waits until the nodes have closed its files.
-fn delete_and_settle(connection: &mut Connection, topic: &str) {
+fn delete_and_wait(connection: &mut Connection, topic: &str) {
     delete(connection, topic);
     std::thread::sleep(Duration::from_millis(2_500));
 }
@@ -53,7 +53,7 @@ fn with_deleted_topic(options: broker::Options) -> Broker {
     create(&mut connection, "old", 1, &[]);
     produce(&mut connection, "old", 0..DELETED_COUNT);
     broker.wait_for_file("old", 0, &value("old", DELETED_COUNT - 1)[..8]);
-    delete_and_settle(&mut connection, "old");
+    delete_and_wait(&mut connection, "old");
     create(&mut connection, "new", 1, &[]);
     produce(&mut connection, "new", 0..20);
     // Wait long enough for the last batch to be completely written to the file.
@@ -104,7 +104,7 @@ fn reused_files_survive_kills_and_are_read_on_every_runtime() {
     };
     create_replicated(&mut cluster.connect(1), "old", 1, &[]);
     produce(&mut cluster.connect(leader(&cluster, "old")), "old", 0..DELETED_COUNT);
-    delete_and_settle(&mut cluster.connect(1), "old");
+    delete_and_wait(&mut cluster.connect(1), "old");
     create_replicated(&mut cluster.connect(1), "new", 1, &[("write.caching", "true")]);
     produce(&mut cluster.connect(leader(&cluster, "new")), "new", 0..40);
     eventually("every node reuses a file", FORM_TIMEOUT, || sum(&cluster, REUSED) == 3.0);
@@ -135,7 +135,7 @@ fn a_slow_reader_gets_its_records_while_their_file_is_deleted_and_offered_for_re
     let mut slow = broker.connect();
     let request = slow.fetch_send("old", 0, 0, 0).expect("sent");
     slow.stream().peek(&mut [0]).expect("the response begins");
-    delete_and_settle(&mut connection, "old");
+    delete_and_wait(&mut connection, "old");
     create(&mut connection, "new", 1, &[]);
     produce(&mut connection, "new", 0..10);
     let bytes = slow.fetch_response(&request).expect("a response").records.concat();

@@ -61,18 +61,18 @@ fn record_locks_are_released_on_timeout_or_when_the_session_ends() {
     let _machine = lock::machine_shared();
     let broker = broker("share-locks");
     let mut silent = queue(&broker, "timed", 10, &[FROM_START, SHORT_LOCKS]);
-    assert_eq!(silent.take(10), [(0, 9, 1)]);
+    assert_eq!(silent.fetch_until_acquired(10), [(0, 9, 1)]);
     let mut other = ShareTestMember::new(&broker.address(), "timed", "other");
-    assert_eq!(other.take(10), [(0, 9, 2)]);
+    assert_eq!(other.fetch_until_acquired(10), [(0, 9, 2)]);
     assert_eq!(silent.acknowledge(&[(0, 9, ACCEPT)]), 121);
 
     let mut killed = queue(&broker, "ended", 10, &[FROM_START, ("share.record.lock.duration.ms", "60000")]);
-    assert_eq!(killed.take(10), [(0, 9, 1)]);
+    assert_eq!(killed.fetch_until_acquired(10), [(0, 9, 1)]);
     let mut waiting = ShareTestMember::new(&broker.address(), "ended", "other");
-    waiting.gets_nothing();
+    waiting.assert_fetch_empty();
     drop(killed);
     waiting.request.max_wait_ms = 10_000;
-    assert_eq!(waiting.take_once(10), [(0, 9, 2)]);
+    assert_eq!(waiting.fetch_once(10), [(0, 9, 2)]);
     for wrong in [
         &[(3, 2, ACCEPT)][..],
         &[(0, 0, 9)],
@@ -89,19 +89,19 @@ fn record_locks_are_released_on_timeout_or_when_the_session_ends() {
     let mut last = ShareTestMember::new(&broker.address(), "ended", "last");
     last.request.max_wait_ms = 10_000;
     assert_eq!(
-        last.take_once(10),
+        last.fetch_once(10),
         [(4, 9, 3)],
         "closing a session releases its records long before their locks expire"
     );
     assert_eq!(last.acknowledge(&[(8, 9, ACCEPT)]), 0);
 
-    let shown = |path| http::get(&broker.admin_address(), path).expect("a response").1;
+    let get_page = |path| http::get(&broker.admin_address(), path).expect("a response").1;
     eventually("the lag counts the unacknowledged records", TIMEOUT, || {
-        shown("/metrics")
+        get_page("/metrics")
             .lines()
             .any(|line| line.contains("_lag") && line.contains("group=\"ended\"") && line.ends_with(" 4"))
     });
-    assert!(shown("/metrics").contains("chronik_share_acknowledged_records_total{type=\"accept\"} 6"));
+    assert!(get_page("/metrics").contains("chronik_share_acknowledged_records_total{type=\"accept\"} 6"));
 }
 
 #[test]
@@ -109,12 +109,12 @@ fn a_member_that_connects_again_keeps_its_records_when_its_old_connection_ends()
     let _machine = lock::machine_shared();
     let broker = broker("share-reconnect");
     let mut old = queue(&broker, "jobs", 10, &[FROM_START, ("share.record.lock.duration.ms", "60000")]);
-    assert_eq!(old.take(5), [(0, 4, 1)]);
+    assert_eq!(old.fetch_until_acquired(5), [(0, 4, 1)]);
     let mut new = ShareTestMember::new(&broker.address(), "jobs", "one");
-    assert_eq!(new.take(5), [(5, 9, 1)]);
+    assert_eq!(new.fetch_until_acquired(5), [(5, 9, 1)]);
     drop(old);
     let mut other = ShareTestMember::new(&broker.address(), "jobs", "other");
-    (0..3).for_each(|_| other.gets_nothing());
+    (0..3).for_each(|_| other.assert_fetch_empty());
     assert_eq!(new.acknowledge(&[(0, 9, ACCEPT)]), 0);
 }
 
@@ -122,14 +122,15 @@ fn a_member_that_connects_again_keeps_its_records_when_its_old_connection_ends()
 fn share_group_starts_at_its_configured_offset_and_then_skips_nothing() {
     let _machine = lock::machine_shared();
     let mut broker = broker("share-starts");
-    queue(&broker, "latest", 10, &[]).gets_nothing();
+    queue(&broker, "latest", 10, &[]).assert_fetch_empty();
     broker.connect().ensure_topic("recent");
     [3, 2, 0].into_iter().for_each(|hours| send_keyed(&broker, "recent", "key", hours * 3_600_000));
     broker.kill();
     broker.restart();
-    assert_eq!(queue(&broker, "latest", 5, &[]).take(100), [(10, 14, 1)]);
+    assert_eq!(queue(&broker, "latest", 5, &[]).fetch_until_acquired(100), [(10, 14, 1)]);
     assert_eq!(
-        queue(&broker, "recent", 0, &[("share.auto.offset.reset", "by_duration:PT2H30M")]).take(1),
+        queue(&broker, "recent", 0, &[("share.auto.offset.reset", "by_duration:PT2H30M")])
+            .fetch_until_acquired(1),
         [(1, 1, 1)]
     );
 
@@ -144,11 +145,11 @@ fn share_group_starts_at_its_configured_offset_and_then_skips_nothing() {
     init_share_group(&[broker.address()], "latest", "latest", 2);
     let mut added = ShareTestMember::new(&broker.address(), "latest", "other");
     added.request.topics[0].partitions[0].partition = 1;
-    assert_eq!(added.take(100), [(0, 2, 1)]);
+    assert_eq!(added.fetch_until_acquired(100), [(0, 2, 1)]);
 
     delete(&mut broker.connect(), "latest");
     assert_eq!(added.exchange(&[], 1).fault.code, 100);
-    assert_eq!(queue(&broker, "latest", 2, &[FROM_START]).take(100), [(0, 1, 1)]);
+    assert_eq!(queue(&broker, "latest", 2, &[FROM_START]).fetch_until_acquired(100), [(0, 1, 1)]);
 }
 
 #[test]
@@ -156,9 +157,15 @@ fn deleted_compacted_and_aborted_records_are_skipped() {
     let _machine = lock::machine_shared();
     let mut broker = broker("share-holes");
     let mut member = queue(&broker, "trimmed", 20, &[FROM_START]);
-    assert_eq!((member.take(10), member.acknowledge(&[(0, 4, RELEASE)])), (vec![(0, 9, 1)], 0));
+    assert_eq!(
+        (member.fetch_until_acquired(10), member.acknowledge(&[(0, 4, RELEASE)])),
+        (vec![(0, 9, 1)], 0)
+    );
     delete_records(&mut broker.connect(), "trimmed", 15);
-    assert_eq!((member.take(100), member.acknowledge(&[(5, 9, ACCEPT)])), (vec![(15, 19, 1)], 0));
+    assert_eq!(
+        (member.fetch_until_acquired(100), member.acknowledge(&[(5, 9, ACCEPT)])),
+        (vec![(15, 19, 1)], 0)
+    );
 
     let mut committed =
         queue(&broker, "committed", 0, &[FROM_START, ("share.isolation.level", "read_committed")]);
@@ -166,11 +173,11 @@ fn deleted_compacted_and_aborted_records_are_skipped() {
     let mut writer = Writer::start(&broker, "writer");
     for (commits, offset) in [(false, 0), (true, 2)] {
         assert_eq!([writer.write("committed", "job"), writer.write("all", "job")], [0, 0]);
-        assert_eq!(all.take(100), [(offset, offset, 1)]);
-        committed.gets_nothing();
+        assert_eq!(all.fetch_until_acquired(100), [(offset, offset, 1)]);
+        committed.assert_fetch_empty();
         assert_eq!(writer.end(commits), 0);
     }
-    assert_eq!(committed.take(100), [(2, 2, 1)]);
+    assert_eq!(committed.fetch_until_acquired(100), [(2, 2, 1)]);
 
     create(
         &mut broker.connect(),
@@ -180,7 +187,10 @@ fn deleted_compacted_and_aborted_records_are_skipped() {
     );
     ["a", "a", "b", "a", "a"].into_iter().for_each(|key| send_keyed(&broker, "keyed", key, 0));
     let mut member = queue(&broker, "keyed", 0, &[FROM_START]);
-    assert_eq!((member.take(2), member.acknowledge(&[(0, 1, RELEASE)])), (vec![(0, 1, 1)], 0));
+    assert_eq!(
+        (member.fetch_until_acquired(2), member.acknowledge(&[(0, 1, RELEASE)])),
+        (vec![(0, 1, 1)], 0)
+    );
     // Enable compaction only now, because it could otherwise remove offsets 0 and 1 before they are
     // delivered.
     alter(&mut broker.connect(), "keyed", &[("cleanup.policy", "compact")]);
@@ -193,7 +203,10 @@ fn deleted_compacted_and_aborted_records_are_skipped() {
     });
     broker.stop_cleanly();
     broker.restart();
-    assert_eq!(ShareTestMember::new(&broker.address(), "keyed", "one").take(2), [(2, 2, 1), (4, 4, 1)]);
+    assert_eq!(
+        ShareTestMember::new(&broker.address(), "keyed", "one").fetch_until_acquired(2),
+        [(2, 2, 1), (4, 4, 1)]
+    );
 }
 
 #[test]
@@ -203,14 +216,20 @@ fn retention_deletes_acquired_released_and_unread_records() {
     let broker = Broker::start_with("share-retention", options);
     let mut member = queue(&broker, "aged", 0, &[FROM_START]);
     (0..6).for_each(|_| send_keyed(&broker, "aged", "key", 7_200_000));
-    assert_eq!((member.take(4), member.acknowledge(&[(0, 1, RELEASE)])), (vec![(0, 3, 1)], 0));
+    assert_eq!(
+        (member.fetch_until_acquired(4), member.acknowledge(&[(0, 1, RELEASE)])),
+        (vec![(0, 3, 1)], 0)
+    );
     alter(&mut broker.connect(), "aged", &[("retention.ms", "3600000")]);
     eventually("retention has deleted the records", TIMEOUT, || {
         broker.connect().fetch("aged", 0, 5, 0).expect("a response").error.code() == 1
     });
-    member.gets_nothing();
+    member.assert_fetch_empty();
     send(&broker, "aged", 0, 2);
-    assert_eq!((member.acknowledge(&[(2, 3, RELEASE)]), member.take(100)), (0, vec![(6, 7, 1)]));
+    assert_eq!(
+        (member.acknowledge(&[(2, 3, RELEASE)]), member.fetch_until_acquired(100)),
+        (0, vec![(6, 7, 1)])
+    );
 }
 
 /// Each round has ten records. Four are accepted, two are released, and four are still acquired when a node
@@ -228,7 +247,7 @@ fn only_unaccepted_records_are_redelivered_after_any_node_fails() {
         cluster.wait_healthy(FORM_TIMEOUT);
         let (at, leader) = (cluster.produce("jobs", 0, &["job"; 10]).1, cluster.leader("jobs", 0));
         let mut old = ShareTestMember::new(&cluster.address(leader), "jobs", "old");
-        assert_eq!(old.take(100), [(at, at + 9, 1)], "{fault}");
+        assert_eq!(old.fetch_until_acquired(100), [(at, at + 9, 1)], "{fault}");
         assert_eq!(old.acknowledge(&[(at + 2, at + 5, ACCEPT), (at + 6, at + 7, RELEASE)]), 0);
         let victim =
             if fault.ends_with("coordinator") { cluster.leader("__share_group_state", 0) } else { leader };
@@ -254,7 +273,7 @@ fn only_unaccepted_records_are_redelivered_after_any_node_fails() {
             next.is_some()
         });
         let mut new = ShareTestMember::new(&cluster.address(next.expect("a leader")), "jobs", "new");
-        assert_eq!(new.take(100), [(at, at + 1, 2), (at + 6, at + 9, 2)], "{fault}");
+        assert_eq!(new.fetch_until_acquired(100), [(at, at + 1, 2), (at + 6, at + 9, 2)], "{fault}");
         assert_eq!(new.acknowledge(&[(at, at + 1, ACCEPT), (at + 6, at + 9, ACCEPT)]), 0);
         match fault {
             "cut" => cluster.cuts().heal(),

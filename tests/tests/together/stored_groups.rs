@@ -32,9 +32,9 @@ fn on_demand_writes_the_fixture() {
     alter_group(&mut connection, "t", &[FROM_START, ("share.delivery.count.limit", "2")]);
     init_share_group(&[broker.address()], "t", "t", 4);
     let mut member = ShareTestMember::new(&broker.address(), "t", "one");
-    member.take(8);
+    member.fetch_until_acquired(8);
     assert_eq!(member.acknowledge(&[(0, 1, ACCEPT), (2, 2, RELEASE), (3, 5, ACCEPT)]), 0);
-    stored::keep(COMMIT, broker);
+    stored::save_fixture(COMMIT, broker);
 }
 
 #[test]
@@ -42,23 +42,27 @@ fn groups_stored_by_an_earlier_version_keep_working() {
     let _machine = lock::machine_shared();
     let directory = paths::scratch("stored-groups");
     let broker = broker(&stored::unpack(COMMIT, directory.path()));
-    let done = |line: &str| {
+    let run_ok = |line: &str| {
         run(
             line,
             Command::new(server_binary()).args(line.split(' ')).args(["--bootstrap", &broker.address()]),
         )
     };
     for (kind, state) in [("consumer", "Reconciling"), ("share", "Stable"), ("streams", "Reconciling")] {
-        let shown = done(&format!("group describe stored-{kind}"));
-        assert!(shown.contains(&format!("{state}, 2 member(s)")), "{shown}");
-        assert_eq!(shown.matches("chronik-tests/127.0.0.1").count(), 4, "{shown}");
+        let output = run_ok(&format!("group describe stored-{kind}"));
+        assert!(output.contains(&format!("{state}, 2 member(s)")), "{output}");
+        assert_eq!(output.matches("chronik-tests/127.0.0.1").count(), 4, "{output}");
     }
-    assert!(done("group describe t --json").replace(' ', "").contains("\"committed\":2"));
+    assert!(run_ok("group describe t --json").replace(' ', "").contains("\"committed\":2"));
     let mut member = ShareTestMember::new(&broker.address(), "t", "other");
-    assert_eq!(member.take(10), [(2, 2, 2), (6, 7, 2), (8, 9, 1)]);
+    assert_eq!(member.fetch_until_acquired(10), [(2, 2, 2), (6, 7, 2), (8, 9, 1)]);
     assert_eq!(member.acknowledge(&[(2, 2, RELEASE), (6, 9, RELEASE)]), 0);
-    assert_eq!(member.take(10), [(8, 9, 2)], "the group's stored delivery count limit must apply");
-    done("group reset t --to 4");
-    assert_eq!(ShareTestMember::new(&broker.address(), "t", "third").take(10), [(4, 9, 1)]);
-    assert_eq!(done("group delete t"), "group t is deleted\n");
+    assert_eq!(
+        member.fetch_until_acquired(10),
+        [(8, 9, 2)],
+        "the group's stored delivery count limit must apply"
+    );
+    run_ok("group reset t --to 4");
+    assert_eq!(ShareTestMember::new(&broker.address(), "t", "third").fetch_until_acquired(10), [(4, 9, 1)]);
+    assert_eq!(run_ok("group delete t"), "group t is deleted\n");
 }

@@ -35,10 +35,10 @@ fn shape(bytes: &[u8]) -> Vec<(i64, i64)> {
 #[test]
 fn stored_producers_and_compacted_logs_open_intact() {
     let _machine = lock::machine_shared();
-    COMMITS.into_iter().for_each(opens_whole);
+    COMMITS.into_iter().for_each(assert_opens_intact);
 }
 
-fn opens_whole(commit: &str) {
+fn assert_opens_intact(commit: &str) {
     let directory = paths::scratch("stored-producers");
     let mut broker = stored::open(commit, directory.path());
     for _ in 0..2 {
@@ -91,5 +91,5 @@ fn on_demand_writes_the_producers() {
         std::thread::sleep(std::time::Duration::from_secs(3));
         send(key);
     }
-    stored::keep(COMMITS[1], broker);
+    stored::save_fixture(COMMITS[1], broker);
 }

@@ -17,7 +17,7 @@ fn broker(name: &str, data_dir: &Path) -> Broker {
 }
 
 /// Runs a command that must succeed, and returns its output.
-fn done(broker: &Broker, line: &str) -> String {
+fn run_ok(broker: &Broker, line: &str) -> String {
     let mut command = Command::new(server_binary());
     run(line, command.args(line.split_whitespace()).arg("--bootstrap").arg(broker.address()))
 }
@@ -29,15 +29,15 @@ fn on_demand_writes_the_fixture() {
     let broker = broker("stored-security", &directory.path().join("chronik-data"));
     let password = directory.path().join("password");
     std::fs::write(&password, "correct horse").expect("a file can be written");
-    done(&broker, &format!("user add alice --password-file {}", password.display()));
-    done(&broker, "user add bob --generate");
-    done(&broker, "user delete bob");
-    done(&broker, "acl add --allow-principal User:alice --producer --topic orders");
-    done(
+    run_ok(&broker, &format!("user add alice --password-file {}", password.display()));
+    run_ok(&broker, "user add bob --generate");
+    run_ok(&broker, "user delete bob");
+    run_ok(&broker, "acl add --allow-principal User:alice --producer --topic orders");
+    run_ok(
         &broker,
         "acl add --deny-principal User:* --deny-host 10.0.0.7 --operation All --topic orders- --prefixed",
     );
-    stored::keep(COMMIT, broker);
+    stored::save_fixture(COMMIT, broker);
 }
 
 #[test]
@@ -46,9 +46,9 @@ fn users_and_acls_stored_by_an_earlier_version_are_kept() {
     let directory = paths::scratch("stored-security");
     let mut broker = broker(COMMIT, &stored::unpack(COMMIT, directory.path()));
     for _ in 0..2 {
-        let users = done(&broker, "user list");
+        let users = run_ok(&broker, "user list");
         assert!(users.contains("alice") && !users.contains("bob"), "{users}");
-        let lists = done(&broker, "acl list");
+        let lists = run_ok(&broker, "acl list");
         let of_alice = lists.lines().filter(|line| line.starts_with("User:alice") && line.contains("orders"));
         assert_eq!(of_alice.count(), 3, "{lists}");
         assert!(

@@ -98,5 +98,5 @@ fn on_demand_writes_the_transactions() {
     }
     // Wait until some of the data has reached the partition files.
     std::thread::sleep(std::time::Duration::from_secs(3));
-    stored::keep(COMMIT, broker);
+    stored::save_fixture(COMMIT, broker);
 }

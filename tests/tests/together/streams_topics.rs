@@ -18,7 +18,7 @@ use chronik_tests::wire::Connection;
 const STORES: usize = 8;
 const PARTITIONS: usize = 2;
 
-fn joining(group: &str) -> ModernRequest {
+fn join_request(group: &str) -> ModernRequest {
     let store = |number| InternalTopic { name: format!("{group}-{number}").into(), ..Default::default() };
     let changelogs = (0..STORES).map(store).collect();
     let part =
@@ -54,7 +54,7 @@ fn internal_topics_are_created_once_whenever_the_coordinator_is_killed() {
     // one of the topics.
     for (group, delay_ms) in [("late", None), ("early", Some(3)), ("midway", Some(15))] {
         cluster.wait_healthy(FORM_TIMEOUT);
-        let (victim, request) = (cluster.leader("__consumer_offsets", 0), joining(group));
+        let (victim, request) = (cluster.leader("__consumer_offsets", 0), join_request(group));
         let (other, mut member) = (victim % 3 + 1, cluster.connect(victim));
         eventually("topics are being created", FORM_TIMEOUT, || {
             member.send_modern(&request);
@@ -87,7 +87,7 @@ fn a_static_member_rules_out_older_nodes() {
     let mut connection = Connection::open(&broker.address());
     find_coordinator(&mut connection, 0, "any");
     for (group, instance_id) in [("dynamic", None), ("static", Some("host".into()))] {
-        let ModernRequest::StreamsGroupHeartbeat(heartbeat) = joining(group) else { unreachable!() };
+        let ModernRequest::StreamsGroupHeartbeat(heartbeat) = join_request(group) else { unreachable!() };
         let is_static = instance_id.is_some();
         let request = ModernRequest::StreamsGroupHeartbeat(StreamsHeartbeat { instance_id, ..heartbeat });
         eventually(

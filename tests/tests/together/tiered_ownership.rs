@@ -7,7 +7,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use chronik_tests::broker::{Broker, Options, server_binary};
-use chronik_tests::process::{eventually, soon};
+use chronik_tests::process::{eventually, poll_until};
 use chronik_tests::program::run;
 use chronik_tests::records::now_ms;
 use chronik_tests::store::{TIERED, TIMEOUT, files_below, list_offset, objects_below, wait_until_remote};
@@ -24,12 +24,12 @@ const SWEEP: Duration = Duration::from_secs(3);
 const DAY_MS: i64 = 86_400_000;
 const COMPACTED: [(&str, &str); 2] = [("cleanup.policy", "compact"), ("file.delete.delay.ms", "0")];
 
-struct Site {
+struct Fixture {
     directory: tempfile::TempDir,
     _machine: lock::Guard,
 }
 
-impl Site {
+impl Fixture {
     fn new() -> Self {
         Self { _machine: lock::machine_shared(), directory: paths::scratch("ownership") }
     }
@@ -115,17 +115,17 @@ fn wait_for_warning(broker: &Broker, text: &str) {
 
 #[test]
 fn copies_beside_the_running_cluster_delete_nothing() {
-    let site = Site::new();
-    let mut live = site.start("live", &[]);
+    let fixture = Fixture::new();
+    let mut live = fixture.start("live", &[]);
     create(&mut live.connect(), "events", 1, &TIERED);
-    let object = site.upload(&live, "events", "value-1");
+    let object = fixture.upload(&live, "events", "value-1");
     wait_until_remote(&mut live.connect(), "events", 0);
-    ["rescue", "copy"].iter().for_each(|name| site.back_up(&mut live, name));
-    site.upload(&live, "events", "value-2");
+    ["rescue", "copy"].iter().for_each(|name| fixture.back_up(&mut live, name));
+    fixture.upload(&live, "events", "value-2");
     let mut recover = Command::new(server_binary());
-    recover.args(["cluster", "recover", "--unsafe", "--yes", "--data-dir"]).arg(site.path("rescue"));
+    recover.args(["cluster", "recover", "--unsafe", "--yes", "--data-dir"]).arg(fixture.path("rescue"));
     assert!(run("cluster recover", &mut recover).contains("store take-over"));
-    let (rescue, copy) = (site.start("rescue", &[]), site.start("copy", &[]));
+    let (rescue, copy) = (fixture.start("rescue", &[]), fixture.start("copy", &[]));
     for (other, warning) in [(&rescue, "store.read.only"), (&copy, "another copy of this cluster owns")] {
         assert_eq!(records(other, "events"), "value-1");
         alter(&mut other.connect(), "events", &[("retention.ms", "1")]);
@@ -133,63 +133,63 @@ fn copies_beside_the_running_cluster_delete_nothing() {
         delete(&mut other.connect(), "events");
         assert!(rejection(&other.address(), "store check --delete-orphans").contains("not allowed"));
     }
-    assert!(!soon(SWEEP, || !object.exists()));
-    site.upload(&live, "events", "value-3");
+    assert!(!poll_until(SWEEP, || !object.exists()));
+    fixture.upload(&live, "events", "value-3");
     assert_eq!(records(&live, "events"), "value-1 value-2 value-3");
     drop((live, copy));
     command(&rescue, "store take-over");
     create(&mut rescue.connect(), "later", 1, &TIERED);
-    site.upload(&rescue, "later", "value-4");
+    fixture.upload(&rescue, "later", "value-4");
 }
 
 #[test]
 fn a_snapshot_beside_its_running_original_neither_deletes_nor_misleads_a_restore() {
-    let site = Site::new();
-    let mut live = site.start("live", &[]);
+    let fixture = Fixture::new();
+    let mut live = fixture.start("live", &[]);
     // One topic on each shard.
     let topics = ["one", "two"];
     for topic in topics {
         create(&mut live.connect(), topic, 1, &TIERED);
-        site.upload(&live, topic, &format!("{topic}-1"));
+        fixture.upload(&live, topic, &format!("{topic}-1"));
     }
-    site.uploaded("\"two\"");
+    fixture.uploaded("\"two\"");
     live.process().signal(libc::SIGSTOP);
-    run("cp", Command::new("cp").arg("-a").args([live.data_dir(), site.path("copy")]));
+    run("cp", Command::new("cp").arg("-a").args([live.data_dir(), fixture.path("copy")]));
     live.process().signal(libc::SIGCONT);
-    let (before, copy) = (site.objects(), site.start("copy", &[]));
+    let (before, copy) = (fixture.objects(), fixture.start("copy", &[]));
     produce(&copy, "one", "wrong", now_ms());
     delete(&mut copy.connect(), "two");
     wait_for_warning(&copy, "another copy of this cluster owns");
-    assert!(!soon(SWEEP, || before.iter().any(|path| !path.exists())));
+    assert!(!poll_until(SWEEP, || before.iter().any(|path| !path.exists())));
     drop(copy);
-    topics.iter().for_each(|topic| drop(site.upload(&live, topic, &format!("{topic}-2"))));
+    topics.iter().for_each(|topic| drop(fixture.upload(&live, topic, &format!("{topic}-2"))));
     drop(live);
-    let new = site.start("new", &[]);
-    command(&new, &site.restore());
+    let new = fixture.start("new", &[]);
+    command(&new, &fixture.restore());
     assert_eq!(topics.map(|topic| records(&new, topic)), ["one-1 one-2", "two-1 two-2"]);
 }
 
 #[test]
 fn tiered_objects_next_to_a_missing_one_are_restored_or_kept() {
-    let site = Site::new();
-    let mut old = site.start("old", &[]);
+    let fixture = Fixture::new();
+    let mut old = fixture.start("old", &[]);
     let topics = ["first", "middle", "last"];
     topics.iter().for_each(|topic| create(&mut old.connect(), topic, 1, &TIERED));
     let objects = [0, 1, 2].map(|number| {
         topics.iter().for_each(|topic| produce(&old, topic, &format!("{topic}-{number}"), now_ms()));
-        topics.map(|topic| site.uploaded(&format!("{topic}-{number}")))
+        topics.map(|topic| fixture.uploaded(&format!("{topic}-{number}")))
     });
     topics.iter().for_each(|topic| wait_until_remote(&mut old.connect(), topic, 0));
     old.stop_cleanly();
     old.restart();
     eventually("a marker has the end of each topic", TIMEOUT, || {
-        site.markers().iter().filter(|path| path.to_str().unwrap().contains(".0.3.")).count() == 3
+        fixture.markers().iter().filter(|path| path.to_str().unwrap().contains(".0.3.")).count() == 3
     });
-    site.uploaded("\"last\"");
+    fixture.uploaded("\"last\"");
     drop(old);
     (0..3).for_each(|number| fs::remove_file(&objects[number][number]).unwrap());
-    let new = site.start("new", &[("store.restore.grace.ms", "0")]);
-    let report = rejection(&new.address(), &site.restore());
+    let new = fixture.start("new", &[("store.restore.grace.ms", "0")]);
+    let report = rejection(&new.address(), &fixture.restore());
     assert!(topics.iter().all(|topic| report.contains(&format!("problem: {topic}-0"))), "{report}");
     assert_eq!(topics.map(|topic| records(&new, topic)), ["first-1 first-2", "middle-0", "last-0 last-1"]);
     (1..4).for_each(|_| produce(&new, "middle", "new", now_ms()));
@@ -200,31 +200,31 @@ fn tiered_objects_next_to_a_missing_one_are_restored_or_kept() {
 
 #[test]
 fn a_restore_returns_the_history_after_a_rollback_of_the_disks() {
-    let site = Site::new();
-    let mut broker = site.start("data", &[]);
+    let fixture = Fixture::new();
+    let mut broker = fixture.start("data", &[]);
     let topics = [("busy", &TIERED[..2]), ("idle", &TIERED), ("table", &COMPACTED)];
     for (topic, configs) in topics {
         create(&mut broker.connect(), topic, 1, configs);
-        site.upload(&broker, topic, &format!("{topic}-1"));
+        fixture.upload(&broker, topic, &format!("{topic}-1"));
     }
-    site.back_up(&mut broker, "backup");
-    site.back_up(&mut broker, "unused");
+    fixture.back_up(&mut broker, "backup");
+    fixture.back_up(&mut broker, "unused");
     create(&mut broker.connect(), "abandoned", 1, &[]);
     command(&broker, "group reset old-readers --topic busy --to 1");
     for (topic, _) in topics {
         produce(&broker, topic, "wrong", now_ms());
-        site.upload(&broker, topic, &format!("{topic}-wrong"));
+        fixture.upload(&broker, topic, &format!("{topic}-wrong"));
     }
     delete_records(&mut broker.connect(), "busy", 3);
-    ["abandoned", "old-readers"].iter().for_each(|text| drop(site.uploaded(text)));
+    ["abandoned", "old-readers"].iter().for_each(|text| drop(fixture.uploaded(text)));
     drop(broker);
-    let broker = site.start("backup", &[]);
-    ["busy", "table"].iter().for_each(|topic| drop(site.upload(&broker, topic, &format!("{topic}-2"))));
+    let broker = fixture.start("backup", &[]);
+    ["busy", "table"].iter().for_each(|topic| drop(fixture.upload(&broker, topic, &format!("{topic}-2"))));
     create(&mut broker.connect(), "current-topic", 1, &[]);
-    site.uploaded("current-topic");
+    fixture.uploaded("current-topic");
     drop(broker);
-    let new = site.start("new", &[]);
-    let report = command(&new, &site.restore());
+    let new = fixture.start("new", &[]);
+    let report = command(&new, &fixture.restore());
     assert!(
         report.contains("current-topic") && !report.contains("abandoned") && report.contains("offsets: none"),
         "{report}"
@@ -234,8 +234,8 @@ fn a_restore_returns_the_history_after_a_rollback_of_the_disks() {
 
 #[test]
 fn a_restore_with_missing_and_corrupt_objects_is_harmless_and_repeatable() {
-    let site = Site::new();
-    let old = site.start("old", &[("log.retention.ms", "-1")]);
+    let fixture = Fixture::new();
+    let old = fixture.start("old", &[("log.retention.ms", "-1")]);
     create(&mut old.connect(), "history", 1, &TIERED);
     ["gap", "corrupt"].iter().for_each(|topic| create(&mut old.connect(), topic, 1, &COMPACTED));
     command(&old, "user add alice --generate");
@@ -246,31 +246,31 @@ fn a_restore_with_missing_and_corrupt_objects_is_harmless_and_repeatable() {
         for value in [format!("before-{number}{padding}"), format!("{topic}-{number}{padding}")] {
             produce(&old, topic, &value, now_ms());
         }
-        site.uploaded(&format!("{topic}-{number}"))
+        fixture.uploaded(&format!("{topic}-{number}"))
     };
     let (gap, corrupt) = (
         [0, 1, 2, 3, 4, 5].map(|number| upload("gap", number)),
         [0, 1].map(|number| upload("corrupt", number)),
     );
-    ["value-old", "alice"].iter().for_each(|text| drop(site.uploaded(text)));
+    ["value-old", "alice"].iter().for_each(|text| drop(fixture.uploaded(text)));
     let good = [&gap[1], &corrupt[1]].map(|path| (path, fs::read(path).unwrap()));
     drop(old);
     fs::remove_file(&gap[1]).unwrap();
     fs::write(&corrupt[1], [b"#", &good[1].1[1..]].concat()).unwrap();
-    let before = site.objects();
+    let before = fixture.objects();
 
-    let first = site.start("first", &[]);
-    let report = rejection(&first.address(), &site.restore());
+    let first = fixture.start("first", &[]);
+    let report = rejection(&first.address(), &fixture.restore());
     for part in ["problem: gap-0", "problem: corrupt-0", "history gets retention.ms=-1", "for 7 days"] {
         assert!(report.contains(part), "{report}");
     }
     assert!(command(&first, "user list").contains("alice"));
     assert_eq!(records(&first, "history"), "value-old");
     delete(&mut first.connect(), "history");
-    assert!(!soon(SWEEP, || before.iter().any(|path| !path.exists())));
+    assert!(!poll_until(SWEEP, || before.iter().any(|path| !path.exists())));
 
     good.iter().for_each(|(path, bytes)| fs::write(path, bytes).unwrap());
-    let second = site.start("second", &[]);
+    let second = fixture.start("second", &[]);
     command(&second, &restore_from(gap[0].ancestors().nth(3).unwrap()));
     assert_eq!(
         ["history", "gap", "corrupt"].map(|topic| records(&second, topic).split_whitespace().count()),
@@ -281,8 +281,8 @@ fn a_restore_with_missing_and_corrupt_objects_is_harmless_and_repeatable() {
 
 #[test]
 fn a_restore_keeps_transactions_whole_and_deletions_deleted_and_stops_the_old_cluster() {
-    let site = Site::new();
-    let old = site.start("old", &[]);
+    let fixture = Fixture::new();
+    let old = fixture.start("old", &[]);
     let mut connection = old.connect();
     ["ledger", "kept"].iter().for_each(|topic| create(&mut connection, topic, 1, &TIERED));
     create(&mut connection, "erased", 1, &TIERED[..2]);
@@ -297,50 +297,50 @@ fn a_restore_keeps_transactions_whole_and_deletions_deleted_and_stops_the_old_cl
         [0; 3]
     );
     assert_eq!([one.commit_offset("pipeline", "kept", 1), one.end(true)], [0; 2]);
-    let [kept, ..] =
-        ["value-kept", "debit", "public", "pipeline", "__transaction_state"].map(|text| site.uploaded(text));
-    let new = site.start("new", &[]);
+    let [kept, ..] = ["value-kept", "debit", "public", "pipeline", "__transaction_state"]
+        .map(|text| fixture.uploaded(text));
+    let new = fixture.start("new", &[]);
     delete_records(&mut connection, "erased", 1);
 
-    let report = command(&new, &site.restore());
+    let report = command(&new, &fixture.restore());
     assert!(report.contains("group pipeline may have") && !report.contains("group plain"), "{report}");
     assert_eq!(fetch(&mut new.connect(), "ledger", 2, 10_000), (3, true, vec![2]));
     assert_eq!(records(&new, "erased"), "public");
     delete_records(&mut connection, "kept", 1);
     wait_for_warning(&old, "has taken over");
-    assert!(!soon(SWEEP, || !kept.exists()));
+    assert!(!poll_until(SWEEP, || !kept.exists()));
 }
 
 #[test]
 fn lost_objects_and_backups_are_uploaded_again() {
-    let site = Site::new();
-    let mut broker = site.start("old", &[]);
+    let fixture = Fixture::new();
+    let mut broker = fixture.start("old", &[]);
     create(&mut broker.connect(), "events", 1, &TIERED[..1]);
     create(&mut broker.connect(), "table", 1, &COMPACTED);
     produce(&broker, "table", "value-0", now_ms());
-    let objects = ["value-1", "value-2", "value-3"].map(|value| site.upload(&broker, "events", value));
-    [&objects[0], &objects[1], &site.uploaded("value-0")]
+    let objects = ["value-1", "value-2", "value-3"].map(|value| fixture.upload(&broker, "events", value));
+    [&objects[0], &objects[1], &fixture.uploaded("value-0")]
         .iter()
         .for_each(|path| fs::remove_file(path).unwrap());
     fs::write(&objects[2], "short").unwrap();
-    site.markers().iter().for_each(|path| fs::remove_file(path).unwrap());
-    fs::remove_dir_all(site.uploaded("\"table\"").parent().unwrap()).unwrap();
-    ["value-0", "value-3", "\"table\""].iter().for_each(|text| drop(site.uploaded(text)));
-    eventually("the markers are replaced", TIMEOUT, || site.markers().len() == 2);
+    fixture.markers().iter().for_each(|path| fs::remove_file(path).unwrap());
+    fs::remove_dir_all(fixture.uploaded("\"table\"").parent().unwrap()).unwrap();
+    ["value-0", "value-3", "\"table\""].iter().for_each(|text| drop(fixture.uploaded(text)));
+    eventually("the markers are replaced", TIMEOUT, || fixture.markers().len() == 2);
     command(&broker, "store check --read");
     broker.kill();
-    let new = site.start("new", &[]);
-    command(&new, &site.restore());
+    let new = fixture.start("new", &[]);
+    command(&new, &fixture.restore());
     assert_eq!(["table", "events"].map(|topic| records(&new, topic)), ["value-0", "value-1 value-2 value-3"]);
 }
 
 #[test]
 fn restarts_and_future_timestamps_hold_nothing_back() {
-    let site = Site::new();
+    let fixture = Fixture::new();
     let options = Options::default().kafka("log.retention.check.interval.ms", "200");
     let mut broker = Broker::start_with(
         "lag",
-        options.argument(&format!("--store-url={}", site.path("bucket").display())),
+        options.argument(&format!("--store-url={}", fixture.path("bucket").display())),
     );
     create(
         &mut broker.connect(),
@@ -350,25 +350,25 @@ fn restarts_and_future_timestamps_hold_nothing_back() {
     );
     produce(&broker, "events", "value-1", now_ms() - 300_000);
     produce(&broker, "events", "value-2", now_ms() + DAY_MS);
-    site.uploaded("\"events\"");
+    fixture.uploaded("\"events\"");
     broker.stop_cleanly();
-    fs::rename(site.path("bucket"), site.path("away")).unwrap();
+    fs::rename(fixture.path("bucket"), fixture.path("away")).unwrap();
     broker.restart();
     eventually("the lag is kept", TIMEOUT, || {
         http::metric(&broker.admin_address(), "chronik_store_upload_lag_seconds") >= 300.0
     });
-    fs::rename(site.path("away"), site.path("bucket")).unwrap();
+    fs::rename(fixture.path("away"), fixture.path("bucket")).unwrap();
     wait_until_remote(&mut broker.connect(), "events", 0);
 }
 
 #[test]
 fn uploaded_segments_that_an_operator_has_removed_are_read_from_the_store_after_a_repair() {
-    let site = Site::new();
-    let mut broker = site.start("data", &[]);
+    let fixture = Fixture::new();
+    let mut broker = fixture.start("data", &[]);
     create(&mut broker.connect(), "events", 1, &[TIERED[0], TIERED[2], ("segment.ms", "1")]);
     let padding = " ".repeat(2_000);
     for number in 0..5 {
-        site.upload(&broker, "events", &format!("value-{number}{padding}"));
+        fixture.upload(&broker, "events", &format!("value-{number}{padding}"));
         broker.stop_cleanly();
         broker.restart();
     }
@@ -382,7 +382,7 @@ fn uploaded_segments_that_an_operator_has_removed_are_read_from_the_store_after_
     );
     assert!(report.contains("offsets 0..5"), "{report}");
     broker.restart();
-    site.upload(&broker, "events", "value-5");
+    fixture.upload(&broker, "events", "value-5");
     assert_eq!(
         [-2, -4].map(|timestamp| list_offset(&mut broker.connect(), "events", 0, timestamp).1),
         [0, 1]

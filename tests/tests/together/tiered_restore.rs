@@ -42,14 +42,14 @@ pub(super) fn rejection(bootstrap: &str, arguments: &str) -> String {
     text
 }
 
-struct Site {
+struct Fixture {
     cluster: Cluster,
     bucket: PathBuf,
     /// The records of each partition of `events`, by offset.
     events: [BTreeMap<i64, String>; 3],
 }
 
-impl Site {
+impl Fixture {
     fn json(&self, arguments: &str) -> Value {
         serde_json::from_str(&self.cluster.command(&format!("{arguments} --json"))).expect("JSON")
     }
@@ -120,17 +120,17 @@ impl Site {
 
     /// Waits until the store has everything, kills all nodes, and starts new ones on empty disks.
     fn lose_all_disks(&mut self) {
-        let mut calm = 0;
+        let mut stable_polls = 0;
         eventually("everything is uploaded", TIMEOUT, || {
             let lags = |id| {
                 ["upload_lag_bytes", "backup_lag_seconds"].map(|name| {
                     http::metric(&self.cluster.admin_address(id), &format!("chronik_store_{name}"))
                 })
             };
-            calm = if (1..=3).flat_map(lags).all(|lag| lag == 0.0) { calm + 1 } else { 0 };
+            stable_polls = if (1..=3).flat_map(lags).all(|lag| lag == 0.0) { stable_polls + 1 } else { 0 };
             // A change becomes visible as lag within a second.
             std::thread::sleep(std::time::Duration::from_millis(250));
-            calm > 5
+            stable_polls > 5
         });
         (1..=3).for_each(|id| self.cluster.kill(id));
         (1..=3).for_each(|id| self.cluster.wipe(id));
@@ -159,43 +159,51 @@ fn a_cluster_whose_disks_are_all_wiped_is_restored_from_the_store() {
         .kafka("super.users", "User:ANONYMOUS")
         .kafka("store.restore.grace.ms", "0");
     let cluster = Cluster::start_with("tiered-restore", with_acls);
-    let mut site = Site { cluster, bucket: bucket.clone(), events: Default::default() };
+    let mut fixture = Fixture { cluster, bucket: bucket.clone(), events: Default::default() };
     let restore = format!("cluster restore --from {}", bucket.display());
     eventually("tiered storage is available", TIMEOUT, || {
-        chronik_tests::topics::create_replicated_code(&mut site.cluster.connect(1), "events", 3, 3, &TIERED)
-            == 0
+        chronik_tests::topics::create_replicated_code(
+            &mut fixture.cluster.connect(1),
+            "events",
+            3,
+            3,
+            &TIERED,
+        ) == 0
     });
-    create_replicated(&mut site.cluster.connect(2), "table", 1, &COMPACTED);
-    create_replicated(&mut site.cluster.connect(3), "local", 2, &[("retention.ms", "123456789")]);
-    create_replicated(&mut site.cluster.connect(3), "deleted", 1, &TIERED);
-    site.cluster.produce("local", 0, &["only on disk"]);
-    site.cluster.produce("deleted", 0, &["gone"]);
-    site.produce_events("first");
+    create_replicated(&mut fixture.cluster.connect(2), "table", 1, &COMPACTED);
+    create_replicated(&mut fixture.cluster.connect(3), "local", 2, &[("retention.ms", "123456789")]);
+    create_replicated(&mut fixture.cluster.connect(3), "deleted", 1, &TIERED);
+    fixture.cluster.produce("local", 0, &["only on disk"]);
+    fixture.cluster.produce("deleted", 0, &["gone"]);
+    fixture.produce_events("first");
     for number in 0..30 {
-        site.set_key(&format!("key-{}", number % 7), Some(&format!("value-{number}")));
+        fixture.set_key(&format!("key-{}", number % 7), Some(&format!("value-{number}")));
     }
-    site.set_key("key-3", None);
-    delete(&mut site.cluster.connect(1), "deleted");
-    delete_records(&mut site.leader("events", 0), "events", 7);
-    site.events[0].retain(|offset, _| *offset >= 7);
+    fixture.set_key("key-3", None);
+    delete(&mut fixture.cluster.connect(1), "deleted");
+    delete_records(&mut fixture.leader("events", 0), "events", 7);
+    fixture.events[0].retain(|offset, _| *offset >= 7);
     eventually("the deleted records are swept", TIMEOUT, || {
         objects_below(&bucket).iter().filter(|(_, key)| key.from.0 == 0 && key.next.0 == 5).count() == 2
     });
-    site.cluster.command("group reset readers --topic events --to 9");
-    site.cluster.command("group reset readers --topic local --to end");
+    fixture.cluster.command("group reset readers --topic events --to 9");
+    fixture.cluster.command("group reset readers --topic local --to end");
     std::fs::write(directory.path().join("password"), "a long password").unwrap();
-    site.cluster
+    fixture
+        .cluster
         .command(&format!("user add alice --password-file {}", directory.path().join("password").display()));
-    site.cluster.command("acl add --allow-principal User:alice --operation Read --topic events");
-    crate::quotas::limit(&mut site.cluster.connect(1), Some("slow"), "producer_byte_rate", 1_000.0);
-    let table = site.table();
-    assert!(rejection(&site.cluster.bootstrap(), &restore).contains("no metadata backup of another cluster"));
+    fixture.cluster.command("acl add --allow-principal User:alice --operation Read --topic events");
+    crate::quotas::set_quota(&mut fixture.cluster.connect(1), Some("slow"), "producer_byte_rate", 1_000.0);
+    let table = fixture.table();
+    assert!(
+        rejection(&fixture.cluster.bootstrap(), &restore).contains("no metadata backup of another cluster")
+    );
 
-    site.lose_all_disks();
-    create_replicated(&mut site.cluster.connect(1), "other", 1, &[]);
-    assert!(rejection(&site.cluster.bootstrap(), &restore).contains("not empty: it has the topic other"));
-    delete(&mut site.cluster.connect(1), "other");
-    let report = site.json(&format!("{restore} --take-over"));
+    fixture.lose_all_disks();
+    create_replicated(&mut fixture.cluster.connect(1), "other", 1, &[]);
+    assert!(rejection(&fixture.cluster.bootstrap(), &restore).contains("not empty: it has the topic other"));
+    delete(&mut fixture.cluster.connect(1), "other");
+    let report = fixture.json(&format!("{restore} --take-over"));
     let kinds: Vec<_> = report["topics"]
         .as_array()
         .unwrap()
@@ -204,57 +212,63 @@ fn a_cluster_whose_disks_are_all_wiped_is_restored_from_the_store() {
         .collect();
     assert_eq!(kinds, [r#""events" "tiered""#, r#""local" "not uploaded""#, r#""table" "compacted""#]);
     assert_eq!([&report["users"], &report["groups"], &report["offsets_lowered"]], [1, 1, 1]);
-    site.check_events();
-    assert_eq!(site.table(), table);
-    assert!(site.cluster.command("user list").contains("alice"));
-    assert!(site.cluster.command("acl list").contains("User:alice"));
-    assert_eq!(http::metric(&site.cluster.admin_address(1), "chronik_quotas"), 1.0);
-    assert!(site.cluster.command("topic describe local").contains("retention.ms=123456789"));
-    assert_eq!(site.cluster.command("group describe readers --json").matches("\"committed\": 9").count(), 3);
-    assert!(rejection(&site.cluster.bootstrap(), &restore).contains("already restored"));
-    site.cluster.command("group reset readers --topic events --to 11");
-    site.cluster.command(&format!("{restore} --take-over"));
+    fixture.check_events();
+    assert_eq!(fixture.table(), table);
+    assert!(fixture.cluster.command("user list").contains("alice"));
+    assert!(fixture.cluster.command("acl list").contains("User:alice"));
+    assert_eq!(http::metric(&fixture.cluster.admin_address(1), "chronik_quotas"), 1.0);
+    assert!(fixture.cluster.command("topic describe local").contains("retention.ms=123456789"));
+    assert_eq!(
+        fixture.cluster.command("group describe readers --json").matches("\"committed\": 9").count(),
+        3
+    );
+    assert!(rejection(&fixture.cluster.bootstrap(), &restore).contains("already restored"));
+    fixture.cluster.command("group reset readers --topic events --to 11");
+    fixture.cluster.command(&format!("{restore} --take-over"));
 
     // The restored cluster works like any other, also after a crash and with a replaced node.
-    site.produce_events("second");
-    site.set_key("key-1", None);
-    site.set_key("key-9", Some("new"));
-    (1..=3).for_each(|id| site.cluster.kill(id));
-    site.cluster.wipe(3);
-    site.cluster.start_all();
-    site.cluster.wait_healthy(FORM_TIMEOUT);
-    site.cluster.command("cluster move-leader events 1 3");
-    site.check_events();
-    let (first_directory, table) = (site.directory_of(&report, "from_cluster_id"), site.table());
+    fixture.produce_events("second");
+    fixture.set_key("key-1", None);
+    fixture.set_key("key-9", Some("new"));
+    (1..=3).for_each(|id| fixture.cluster.kill(id));
+    fixture.cluster.wipe(3);
+    fixture.cluster.start_all();
+    fixture.cluster.wait_healthy(FORM_TIMEOUT);
+    fixture.cluster.command("cluster move-leader events 1 3");
+    fixture.check_events();
+    let (first_directory, table) = (fixture.directory_of(&report, "from_cluster_id"), fixture.table());
     let before = objects_below(&first_directory).len();
-    delete_records(&mut site.leader("events", 0), "events", 10);
-    site.events[0].retain(|offset, _| *offset >= 10);
+    delete_records(&mut fixture.leader("events", 0), "events", 10);
+    fixture.events[0].retain(|offset, _| *offset >= 10);
     eventually("retention deletes an object of the first cluster", TIMEOUT, || {
         objects_below(&first_directory).len() < before
     });
-    site.cluster.command("store check --read");
+    fixture.cluster.command("store check --read");
 
     // A rehearsal changes nothing that the earlier clusters have stored.
-    site.lose_all_disks();
-    let second_directory = site.directory_of(&report, "cluster_id");
+    fixture.lose_all_disks();
+    let second_directory = fixture.directory_of(&report, "cluster_id");
     let stored = [&first_directory, &second_directory].map(|directory| contents(directory));
     assert!(
         rejection(
-            &site.cluster.bootstrap(),
+            &fixture.cluster.bootstrap(),
             &format!("cluster restore --from {}", first_directory.display())
         )
         .contains("was taken over")
     );
-    site.cluster.command(&restore);
-    site.check_events();
-    assert_eq!((site.table(), table.len()), (table, 6));
-    assert_eq!(site.cluster.command("group describe readers --json").matches("\"committed\": 11").count(), 3);
-    site.produce_events("third");
-    site.cluster.command("store check --read --delete-orphans");
-    alter(&mut site.cluster.connect(1), "events", &[("retention.ms", "1")]);
-    delete(&mut site.cluster.connect(1), "table");
+    fixture.cluster.command(&restore);
+    fixture.check_events();
+    assert_eq!((fixture.table(), table.len()), (table, 6));
+    assert_eq!(
+        fixture.cluster.command("group describe readers --json").matches("\"committed\": 11").count(),
+        3
+    );
+    fixture.produce_events("third");
+    fixture.cluster.command("store check --read --delete-orphans");
+    alter(&mut fixture.cluster.connect(1), "events", &[("retention.ms", "1")]);
+    delete(&mut fixture.cluster.connect(1), "table");
     let kept = objects_below(&first_directory).len() + objects_below(&second_directory).len();
     eventually("the copy's own objects are deleted", TIMEOUT, || objects_below(&bucket).len() == kept);
     assert!(stored == [&first_directory, &second_directory].map(|directory| contents(directory)));
-    site.cluster.check_logs();
+    fixture.cluster.check_logs();
 }

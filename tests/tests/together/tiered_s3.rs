@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use chronik_net::codec::ErrorCode;
 use chronik_tests::broker::{Broker, Options};
-use chronik_tests::chaos::Faults;
+use chronik_tests::chaos::FaultInjector;
 use chronik_tests::cluster::{self, Cluster, FORM_TIMEOUT};
 use chronik_tests::loopdisk::LoopDisk;
 use chronik_tests::process::eventually;
@@ -106,7 +106,7 @@ fn an_s3_server_fulfils_the_contract_and_its_failures_are_explained() {
     proxy.set(StoreFault::Unavailable);
     assert!(failure("s3://test", &put).ends_with("SlowDown"));
     for (status, request) in [(200, &sweep), (500, &put), (206, &StoreRequest::Get("a".into(), 0..10))] {
-        proxy.set(StoreFault::Endless(status));
+        proxy.set(StoreFault::EndlessBody(status));
         let reason = failure("s3://test", request);
         assert!(reason.contains("length limit exceeded") || status == 500, "{reason}");
     }
@@ -163,12 +163,12 @@ fn a_node_starts_serves_and_stops_while_its_bucket_is_missing_or_stalled() {
     proxy.set(StoreFault::None);
     wait_until_remote(&mut broker.connect(), "t", 0);
     assert_eq!(read_all(&mut broker.connect(), "t", 0).expect("the records").len(), 3);
-    let shown =
+    let output =
         [broker.log(), http::get(&broker.admin_address(), "/metrics").expect("a response").1].concat();
     assert!(
-        shown.contains("the bucket does not exist")
-            && !shown.contains(SECRET_KEY)
-            && !shown.contains(ACCESS_KEY)
+        output.contains("the bucket does not exist")
+            && !output.contains(SECRET_KEY)
+            && !output.contains(ACCESS_KEY)
     );
 }
 
@@ -199,14 +199,14 @@ fn nothing_is_lost_while_nodes_and_the_store_fail() {
     let proxy = StoreProxy::start(server.port());
     let mut cluster = Cluster::start_with("s3-chaos", s3_options(&server, &proxy).cuts().every_runtime());
     create_tiered(&mut cluster, 3, &TIERED);
-    let load = Load::start(&workload::Options::usual(&cluster.bootstrap(), "t", 3));
-    load.wait_group_settled(FORM_TIMEOUT);
+    let load = Load::start(&workload::Options::standard(&cluster.bootstrap(), "t", 3));
+    load.wait_group_stable(FORM_TIMEOUT);
     let duration = Duration::from_secs(chronik_tests::number("CHRONIK_CHAOS_SECONDS").unwrap_or(30));
     std::thread::scope(|scope| {
         scope.spawn(|| {
             let (started_at, faults) = (
                 Instant::now(),
-                [StoreFault::Stall, StoreFault::Reset, StoreFault::Unavailable, StoreFault::Endless(200)],
+                [StoreFault::Stall, StoreFault::Reset, StoreFault::Unavailable, StoreFault::EndlessBody(200)],
             );
             for fault in faults
                 .into_iter()
@@ -219,7 +219,7 @@ fn nothing_is_lost_while_nodes_and_the_store_fail() {
             }
             proxy.set(StoreFault::None);
         });
-        Faults::new(rand::random(), "t", 0).run(&mut cluster, &load, duration);
+        FaultInjector::new(rand::random(), "t", 0).run(&mut cluster, &load, duration);
     });
     cluster.check_logs();
     let _ = load.finish(&[1, 2, 3].map(|id| cluster.address(id))).assert_clean(500);

@@ -136,7 +136,7 @@ fn share_groups_and_read_committed_consumers_read_from_the_store() {
     let mut connection = broker.connect();
     alter_group(&mut connection, "t", &[FROM_START]);
     init_share_group(&[broker.address()], "t", "t", 1);
-    assert_eq!(ShareTestMember::new(&broker.address(), "t", "one").take(2), [(0, 1, 1)]);
+    assert_eq!(ShareTestMember::new(&broker.address(), "t", "one").fetch_until_acquired(2), [(0, 1, 1)]);
     write_transactions(&broker, "t");
     wait_until_remote(&mut connection, "t", 0);
     assert_eq!(fetch(&mut connection, "t", 8, 0), (12, true, vec![8]));
@@ -151,7 +151,7 @@ fn write_transactions(broker: &Broker, topic: &str) {
 }
 
 #[test]
-fn a_damaged_object_is_reported_and_never_skipped() {
+fn a_corrupt_object_is_reported_and_never_skipped() {
     let _machine = lock::machine_shared();
     let directory = paths::scratch("tiered");
     let (mut broker, bucket) = with_three_objects(directory.path());
@@ -224,21 +224,21 @@ fn a_node_with_another_store_or_none_uploads_and_deletes_nothing() {
     );
 
     let other = directory.path().join("other");
-    let mut misled = Broker::start_with("tiered", with_store(options, &other));
-    misled.connect().produce("t", 0, batch(&["kept"])).expect("a response");
+    let mut misconfigured = Broker::start_with("tiered", with_store(options, &other));
+    misconfigured.connect().produce("t", 0, batch(&["kept"])).expect("a response");
     eventually("health says what is behind and why", TIMEOUT, || {
-        let (status, health) = http::get(&misled.admin_address(), "/health").expect("a response");
+        let (status, health) = http::get(&misconfigured.admin_address(), "/health").expect("a response");
         status == 200
             && health.contains("identity object is not in the store")
             && health.contains("the oldest, in t-0,")
     });
-    assert!(!other.exists() && list_offset(&mut misled.connect(), "t", 0, -4) == (0, 6));
-    assert!(rejection(&misled.address(), "store check").contains("has no identity object"));
+    assert!(!other.exists() && list_offset(&mut misconfigured.connect(), "t", 0, -4) == (0, 6));
+    assert!(rejection(&misconfigured.address(), "store check").contains("has no identity object"));
     assert!(
-        rejection(&misled.address(), &format!("cluster restore --from {}", bucket.display()))
+        rejection(&misconfigured.address(), &format!("cluster restore --from {}", bucket.display()))
             .contains(other.to_str().unwrap())
     );
-    misled.stop_cleanly();
+    misconfigured.stop_cleanly();
 
     broker.restart();
     wait_until_remote(&mut broker.connect(), "t", 0);
@@ -295,7 +295,7 @@ fn on_demand_writes_the_fixture() {
     command(&broker, "group reset readers --topic t --to 4");
     wait_until_remote(&mut connection, "t", 0);
     std::thread::sleep(Duration::from_secs(6));
-    stored::keep(COMMITS[COMMITS.len() - 1], broker);
+    stored::save_fixture(COMMITS[COMMITS.len() - 1], broker);
 }
 
 #[test]

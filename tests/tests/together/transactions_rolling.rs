@@ -17,7 +17,7 @@ use std::time::Duration;
 
 const PARTITIONS: usize = 3;
 /// Number of transactions per client between two restarts.
-const BETWEEN: usize = 30;
+const TRANSACTIONS_PER_RESTART: usize = 30;
 /// Time limit for those transactions on a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(120);
 
@@ -38,9 +38,9 @@ fn sent(cluster: &Cluster, name: &str) -> usize {
     counts.next_back().unwrap_or(0)
 }
 
-/// Waits until each client has committed `BETWEEN` more transactions.
+/// Waits until each client has committed `TRANSACTIONS_PER_RESTART` more transactions.
 fn wait_for_more(cluster: &Cluster, names: [&str; 2]) {
-    let wanted = names.map(|name| sent(cluster, name) + BETWEEN);
+    let wanted = names.map(|name| sent(cluster, name) + TRANSACTIONS_PER_RESTART);
     eventually("each client commits transactions", TIMEOUT, || {
         std::iter::zip(names, wanted).all(|(name, wanted)| sent(cluster, name) >= wanted)
     });
@@ -98,7 +98,7 @@ fn transactions_continue_through_a_rolling_restart_and_an_upgrade() {
     // is ignored here, because the assertions below report what is missing.
     let total = clients.iter().map(|(_, name)| sent(&cluster, name)).sum::<usize>() * PARTITIONS;
     let mut lines = Vec::new();
-    chronik_tests::process::soon(Duration::from_secs(30), || {
+    chronik_tests::process::poll_until(Duration::from_secs(30), || {
         lines = committed_lines(&cluster.bootstrap(), "written");
         lines.len() >= total
     });

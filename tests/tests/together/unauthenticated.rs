@@ -12,11 +12,11 @@ use chronik_tests::broker::{self, Broker};
 use chronik_tests::lock;
 use chronik_tests::process::eventually;
 use chronik_tests::process::free_port;
-use chronik_tests::secured::{Listener, Options, Secured};
+use chronik_tests::secured::{Listener, Options, SecuredCluster};
 use chronik_tests::wire::Connection;
 
 /// Number of connections that stall.
-const SILENT: usize = 1_000;
+const STALLED_CONNECTIONS: usize = 1_000;
 /// Time limit for a stalled connection to be closed. The node allows ten seconds; the rest is margin for a
 /// busy machine.
 const CLOSED_WITHIN: Duration = Duration::from_secs(90);
@@ -49,16 +49,16 @@ fn is_closed(stream: &mut TcpStream) -> bool {
 #[ignore = "slow: run tests/run-ignored"]
 fn silent_and_mistaken_peers_are_closed_and_others_do_not_notice() {
     let _machine = lock::machine_shared();
-    let cluster = Secured::start("secured-strangers", &Options::nodes(1));
-    let clients = cluster.address(1, Listener::Clients);
-    let mut silent: Vec<TcpStream> = (0..SILENT).map(|_| connect(&clients)).collect();
+    let cluster = SecuredCluster::start("secured-strangers", &Options::nodes(1));
+    let clients = cluster.address(1, Listener::SaslSsl);
+    let mut silent: Vec<TcpStream> = (0..STALLED_CONNECTIONS).map(|_| connect(&clients)).collect();
     for stream in silent.iter_mut().step_by(2) {
         stream.write_all(HALF_HELLO).expect("the partial ClientHello can be sent");
     }
 
     // Plaintext on a TLS port, and TLS on a plaintext port, are detected from the first bytes and closed
     // immediately.
-    for (listener, bytes) in [(Listener::Clients, PLAIN_REQUEST), (Listener::Inside, HALF_HELLO)] {
+    for (listener, bytes) in [(Listener::SaslSsl, PLAIN_REQUEST), (Listener::SaslPlaintext, HALF_HELLO)] {
         let mut mistaken = connect(&cluster.address(1, listener));
         mistaken.write_all(bytes).expect("the bytes are sent");
         assert!(is_closed(&mut mistaken), "{bytes:?}");
@@ -69,12 +69,12 @@ fn silent_and_mistaken_peers_are_closed_and_others_do_not_notice() {
     });
 
     let announced = Instant::now();
-    cluster.done("topic create while-others-are-silent");
-    assert!(cluster.done("topic list").contains("while-others-are-silent"));
+    cluster.run_ok("topic create while-others-are-silent");
+    assert!(cluster.run_ok("topic list").contains("while-others-are-silent"));
     assert!(announced.elapsed() < CLOSED_WITHIN, "unauthenticated connections delayed other clients");
 
     assert!(silent.iter_mut().all(is_closed), "a silent connection stayed open");
-    cluster.done("topic list");
+    cluster.run_ok("topic list");
 }
 
 /// Starts a single-shard node with a second listener that accepts PLAIN, and creates the user `alice`.
@@ -91,7 +91,7 @@ fn with_passwords(name: &str, options: broker::Options) -> (Broker, String) {
 }
 
 /// Opens a connection and sends a wrong password for `user`.
-fn guess(address: &str, user: &str) -> Connection {
+fn send_wrong_password(address: &str, user: &str) -> Connection {
     let mut connection = Connection::open(address);
     let request = SaslHandshakeRequest::default().with_mechanism("PLAIN".into());
     let response: SaslHandshakeResponse = connection.request(ApiKey::SaslHandshake, 0, &request).unwrap();
@@ -107,13 +107,13 @@ fn ten_thousand_wrong_passwords_are_delayed_and_log_few_lines() {
     let (broker, address) = with_passwords("secured-guesses", broker::Options::default());
     for user in ["alice", "nobody"] {
         let announced = Instant::now();
-        assert!(guess(&address, user).closes_within(CLOSED_WITHIN));
+        assert!(send_wrong_password(&address, user).closes_within(CLOSED_WITHIN));
         assert!(announced.elapsed() >= Duration::from_millis(99), "{user}");
     }
     let mut waiting = std::collections::VecDeque::new();
     let mut other = broker.connect();
     for number in 0..10_000 {
-        waiting.push_back(guess(&address, "alice"));
+        waiting.push_back(send_wrong_password(&address, "alice"));
         if waiting.len() > 500 {
             waiting.pop_front();
         }
@@ -128,7 +128,7 @@ fn ten_thousand_wrong_passwords_are_delayed_and_log_few_lines() {
 
 #[test]
 fn unauthenticated_frames_are_limited_in_size_and_total_memory() {
-    const LONGEST: i32 = 524_288;
+    const FRAME_BYTES_MAX: i32 = 524_288;
     let _machine = lock::machine_shared();
     let (broker, address) = with_passwords("secured-frames", broker::Options::default());
     let announce = |length: i32| {
@@ -136,12 +136,12 @@ fn unauthenticated_frames_are_limited_in_size_and_total_memory() {
         stream.write_all(&length.to_be_bytes()).unwrap();
         stream
     };
-    assert!(is_closed(&mut announce(LONGEST + 1)));
+    assert!(is_closed(&mut announce(FRAME_BYTES_MAX + 1)));
     // Together, the declared lengths of these frames exceed a shard's memory budget for requests.
-    let mut announced: Vec<TcpStream> = (0..600).map(|_| announce(LONGEST)).collect();
+    let mut announced: Vec<TcpStream> = (0..600).map(|_| announce(FRAME_BYTES_MAX)).collect();
     assert!(is_closed(&mut announced[599]));
     broker.connect().metadata_all().unwrap();
-    guess(&address, "alice");
+    send_wrong_password(&address, "alice");
     let log = broker.log();
     assert!(
         log.contains("frame length of 524289 bytes") && log.contains("too many unauthenticated connections")

@@ -74,7 +74,7 @@ fn wal_on_another_disk_is_found_after_restart_and_can_be_moved() {
     broker.stop_cleanly();
 }
 
-/// In the archive, the WAL is in the subdirectory `apart`. The WAL path recorded in the data directory does
+/// In the archive, the WAL is in the subdirectory `separate_wal_dir`. The WAL path recorded in the data directory does
 /// not exist.
 #[test]
 fn stored_directory_with_a_separate_wal_opens_intact() {
@@ -89,9 +89,11 @@ fn stored_directory_with_a_separate_wal_opens_intact() {
         let wal_dir = Some(directory.path().join("gone"));
         Identity { wal_dir, ..identity }.store(&OsDisk, &data).expect("the file can be written");
     }
-    let apart = data.join("apart");
-    let options =
-        stored::options().data_dir(&data).argument("--wal-dir").argument(&apart.display().to_string());
+    let separate_wal_dir = data.join("apart");
+    let options = stored::options()
+        .data_dir(&data)
+        .argument("--wal-dir")
+        .argument(&separate_wal_dir.display().to_string());
     let broker = Broker::start_with("stored-wal-dir", options);
     assert_eq!(values(&broker), ["one", "two"]);
 }
@@ -101,10 +103,10 @@ fn stored_directory_with_a_separate_wal_opens_intact() {
 fn on_demand_writes_a_directory_with_its_log_elsewhere() {
     let directory = paths::scratch("stored-wal-dir");
     let data = directory.path().join("data");
-    let apart = data.join("apart").display().to_string();
-    let options = stored::options().data_dir(&data).argument("--wal-dir").argument(&apart);
+    let separate_wal_dir = data.join("apart").display().to_string();
+    let options = stored::options().data_dir(&data).argument("--wal-dir").argument(&separate_wal_dir);
     let broker = Broker::start_with("stored-wal-dir", options);
     add(&broker, "one");
     add(&broker, "two");
-    stored::keep(COMMIT, broker);
+    stored::save_fixture(COMMIT, broker);
 }

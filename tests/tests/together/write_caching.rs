@@ -33,8 +33,8 @@ fn kills_of_one_node_and_of_all_under_load_lose_nothing() {
     let _machine = lock::machine_shared();
     let mut cluster = Cluster::start_with("write-caching", Options::default().every_runtime());
     create_replicated(&mut cluster.connect(1), TOPIC, 3, &ON);
-    let load = Load::start(&workload::Options::usual(&cluster.bootstrap(), TOPIC, 3));
-    load.wait_group_settled(FORM_TIMEOUT);
+    let load = Load::start(&workload::Options::standard(&cluster.bootstrap(), TOPIC, 3));
+    load.wait_group_stable(FORM_TIMEOUT);
     for killed in [&[2][..], &[1, 2, 3], &[1, 2, 3]] {
         let early_acks =
             || (1..=3).map(|id| http::metric(&cluster.admin_address(id), EARLY_ACKS)).sum::<f64>();
@@ -140,7 +140,7 @@ fn on_demand_writes_a_directory_with_batches_only_in_its_write_cache() {
         let (broker, mut next) = (Broker::start_with("stored-cache", stored::options()), 0);
         create(&mut broker.connect(), TOPIC, 1, &ON);
         produce_early(&broker, &mut next);
-        stored::keep(COMMIT, broker);
+        stored::save_fixture(COMMIT, broker);
         let directory = paths::scratch("stored-cache");
         if stored::open(COMMIT, directory.path()).log().contains(RESTORED) {
             return report(&format!("{next} records"));

@@ -2,11 +2,13 @@
 //! path it spells. Only re-exports and wrappers, which chronik's own code does not use.
 
 pub(crate) mod batch {
-    pub use crate::batch::{empty as removed, validate_trusting_header as validate_closed};
+    pub use crate::batch::{
+        empty as removed, must_decompress as must_open, validate_trusting_header as validate_closed,
+    };
 }
 
 pub(crate) mod batch_empty {
-    pub use crate::batch::empty::with_entry_count as standing_for;
+    pub use crate::batch::empty::{replacement_for as in_place_of, with_entry_count as standing_for};
 }
 
 pub(crate) mod records {

@@ -74,9 +74,9 @@ pub(crate) fn connect(settings: &StoreSettings) -> Result<Client, String> {
     let open = |checksum| {
         build(true, checksum).or_else(|_| {
             let store = build(false, checksum)?;
-            let needs_none =
+            let needs_no_system_certificates =
                 settings.ca_file.is_some() || endpoint.is_some_and(|url| url.starts_with("http://"));
-            needs_none.then_some(store).ok_or_else(|| NO_CERTIFICATES.to_owned())
+            needs_no_system_certificates.then_some(store).ok_or_else(|| NO_CERTIFICATES.to_owned())
         })
     };
     let mut client = Client::new(open(None)?, Path::from(prefix.as_str()), None, keys.secrets());
@@ -104,7 +104,7 @@ fn no_retries() -> RetryConfig {
     RetryConfig { max_retries: 0, ..RetryConfig::default() }
 }
 
-fn built(store: object_store::Result<impl ObjectStore>) -> Result<Arc<dyn ObjectStore>, String> {
+fn into_shared_store(store: object_store::Result<impl ObjectStore>) -> Result<Arc<dyn ObjectStore>, String> {
     Ok(Arc::new(store.map_err(|error| error.to_string())?))
 }
 
@@ -182,7 +182,7 @@ impl Target<'_> {
             builder = builder.with_config(AmazonS3ConfigKey::S3Endpoint, endpoint);
         }
         let builder = builder.with_bucket_name(self.bucket).with_client_options(self.options()?);
-        built(builder.with_retry(no_retries()).with_http_connector(BoundedConnector).build())
+        into_shared_store(builder.with_retry(no_retries()).with_http_connector(BoundedConnector).build())
     }
 
     fn google(&self) -> Result<Arc<dyn ObjectStore>, String> {
@@ -193,7 +193,7 @@ impl Target<'_> {
         };
         let builder = self.settings.endpoint.iter().fold(builder, |builder, url| builder.with_base_url(url));
         let builder = builder.with_bucket_name(self.bucket).with_client_options(self.options()?);
-        built(builder.with_retry(no_retries()).with_http_connector(BoundedConnector).build())
+        into_shared_store(builder.with_retry(no_retries()).with_http_connector(BoundedConnector).build())
     }
 
     fn azure(&self) -> Result<Arc<dyn ObjectStore>, String> {
@@ -207,7 +207,7 @@ impl Target<'_> {
         let builder =
             self.settings.endpoint.iter().cloned().fold(builder, MicrosoftAzureBuilder::with_endpoint);
         let builder = builder.with_container_name(self.bucket).with_client_options(self.options()?);
-        built(builder.with_retry(no_retries()).with_http_connector(BoundedConnector).build())
+        into_shared_store(builder.with_retry(no_retries()).with_http_connector(BoundedConnector).build())
     }
 }
 

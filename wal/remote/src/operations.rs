@@ -21,7 +21,7 @@ const MESSAGE_CHARS_MAX: usize = 400;
 const THROTTLED: &str = "the store is overloaded or limits the request rate: ";
 
 /// Texts in an error, and what to do about them.
-const REMEDIES: [(&[&str], &str); 6] = [
+const ERROR_HINTS: [(&[&str], &str); 6] = [
     (
         &["SlowDown", "ServerBusy", "429 Too Many", "500 Internal", "502 Bad", "503 Service", "504 Gateway"],
         THROTTLED,
@@ -211,10 +211,10 @@ impl Client {
             _ if text.contains("NoSuchBucket") || matches!(error, Error::NotFound { .. }) => {
                 "the bucket does not exist; create it, or check store.url: "
             }
-            _ => REMEDIES
+            _ => ERROR_HINTS
                 .iter()
-                .find(|(signs, _)| signs.iter().any(|sign| text.contains(sign)))
-                .map_or("", |(_, remedy)| remedy),
+                .find(|(patterns, _)| patterns.iter().any(|pattern| text.contains(pattern)))
+                .map_or("", |(_, hint)| hint),
         };
         let text =
             self.secrets.iter().fold(without_xml(&text), |text, secret| text.replace(secret, "[hidden]"));

@@ -106,8 +106,8 @@ impl Store {
         let shared = self.shared.clone();
         self.runtime().spawn(async move {
             let mut result = wrap(shared.run(request).await);
-            while let Some(back) = deliver(result) {
-                result = back;
+            while let Some(undelivered) = deliver(result) {
+                result = undelivered;
                 sleep(DELIVERY_PAUSE).await;
             }
         });
@@ -148,19 +148,21 @@ impl Drop for Store {
 
 impl Shared {
     async fn run(&self, request: StoreRequest) -> Result<StoreResponse, StoreError> {
-        let for_bytes = |bytes: u64| REQUEST_TIMEOUT + Duration::from_secs(bytes / BYTES_PER_S_MIN);
+        let timeout_for_bytes = |bytes: u64| REQUEST_TIMEOUT + Duration::from_secs(bytes / BYTES_PER_S_MIN);
         let (queue, limit) = match &request {
-            StoreRequest::Get(_, range) => (&self.reads, for_bytes(range.end.saturating_sub(range.start))),
+            StoreRequest::Get(_, range) => {
+                (&self.reads, timeout_for_bytes(range.end.saturating_sub(range.start)))
+            }
             StoreRequest::Head(_) => (&self.reads, REQUEST_TIMEOUT),
             StoreRequest::Put(_, body) => {
-                (&self.writes, for_bytes(body.iter().map(|part| part.len() as u64).sum()))
+                (&self.writes, timeout_for_bytes(body.iter().map(|part| part.len() as u64).sum()))
             }
             StoreRequest::Delete(_) => (&self.writes, REQUEST_TIMEOUT),
             StoreRequest::Sweep(..) => (&self.writes, LIST_TIMEOUT),
         };
         // Clients wait for reads, so those must fail in time even while all places are taken.
         let wait = if std::ptr::eq(queue, &self.reads) { REQUEST_TIMEOUT } else { LIST_TIMEOUT };
-        let _place = within(wait, async { Ok(queue.acquire().await) }).await?;
+        let _permit = with_timeout(wait, async { Ok(queue.acquire().await) }).await?;
         self.with_backoff(limit, Box::pin(self.client.execute(request))).await
     }
 
@@ -170,7 +172,7 @@ impl Shared {
         limit: Duration,
         work: impl Future<Output = Result<T, StoreError>>,
     ) -> Result<T, StoreError> {
-        let result = within(limit, work).await;
+        let result = with_timeout(limit, work).await;
         let throttled_for = {
             let mut since = self.throttled_since.lock().unwrap_or_else(PoisonError::into_inner);
             *since = result.as_ref().is_err_and(is_throttled).then(|| since.unwrap_or_else(Instant::now));
@@ -185,7 +187,7 @@ impl Shared {
     }
 }
 
-async fn within<T>(
+async fn with_timeout<T>(
     limit: Duration,
     work: impl Future<Output = Result<T, StoreError>>,
 ) -> Result<T, StoreError> {

@@ -1,7 +1,7 @@
 //! Direct writes: decides which large batches are written straight to their final position in the partition
 //! file, and where (core/docs/large-batches.md). Identifiers call this *placing*.
 //!
-//! Pure; part of the shard's WAL. A partition gets a direct-write region ([`Ground`]), which is preallocated
+//! Pure; part of the shard's WAL. A partition gets a direct-write region ([`DirectWriteRegion`]), which is preallocated
 //! space at the end of its active segment, when its files have caught up with its Raft log. From then on, the
 //! position of every entry follows from the lengths of the preceding entries.
 //!
@@ -34,7 +34,7 @@ mod tests;
 
 /// The location of a batch in its partition's files.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Place {
+pub struct BatchLocation {
     /// Base offset of the segment.
     pub segment_base: KafkaOffset,
     /// Position of the batch's first byte in the `.log` file.
@@ -43,7 +43,7 @@ pub struct Place {
     pub len: u32,
 }
 
-impl Place {
+impl BatchLocation {
     /// Returns the position after the batch's last byte.
     #[must_use]
     pub fn end(&self) -> u64 {
@@ -70,28 +70,28 @@ impl Place {
 
 /// A directly written batch. Its whole blocks are already in the partition file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Placed {
+pub struct DirectBatch {
     /// The batch's Raft index.
     pub index: RaftIndex,
     /// The batch's location.
-    pub place: Place,
+    pub place: BatchLocation,
 }
 
 /// The directly written batches that write-behind has not reached yet. They are beyond the written end of the
 /// partition's active segment.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct PlacedBehind {
+pub struct PendingDirectBatches {
     /// The batches, in index order.
-    pub batches: Vec<Placed>,
+    pub batches: Vec<DirectBatch>,
     /// File position of the end of the last live batch. The segment must not be closed or truncated at a
     /// lower position.
     pub end: u64,
 }
 
-impl PlacedBehind {
+impl PendingDirectBatches {
     /// Creates a list from `batches`. `end` is the end of any replaced batches that may still be live.
     #[must_use]
-    pub fn new(batches: Vec<Placed>, end: u64) -> Self {
+    pub fn new(batches: Vec<DirectBatch>, end: u64) -> Self {
         let end = batches.last().map_or(0, |last| last.place.end()).max(end);
         Self { batches, end }
     }
@@ -105,7 +105,7 @@ impl PlacedBehind {
 
 /// A file that receives direct writes.
 #[derive(Debug, PartialEq, Eq)]
-pub struct PlacedFile {
+pub struct DirectWriteFile {
     /// Name of the partition's directory.
     pub directory: String,
     /// The `.log` file.
@@ -114,9 +114,9 @@ pub struct PlacedFile {
 
 /// The direct-write region: the preallocated space at the end of a partition's active segment.
 #[derive(Clone, Debug)]
-pub struct Ground {
+pub struct DirectWriteRegion {
     /// The file.
-    pub file: Arc<PlacedFile>,
+    pub file: Arc<DirectWriteFile>,
     /// Base offset of the segment.
     pub segment_base: KafkaOffset,
     /// Index of the next entry.
@@ -135,39 +135,39 @@ pub struct Ground {
     pub offset_max: KafkaOffset,
 }
 
-impl Ground {
+impl DirectWriteRegion {
     /// Advances past `entry`. Returns its location if it is a batch, or an error if the region ends at this
     /// entry.
-    fn advance(&mut self, entry: &LogEntry) -> Result<Option<Place>, Ended> {
+    fn advance(&mut self, entry: &LogEntry) -> Result<Option<BatchLocation>, RegionEnded> {
         if entry.index != self.next_index || entry.deletes_below().is_some() {
-            return Err(Ended);
+            return Err(RegionEnded);
         }
         self.next_index = entry.index.next();
         if entry.kind != EntryKind::Batch {
             return Ok(None);
         }
-        let len = u32::try_from(entry.data.len()).map_err(|_| Ended)?;
-        let location = Place { segment_base: self.segment_base, position: self.position, len };
-        let header = peek(&entry.data).map_err(|_| Ended)?;
+        let len = u32::try_from(entry.data.len()).map_err(|_| RegionEnded)?;
+        let location = BatchLocation { segment_base: self.segment_base, position: self.position, len };
+        let header = peek(&entry.data).map_err(|_| RegionEnded)?;
         let is_within = location.end() <= self.bytes_max
             && header.max_timestamp <= self.timestamp_max
             && header.next_offset() <= self.offset_max;
         self.position = location.end();
-        if is_within { Ok(Some(location)) } else { Err(Ended) }
+        if is_within { Ok(Some(location)) } else { Err(RegionEnded) }
     }
 }
 
 /// The direct-write region has ended, so the entry's location is unknown.
-struct Ended;
+struct RegionEnded;
 
 #[derive(Debug, Default)]
 struct GroupDirectWrites {
-    region: Option<Ground>,
+    region: Option<DirectWriteRegion>,
     /// The base offset of the segment that received the last direct write, and the position in that segment
     /// from which no block has been written directly.
-    fresh: (KafkaOffset, u64),
+    unwritten_from: (KafkaOffset, u64),
     /// The live directly written batches that write-behind has not completed yet, in index order.
-    direct_writes: VecDeque<Placed>,
+    direct_writes: VecDeque<DirectBatch>,
     /// The end position of the replaced batches, and the number of the WAL write that replaces them. The
     /// number is `None` until the replacing entry is assigned to a WAL write.
     replaced: Option<(u64, Option<WalWriteNumber>)>,
@@ -181,8 +181,8 @@ pub(crate) struct DirectWriteTracker {
 
 /// A batch that is to be written directly.
 pub(crate) struct PlannedDirectWrite {
-    pub(crate) location: Place,
-    pub(crate) file: Arc<PlacedFile>,
+    pub(crate) location: BatchLocation,
+    pub(crate) file: Arc<DirectWriteFile>,
     /// Number of zero bytes to write after the batch's middle, in whole blocks (core/docs/safety.md, rule
     /// 34).
     pub(crate) zeros_len: usize,
@@ -191,55 +191,59 @@ pub(crate) struct PlannedDirectWrite {
 impl DirectWriteTracker {
     /// Records that an entry is appended, and returns the location of its direct write. Returns `None` if the
     /// whole entry goes through the WAL, as batches shorter than `bytes_min` always do.
-    pub(crate) fn put(
+    pub(crate) fn on_append(
         &mut self,
         group: RaftGroupId,
         entry: &LogEntry,
         bytes_min: usize,
     ) -> Option<PlannedDirectWrite> {
-        let own = self.groups.get_mut(&group)?;
+        let group_writes = self.groups.get_mut(&group)?;
         // Remove the batches that this entry replaces.
-        while let Some(replaced) = own.direct_writes.back().copied().filter(|last| last.index >= entry.index)
+        while let Some(replaced) =
+            group_writes.direct_writes.back().copied().filter(|last| last.index >= entry.index)
         {
-            own.direct_writes.pop_back();
-            let end = own.replaced.map_or(0, |(end, _)| end).max(replaced.place.end());
-            own.replaced = Some((end, None));
+            group_writes.direct_writes.pop_back();
+            let end = group_writes.replaced.map_or(0, |(end, _)| end).max(replaced.place.end());
+            group_writes.replaced = Some((end, None));
         }
-        let region = own.region.as_mut()?;
+        let region = group_writes.region.as_mut()?;
         let Ok(location) = region.advance(entry) else {
-            own.region = None;
+            group_writes.region = None;
             return None;
         };
         let location = location
             .filter(|location| entry.data.len() >= bytes_min && location.end() <= region.allocated_to)?;
         let middle = location.middle();
-        if middle.is_empty() || middle.start < own.fresh.1 && !is_planted(Bug::PlacedTwice) {
+        if middle.is_empty() || middle.start < group_writes.unwritten_from.1 && !is_planted(Bug::PlacedTwice)
+        {
             return None;
         }
         let mark = end_mark(location.end(), region.stale_to);
-        own.fresh.1 = if mark.is_empty() { middle.end } else { mark.end };
-        own.direct_writes.push_back(Placed { index: entry.index, place: location });
+        group_writes.unwritten_from.1 = if mark.is_empty() { middle.end } else { mark.end };
+        group_writes.direct_writes.push_back(DirectBatch { index: entry.index, place: location });
         Some(PlannedDirectWrite {
             location,
             file: region.file.clone(),
-            zeros_len: (own.fresh.1 - middle.end) as usize,
+            zeros_len: (group_writes.unwritten_from.1 - middle.end) as usize,
         })
     }
 
     /// Records that the last appended entry is part of WAL write `write_number`. The batches that it replaced stay
     /// live until that write is durable.
-    pub(crate) fn put_with(&mut self, group: RaftGroupId, write_number: WalWriteNumber) {
-        if let Some((_, by @ None)) = self.groups.get_mut(&group).and_then(|own| own.replaced.as_mut()) {
+    pub(crate) fn set_write_number(&mut self, group: RaftGroupId, write_number: WalWriteNumber) {
+        if let Some((_, by @ None)) =
+            self.groups.get_mut(&group).and_then(|group_writes| group_writes.replaced.as_mut())
+        {
             *by = Some(write_number);
         }
     }
 
     /// Gives a Raft group a direct-write region. `pending` yields the entries that are in the Raft log but
     /// not yet in the partition's files. Does nothing if one of these entries starts a new segment.
-    pub(crate) fn give<'a>(
+    pub(crate) fn grant_region<'a>(
         &mut self,
         group: RaftGroupId,
-        mut region: Ground,
+        mut region: DirectWriteRegion,
         pending: impl Iterator<Item = &'a LogEntry>,
     ) {
         for entry in pending {
@@ -247,57 +251,69 @@ impl DirectWriteTracker {
                 return;
             }
         }
-        let own = self.groups.entry(group).or_default();
-        if own.fresh.0 != region.segment_base {
-            own.fresh = (region.segment_base, 0);
+        let group_writes = self.groups.entry(group).or_default();
+        if group_writes.unwritten_from.0 != region.segment_base {
+            group_writes.unwritten_from = (region.segment_base, 0);
         }
-        own.region = Some(region);
+        group_writes.region = Some(region);
     }
 
     /// Records that the group's direct-write region is preallocated up to `allocated_to`.
-    pub(crate) fn extend(&mut self, group: RaftGroupId, allocated_to: u64) {
-        if let Some(region) = self.groups.get_mut(&group).and_then(|own| own.region.as_mut()) {
+    pub(crate) fn extend_region(&mut self, group: RaftGroupId, allocated_to: u64) {
+        if let Some(region) =
+            self.groups.get_mut(&group).and_then(|group_writes| group_writes.region.as_mut())
+        {
             region.allocated_to = region.allocated_to.max(allocated_to);
         }
     }
 
     /// Returns the group's direct-write region, if it has one.
-    pub(crate) fn region(&self, group: RaftGroupId) -> Option<&Ground> {
+    pub(crate) fn region(&self, group: RaftGroupId) -> Option<&DirectWriteRegion> {
         self.groups.get(&group)?.region.as_ref()
     }
 
     /// Withdraws a group's direct-write region. Batches that were already written directly stay valid.
-    pub(crate) fn take_back(&mut self, group: RaftGroupId) {
-        if let Some(own) = self.groups.get_mut(&group) {
-            own.region = None;
+    pub(crate) fn revoke_region(&mut self, group: RaftGroupId) {
+        if let Some(group_writes) = self.groups.get_mut(&group) {
+            group_writes.region = None;
         }
     }
 
     /// Restores the directly written batches that recovery found for a group.
-    pub(crate) fn restore(&mut self, group: RaftGroupId, direct: Vec<Placed>) {
+    pub(crate) fn restore(&mut self, group: RaftGroupId, direct: Vec<DirectBatch>) {
         let Some(last) = direct.last().map(|last| last.place) else { return };
         let fresh = (last.segment_base, last.end().next_multiple_of(BLOCK as u64));
         self.groups.insert(
             group,
-            GroupDirectWrites { fresh, direct_writes: direct.into(), ..GroupDirectWrites::default() },
+            GroupDirectWrites {
+                unwritten_from: fresh,
+                direct_writes: direct.into(),
+                ..GroupDirectWrites::default()
+            },
         );
     }
 
     /// Returns the directly written batches that write-behind has not completed yet. `durable` is the number
     /// of the newest durable WAL write.
-    pub(crate) fn direct_writes(&self, group: RaftGroupId, durable: WalWriteNumber) -> PlacedBehind {
-        let Some(own) = self.groups.get(&group) else { return PlacedBehind::default() };
-        let replaced = own.replaced.filter(|(_, by)| by.is_none_or(|write_number| write_number > durable));
-        PlacedBehind::new(own.direct_writes.iter().copied().collect(), replaced.map_or(0, |(end, _)| end))
+    pub(crate) fn direct_writes(&self, group: RaftGroupId, durable: WalWriteNumber) -> PendingDirectBatches {
+        let Some(group_writes) = self.groups.get(&group) else { return PendingDirectBatches::default() };
+        let replaced =
+            group_writes.replaced.filter(|(_, by)| by.is_none_or(|write_number| write_number > durable));
+        PendingDirectBatches::new(
+            group_writes.direct_writes.iter().copied().collect(),
+            replaced.map_or(0, |(end, _)| end),
+        )
     }
 
     /// Records that the group's files are complete up to `index`. Returns how many of the newly completed
     /// bytes were written directly.
-    pub(crate) fn written(&mut self, group: RaftGroupId, index: RaftIndex) -> u64 {
-        let Some(own) = self.groups.get_mut(&group) else { return 0 };
+    pub(crate) fn on_written(&mut self, group: RaftGroupId, index: RaftIndex) -> u64 {
+        let Some(group_writes) = self.groups.get_mut(&group) else { return 0 };
         let mut bytes = 0;
-        while let Some(direct) = own.direct_writes.front().copied().filter(|first| first.index <= index) {
-            own.direct_writes.pop_front();
+        while let Some(direct) =
+            group_writes.direct_writes.front().copied().filter(|first| first.index <= index)
+        {
+            group_writes.direct_writes.pop_front();
             let middle = direct.place.middle();
             bytes += middle.end - middle.start;
         }
@@ -312,9 +328,9 @@ impl DirectWriteTracker {
 
 /// Blocks that are written directly to a partition file as part of a WAL write.
 #[derive(Clone, Debug)]
-pub struct PlacedWrite {
+pub struct DirectWrite {
     /// The file.
-    pub file: Arc<PlacedFile>,
+    pub file: Arc<DirectWriteFile>,
     /// File position of the blocks, a multiple of 4 KiB.
     pub position: u64,
     /// The data, a whole number of blocks.
@@ -326,3 +342,6 @@ pub(crate) fn zeros(len: usize) -> Bytes {
     static ZEROS: [u8; 2 * BLOCK] = [0; 2 * BLOCK];
     Bytes::from_static(&ZEROS[..len])
 }
+
+#[doc(hidden)]
+pub use crate::former::direct_write::*;

@@ -9,7 +9,7 @@ use rand::{Rng, SeedableRng};
 
 use super::*;
 use crate::disk::SimDisk;
-use crate::disk::sim::Survival;
+use crate::disk::sim::CrashPolicy;
 use crate::entry::{GroupState, LogSink, LogStart};
 use crate::partition::{
     FileCache, FileJob, FileLimits, FileStore, PartitionIdentity, PartitionLog, RollPolicy,
@@ -17,7 +17,7 @@ use crate::partition::{
 use crate::planted::{Bug, plant};
 use crate::recovery::{EntryFrame, EntryLocation, EntryReader, recover};
 use crate::shard_wal::rig::small_config;
-use crate::shard_wal::{GroupProgress, PARTITIONS, ShardWal, TurnWrite, WalConfig, write_turn_blocking};
+use crate::shard_wal::{GroupProgress, PARTITIONS, ShardWal, WalConfig, WalWrite, perform_write_blocking};
 use crate::types::{Term, WalWriteNumber};
 
 const GROUP: RaftGroupId = RaftGroupId(7);
@@ -45,7 +45,7 @@ const SEEDS: u64 = 50;
 struct Stopped;
 
 /// One run of a single replica, from startup to a crash. The commit index advances randomly.
-struct Life {
+struct ReplicaRun {
     disk: SimDisk,
     wal: ShardWal,
     files: PartitionLog,
@@ -54,8 +54,8 @@ struct Life {
     term: Term,
     committed: RaftIndex,
     /// The Raft log after each WAL write.
-    after: BTreeMap<WalWriteNumber, Vec<LogEntry>>,
-    in_flight: Option<TurnWrite>,
+    log_after_write: BTreeMap<WalWriteNumber, Vec<LogEntry>>,
+    in_flight: Option<WalWrite>,
     /// The WAL write of the checkpoint that refers to the active segment, and that segment's base offset.
     checkpoint: Option<(WalWriteNumber, KafkaOffset)>,
     rng: SmallRng,
@@ -63,13 +63,13 @@ struct Life {
     direct_writes: usize,
 }
 
-impl Life {
-    /// Recovers from the disk that a crash left. `known` holds the expected Raft log after each WAL write,
+impl ReplicaRun {
+    /// Recovers from the disk that a crash left. `expected_logs` holds the expected Raft log after each WAL write,
     /// from the last durable write on.
-    fn begin(
+    fn recover(
         disk: SimDisk,
         seed: u64,
-        known: &mut BTreeMap<WalWriteNumber, Vec<LogEntry>>,
+        expected_logs: &mut BTreeMap<WalWriteNumber, Vec<LogEntry>>,
         committed: RaftIndex,
     ) -> Result<Self, Stopped> {
         let config = config();
@@ -78,24 +78,26 @@ impl Life {
             return Err(Stopped);
         }
         assert!(recovered.damage.is_empty(), "{:?}", recovered.damage);
-        let durable = known.keys().next().copied().unwrap_or_default();
+        let durable = expected_logs.keys().next().copied().unwrap_or_default();
         let last_write = recovered.last_turn;
         assert!(last_write >= durable, "WAL write {durable} was durable, but {last_write} is the last");
         // Later WAL writes are lost permanently, even if this startup fails.
-        let expected = known.range(..=last_write).next_back().map_or_else(Vec::new, |(_, log)| log.clone());
-        *known = BTreeMap::from([(last_write, expected.clone())]);
+        let expected =
+            expected_logs.range(..=last_write).next_back().map_or_else(Vec::new, |(_, log)| log.clone());
+        *expected_logs = BTreeMap::from([(last_write, expected.clone())]);
         let mut wal = ShardWal::open(&disk, config.clone(), &mut recovered).map_err(|_| Stopped)?;
         let found = recovered.groups.remove(&GROUP).unwrap_or_default();
-        let direct = found.placed();
-        let behind = PlacedBehind::new(direct.clone(), 0);
+        let direct = found.direct_writes();
+        let pending_direct = PendingDirectBatches::new(direct.clone(), 0);
         let (start, limits) = (LogStart::default(), FileLimits::default());
-        let opened = PartitionLog::open(&disk, &store(), identity(), found.flushed, behind, start, limits);
+        let opened =
+            PartitionLog::open(&disk, &store(), identity(), found.flushed, pending_direct, start, limits);
         let files = match opened {
             Ok(opened) => opened.log,
             Err(_) if disk.has_crashed() => return Err(Stopped),
             Err(error) => panic!("{error}"),
         };
-        wal.restore_placed(GROUP, direct);
+        wal.restore_direct_writes(GROUP, direct);
         let mut log: Vec<LogEntry> = expected[..files.written().index.0 as usize].to_vec();
         let mut reader = EntryReader::new(&disk, &config);
         for location in &found.entries {
@@ -110,25 +112,25 @@ impl Life {
         assert_eq!(names(&log), names(&expected), "after WAL write {last_write}");
         assert!(log == expected, "an entry has different bytes");
         let term = Term(log.last().map_or(1, |entry| entry.term.0));
-        let after = BTreeMap::from([(wal.durable_turn(), log.clone())]);
+        let log_after_write = BTreeMap::from([(wal.durable_write(), log.clone())]);
         assert!(found.commit <= committed && files.written().index <= committed);
         let rng = SmallRng::seed_from_u64(seed);
         let (in_flight, checkpoint) = (None, None);
-        let life = Self {
+        let replica_run = Self {
             disk,
             wal,
             files,
             log,
             term,
             committed,
-            after,
+            log_after_write,
             in_flight,
             checkpoint,
             rng,
             direct_writes: 0,
         };
-        life.check_files();
-        Ok(life)
+        replica_run.check_files();
+        Ok(replica_run)
     }
 
     /// Checks that the file holds exactly the entries that write-behind wrote.
@@ -165,7 +167,7 @@ impl Life {
         let entry = LogEntry { index, term: self.term, kind: EntryKind::Batch, base_offset, data };
         self.wal.put_entry(GROUP, self.committed, &entry);
         self.log.push(entry);
-        self.after.insert(self.wal.filling_turn(), self.log.clone());
+        self.log_after_write.insert(self.wal.filling_turn(), self.log.clone());
     }
 
     fn run(&mut self, job: FileJob) -> Result<(), Stopped> {
@@ -175,7 +177,7 @@ impl Life {
 
     /// Returns the last entry that is certain to survive a crash.
     fn durable(&self) -> RaftIndex {
-        let log = self.after.range(..=self.wal.durable_turn()).next_back().map(|(_, log)| log);
+        let log = self.log_after_write.range(..=self.wal.durable_write()).next_back().map(|(_, log)| log);
         let same = log.into_iter().flatten().zip(&self.log).take_while(|(old, new)| old.term == new.term);
         RaftIndex(same.count() as u64)
     }
@@ -211,11 +213,11 @@ impl Life {
 
     fn write_wal(&mut self) -> Result<(), Stopped> {
         if let Some(wal_write) = self.in_flight.take() {
-            write_turn_blocking(&self.disk, &wal_write).map_err(|_| Stopped)?;
-            self.wal.turn_done(wal_write.turn);
-            self.after = self.after.split_off(
+            perform_write_blocking(&self.disk, &wal_write).map_err(|_| Stopped)?;
+            self.wal.on_write_done(wal_write.turn);
+            self.log_after_write = self.log_after_write.split_off(
                 &self
-                    .after
+                    .log_after_write
                     .range(..=wal_write.turn)
                     .next_back()
                     .map_or(WalWriteNumber(0), |(wal_write, _)| *wal_write),
@@ -225,21 +227,21 @@ impl Life {
             let done = job.run(&self.disk);
             self.wal.job_done(done, u64::MAX / 2).map_err(|_| Stopped)?;
         }
-        self.in_flight = self.wal.start_turn();
+        self.in_flight = self.wal.start_write();
         self.direct_writes += self.in_flight.as_ref().map_or(0, |wal_write| wal_write.placed.len());
         Ok(())
     }
 
     fn write_behind(&mut self) -> Result<(), Stopped> {
         let (from, to) = (self.files.written().index.0 as usize, self.committed.0 as usize);
-        self.files.set_placed(self.wal.placed(GROUP));
+        self.files.set_direct_writes(self.wal.pending_direct_batches(GROUP));
         let entries = self.log[from..to].to_vec();
         // An administrator may change the segment size at any time.
         let segment_bytes = POLICY.segment_bytes >> self.rng.random_range(0..2);
         let policy = RollPolicy { segment_bytes, ..POLICY };
         if let Some(job) = self.files.append(&entries, policy, 0, &mut |_| None) {
             if self.files.is_closing_segment() {
-                self.wal.take_ground(GROUP);
+                self.wal.revoke_direct_write_region(GROUP);
             }
             self.run(job)?;
             self.wal.written_to_files(GROUP, self.files.written().index);
@@ -260,17 +262,21 @@ impl Life {
             self.checkpoint = Some((self.wal.filling_turn(), synced.segment_base));
             return Ok(());
         };
-        if wal_write > self.wal.durable_turn() {
+        if wal_write > self.wal.durable_write() {
             return Ok(());
         }
         if let Some(job) = self.files.allocate_ahead(100 << 10) {
             self.run(job)?;
         }
-        match self.wal.ground(GROUP) {
-            Some(_) => self.wal.extend_ground(GROUP, self.files.allocated_to()),
+        match self.wal.direct_write_region(GROUP) {
+            Some(_) => self.wal.extend_direct_write_region(GROUP, self.files.allocated_to()),
             None => {
-                let region = self.files.ground(&POLICY).expect("blocks are allocated");
-                self.wal.give_ground(GROUP, region, self.log[written.index.0 as usize..].iter());
+                let region = self.files.direct_write_region(&POLICY).expect("blocks are allocated");
+                self.wal.grant_direct_write_region(
+                    GROUP,
+                    region,
+                    self.log[written.index.0 as usize..].iter(),
+                );
             }
         }
         Ok(())
@@ -287,15 +293,15 @@ impl Life {
         let mut reader = EntryReader::new(&self.disk, &config());
         let mut frames = Vec::new();
         for entry in entries {
-            let is_it = |at: &&EntryLocation| (at.index, at.term) == (entry.index, entry.term);
-            let Some(location) = found.entries.iter().find(is_it) else { return Ok(None) };
+            let is_match = |at: &&EntryLocation| (at.index, at.term) == (entry.index, entry.term);
+            let Some(location) = found.entries.iter().find(is_match) else { return Ok(None) };
             frames.push(reader.frame(GROUP, location).map_err(|_| Stopped)?);
         }
         Ok(Some(frames))
     }
 
     fn recycle(&mut self) -> Result<(), Stopped> {
-        if !self.wal.recycle_wanted() {
+        if !self.wal.should_recycle() {
             return Ok(());
         }
         let progress = GroupProgress { flushed: self.files.synced().index, committed: self.committed };
@@ -333,19 +339,23 @@ impl Drop for Seed {
 }
 
 /// Performs several runs on one disk, each ended by a crash. Returns the number of direct writes.
-fn lives(seed: u64) -> usize {
+fn run_with_crashes(seed: u64) -> usize {
     let _seed = Seed(seed);
     let mut rng = SmallRng::seed_from_u64(seed);
     let (mut disk, mut direct, mut committed) = (SimDisk::new(seed), 0, RaftIndex(0));
-    let mut known = BTreeMap::new();
+    let mut expected_logs = BTreeMap::new();
     for _ in 0..6 {
         disk.crash_after(rng.random_range(5..400));
-        if let Ok(mut life) = Life::begin(disk.clone(), rng.random(), &mut known, committed) {
-            while life.step().is_ok() {}
-            assert!(life.disk.has_crashed(), "only a crash ends a run");
-            (known, direct, committed) = (life.after, direct + life.direct_writes, life.committed);
+        if let Ok(mut replica_run) =
+            ReplicaRun::recover(disk.clone(), rng.random(), &mut expected_logs, committed)
+        {
+            while replica_run.step().is_ok() {}
+            assert!(replica_run.disk.has_crashed(), "only a crash ends a run");
+            (expected_logs, direct, committed) =
+                (replica_run.log_after_write, direct + replica_run.direct_writes, replica_run.committed);
         }
-        let crash_policy = [Survival::SyncedOnly, Survival::Random, Survival::All][rng.random_range(0..3)];
+        let crash_policy =
+            [CrashPolicy::SyncedOnly, CrashPolicy::Random, CrashPolicy::All][rng.random_range(0..3)];
         disk = disk.crash(crash_policy);
     }
     direct
@@ -353,7 +363,7 @@ fn lives(seed: u64) -> usize {
 
 #[test]
 fn durable_entries_survive_a_crash_at_any_write() {
-    let direct: usize = (0..SEEDS).map(lives).sum();
+    let direct: usize = (0..SEEDS).map(run_with_crashes).sum();
     assert!(direct > 100, "{direct} batches were written directly");
 }
 
@@ -370,7 +380,7 @@ fn crash_runs_detect_planted_bugs() {
     ] {
         let fails = |seed: &u64| {
             plant(Some(bug));
-            let outcome = std::panic::catch_unwind(|| lives(*seed));
+            let outcome = std::panic::catch_unwind(|| run_with_crashes(*seed));
             plant(None);
             outcome.is_err()
         };

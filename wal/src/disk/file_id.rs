@@ -35,16 +35,16 @@ impl FileId {
 ///
 /// # Errors
 /// If the file has no name left, so that acknowledged records would be lost with its handle.
-pub fn still_named<F: AsFd>(file: F) -> io::Result<F> {
+pub fn check_still_linked<F: AsFd>(file: F) -> io::Result<F> {
     // After a query of the timestamps, the next write would have to update them.
     match statx(&file, c"", AtFlags::EMPTY_PATH | AtFlags::STATX_DONT_SYNC, StatxFlags::NLINK) {
         Ok(status) if status.stx_mask & StatxFlags::NLINK.bits() != 0 && status.stx_nlink == 0 => {
-            Err(displaced())
+            Err(displaced_error())
         }
         _ => Ok(file),
     }
 }
 
-pub(crate) fn displaced() -> io::Error {
+pub(crate) fn displaced_error() -> io::Error {
     io::Error::new(io::ErrorKind::NotFound, "another program has removed or replaced the file")
 }

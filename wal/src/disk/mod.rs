@@ -31,28 +31,28 @@ pub mod uring;
 mod yielding;
 
 pub use aligned::{AlignedBuffer, BLOCK_BYTES};
-pub(crate) use file_id::displaced;
-pub use file_id::{FileId, still_named};
+pub(crate) use file_id::displaced_error;
+pub use file_id::{FileId, check_still_linked};
 pub use origins::origin_of;
 pub use os::OsDisk;
 pub use retry_on_emfile::{RetryOnEmfile, lacks_descriptor};
 pub use sim::SimDisk;
 
-use crate::shard_wal::{TurnWrite, WalError};
+use crate::shard_wal::{WalError, WalWrite};
 use crate::types::WalWriteNumber;
 
 /// The device through which a shard's WAL task performs WAL writes (turns). Each shard runtime has its own
 /// implementation.
 #[allow(async_fn_in_trait, reason = "used only within one shard")]
-pub trait TurnDevice {
+pub trait WalDevice {
     /// Performs one WAL write and makes it durable. Returns the number of the write, which the caller passes
-    /// to `ShardWal::turn_done`. The future must run to completion, because a dropped write may still reach
+    /// to `ShardWal::on_write_done`. The future must run to completion, because a dropped write may still reach
     /// the disk later.
     ///
     /// # Errors
-    /// If a disk operation fails. The caller must abort the process, unless [`WalError::is_passing`] returns
+    /// If a disk operation fails. The caller must abort the process, unless [`WalError::is_transient`] returns
     /// true, in which case the write may be retried.
-    async fn write_turn(&mut self, wal_write: &TurnWrite) -> Result<WalWriteNumber, WalError>;
+    async fn write_turn(&mut self, wal_write: &WalWrite) -> Result<WalWriteNumber, WalError>;
 }
 
 /// How a file is opened.

@@ -41,7 +41,7 @@ use super::{DirEntry, Disk, DiskFile, Mapping, OpenMode, WritableMapping};
 /// Maximum number of slices per `pwritev` (`IOV_MAX` on Linux).
 const SLICES_PER_WRITE_MAX: usize = 1024;
 /// `RWF_DONTCACHE`, which rustix does not define yet.
-const PAST_CACHE: ReadWriteFlags = ReadWriteFlags::from_bits_retain(0x80);
+const RWF_DONTCACHE: ReadWriteFlags = ReadWriteFlags::from_bits_retain(0x80);
 /// The `fcntl` command that selects the signal sent when a file lease is broken. libc does not define it.
 const F_SETSIG: i32 = 10;
 /// Number of bytes that one `madvise` call populates. Limited so that an error or a shutdown is noticed
@@ -128,9 +128,9 @@ pub struct OsFile {
 impl OsFile {
     fn direct(&self) -> Option<&File> {
         let open = || {
-            let again = format!("/proc/self/fd/{}", self.file.as_raw_fd());
+            let fd_path = format!("/proc/self/fd/{}", self.file.as_raw_fd());
             let flags = i32::try_from(OFlags::DIRECT.bits()).unwrap_or(0);
-            fs::OpenOptions::new().read(true).write(self.writable).custom_flags(flags).open(again).ok()
+            fs::OpenOptions::new().read(true).write(self.writable).custom_flags(flags).open(fd_path).ok()
         };
         self.direct.get_or_init(open).as_ref()
     }
@@ -242,21 +242,21 @@ impl DiskFile for OsFile {
             && let Some(file) = self.direct()
         {
             let (before, rest) = split_at(slices, head);
-            let (body, behind) = split_at(&rest, blocks);
+            let (body, tail_slices) = split_at(&rest, blocks);
             let body_at = position + head as u64;
             yield_core();
             self.write_slices(&before, position, ReadWriteFlags::empty())?;
             if !direct::write(file, &body, body_at)? {
                 self.write_slices(&body, body_at, ReadWriteFlags::empty())?;
             }
-            return self.write_slices(&behind, body_at + blocks as u64, ReadWriteFlags::empty());
+            return self.write_slices(&tail_slices, body_at + blocks as u64, ReadWriteFlags::empty());
         }
         // Keep the last, partial page in the cache. The next append will soon write to it, and would
         // otherwise have to read it from the disk first.
         let on_last_page = (position + total as u64) as usize % rustix::param::page_size();
         let body = total.saturating_sub(on_last_page);
         let (body_slices, rest) = split_at(slices, body);
-        self.write_slices(&body_slices, position, PAST_CACHE)?;
+        self.write_slices(&body_slices, position, RWF_DONTCACHE)?;
         self.write_slices(&rest, position + body as u64, ReadWriteFlags::empty())
     }
 

@@ -22,7 +22,7 @@ pub fn lacks_descriptor(error: &io::Error) -> bool {
 /// Wraps a disk and retries calls until a file descriptor is available.
 pub struct RetryOnEmfile<'a>(pub &'a dyn Disk);
 
-fn until_opened<T>(call: impl Fn() -> io::Result<T>) -> io::Result<T> {
+fn retry_until_opened<T>(call: impl Fn() -> io::Result<T>) -> io::Result<T> {
     loop {
         match call() {
             Err(error) if lacks_descriptor(&error) => {}
@@ -33,7 +33,7 @@ fn until_opened<T>(call: impl Fn() -> io::Result<T>) -> io::Result<T> {
 
 impl Disk for RetryOnEmfile<'_> {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn DiskFile>> {
-        until_opened(|| self.0.open(path, mode))
+        retry_until_opened(|| self.0.open(path, mode))
     }
 
     fn create_dir_all(&self, path: &Path) -> io::Result<()> {
@@ -41,7 +41,7 @@ impl Disk for RetryOnEmfile<'_> {
     }
 
     fn list_dir(&self, path: &Path) -> io::Result<Vec<DirEntry>> {
-        until_opened(|| self.0.list_dir(path))
+        retry_until_opened(|| self.0.list_dir(path))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
@@ -53,11 +53,11 @@ impl Disk for RetryOnEmfile<'_> {
     }
 
     fn remove_dir_all(&self, path: &Path) -> io::Result<()> {
-        until_opened(|| self.0.remove_dir_all(path))
+        retry_until_opened(|| self.0.remove_dir_all(path))
     }
 
     fn sync_dir(&self, path: &Path) -> io::Result<()> {
-        until_opened(|| self.0.sync_dir(path))
+        retry_until_opened(|| self.0.sync_dir(path))
     }
 
     fn exists(&self, path: &Path) -> io::Result<bool> {

@@ -69,7 +69,7 @@ pub struct SimCounts {
 
 /// Which unsynced writes and directory changes survive a crash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Survival {
+pub enum CrashPolicy {
     /// Nothing that was not synced.
     SyncedOnly,
     /// A random subset of the sectors and a random prefix of the directory changes, determined by the seed.
@@ -233,12 +233,12 @@ impl SimDisk {
     /// Returns the disk as the next startup would find it. `self` is unchanged, but its open handles must not
     /// be used afterwards.
     #[must_use]
-    pub fn crash(&self, crash_policy: Survival) -> SimDisk {
+    pub fn crash(&self, crash_policy: CrashPolicy) -> SimDisk {
         let mut state = self.lock();
         let kept = match crash_policy {
-            Survival::SyncedOnly => 0,
-            Survival::All => state.pending.len(),
-            Survival::Random => {
+            CrashPolicy::SyncedOnly => 0,
+            CrashPolicy::All => state.pending.len(),
+            CrashPolicy::Random => {
                 let count = state.pending.len();
                 state.rng.random_range(0..=count)
             }
@@ -442,3 +442,6 @@ impl Disk for SimDisk {
         Ok(state.faults.capacity.map_or(u64::MAX, |capacity| capacity.saturating_sub(used)))
     }
 }
+
+#[doc(hidden)]
+pub use crate::former::disk_sim::*;

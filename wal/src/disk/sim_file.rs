@@ -13,7 +13,7 @@ use memmap2::{MmapOptions, MmapRaw};
 use rand::Rng;
 use rand::rngs::SmallRng;
 
-use super::sim::{SimDisk, State, Step, Survival};
+use super::sim::{CrashPolicy, SimDisk, State, Step};
 use super::{DiskFile, Mapping, WritableMapping};
 
 /// Number of bytes that a disk writes atomically.
@@ -22,7 +22,7 @@ pub(super) const SECTOR: usize = 512;
 pub(super) struct Content {
     pub(super) data: Vec<u8>,
     /// The durable contents of each sector that has unsynced writes.
-    before: BTreeMap<usize, [u8; SECTOR]>,
+    durable_sectors: BTreeMap<usize, [u8; SECTOR]>,
     durable_len: usize,
     /// Position up to which disk space is reserved for the file.
     reserved_to: usize,
@@ -35,7 +35,7 @@ impl Inode {
     pub(super) fn of(data: Vec<u8>) -> Self {
         let durable_len = data.len();
         let (before, mappings) = (BTreeMap::new(), Vec::new());
-        Self(Mutex::new(Content { data, before, durable_len, reserved_to: 0, mappings }))
+        Self(Mutex::new(Content { data, durable_sectors: before, durable_len, reserved_to: 0, mappings }))
     }
 
     pub(super) fn lock(&self) -> MutexGuard<'_, Content> {
@@ -43,13 +43,13 @@ impl Inode {
     }
 
     /// Returns the file that survives a crash, and the number of lost sectors.
-    pub(super) fn crash(&self, crash_policy: Survival, rng: &mut SmallRng) -> (Inode, u64) {
+    pub(super) fn crash(&self, crash_policy: CrashPolicy, rng: &mut SmallRng) -> (Inode, u64) {
         let content = self.lock();
         let mut data = content.data.clone();
         let keep_len = match crash_policy {
-            Survival::All => true,
-            Survival::SyncedOnly => false,
-            Survival::Random => rng.random_bool(0.5),
+            CrashPolicy::All => true,
+            CrashPolicy::SyncedOnly => false,
+            CrashPolicy::Random => rng.random_bool(0.5),
         };
         if !keep_len {
             set_len(&mut data, content.durable_len);
@@ -57,13 +57,13 @@ impl Inode {
         let mut lost = 0;
         // A third of the random crashes keep a prefix of the sectors, as a disk that writes in order would.
         let in_order = rng.random_range(0..3) == 0;
-        let cut = rng.random_range(0..=content.before.len());
-        for (number, (sector, before)) in content.before.iter().enumerate() {
+        let cut = rng.random_range(0..=content.durable_sectors.len());
+        for (number, (sector, before)) in content.durable_sectors.iter().enumerate() {
             let keep = match crash_policy {
-                Survival::All => true,
-                Survival::SyncedOnly => false,
-                Survival::Random if in_order => number < cut,
-                Survival::Random => rng.random_bool(0.5),
+                CrashPolicy::All => true,
+                CrashPolicy::SyncedOnly => false,
+                CrashPolicy::Random if in_order => number < cut,
+                CrashPolicy::Random => rng.random_bool(0.5),
             };
             if !keep {
                 lost += 1;
@@ -84,11 +84,11 @@ impl Content {
         self.data.len().max(self.reserved_to)
     }
 
-    fn remember(&mut self, range: Range<usize>) {
+    fn save_durable_sectors(&mut self, range: Range<usize>) {
         for sector in range.start / SECTOR..range.end.div_ceil(SECTOR) {
             let start = sector * SECTOR;
             let data = &self.data;
-            self.before.entry(sector).or_insert_with(|| {
+            self.durable_sectors.entry(sector).or_insert_with(|| {
                 let mut old = [0; SECTOR];
                 let end = data.len().min(start + SECTOR);
                 if start < end {
@@ -101,14 +101,14 @@ impl Content {
 
     fn write(&mut self, bytes: &[u8], position: usize) {
         let end = position + bytes.len();
-        self.remember(position..end);
+        self.save_durable_sectors(position..end);
         if self.data.len() < end {
             set_len(&mut self.data, end);
         }
         self.data[position..end].copy_from_slice(bytes);
         self.mappings.retain(|mapping| match mapping.upgrade() {
             Some(mapping) => {
-                mapping.show(bytes, position);
+                mapping.copy_in(bytes, position);
                 true
             }
             None => false,
@@ -117,7 +117,7 @@ impl Content {
 
     fn resize(&mut self, len: usize) {
         if len < self.data.len() {
-            self.remember(len..self.data.len());
+            self.save_durable_sectors(len..self.data.len());
         }
         set_len(&mut self.data, len);
     }
@@ -249,7 +249,7 @@ impl DiskFile for SimFile {
         state.step(&Step::Sync)?;
         state.outcome()?;
         let mut content = self.inode.lock();
-        content.before.clear();
+        content.durable_sectors.clear();
         content.durable_len = content.data.len();
         Ok(())
     }
@@ -263,7 +263,7 @@ impl DiskFile for SimFile {
             inode: Arc::downgrade(&self.inode),
         });
         let mut content = self.inode.lock();
-        mapping.show(&content.data, 0);
+        mapping.copy_in(&content.data, 0);
         content.mappings.push(Arc::downgrade(&mapping));
         Ok(mapping)
     }
@@ -307,7 +307,7 @@ struct SimMapping {
 }
 
 impl SimMapping {
-    fn show(&self, bytes: &[u8], position: usize) {
+    fn copy_in(&self, bytes: &[u8], position: usize) {
         if position >= self.map.len() {
             return;
         }

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use super::sim::{SimFaults, Survival};
+use super::sim::{CrashPolicy, SimFaults};
 use super::*;
 
 /// Checks the behaviour required of every disk. Runs against the real disk and the simulated one.
@@ -100,9 +100,9 @@ fn an_unsynced_write_is_torn_at_sectors() {
         file.fdatasync().unwrap();
         disk.sync_dir(Path::new("")).unwrap();
         file.write_all_at(&[2; 4096], 0).unwrap();
-        assert_eq!(disk.crash(Survival::SyncedOnly).contents(path).unwrap(), [1; 4096]);
-        assert_eq!(disk.crash(Survival::All).contents(path).unwrap(), [2; 4096]);
-        let left = disk.crash(Survival::Random).contents(path).unwrap();
+        assert_eq!(disk.crash(CrashPolicy::SyncedOnly).contents(path).unwrap(), [1; 4096]);
+        assert_eq!(disk.crash(CrashPolicy::All).contents(path).unwrap(), [2; 4096]);
+        let left = disk.crash(CrashPolicy::Random).contents(path).unwrap();
         assert!(left.chunks(512).all(|sector| sector == [1; 512] || sector == [2; 512]), "sectors are whole");
         torn |= left.contains(&1) && left.contains(&2);
     }
@@ -115,13 +115,13 @@ fn a_name_without_a_directory_sync_is_lost() {
     let (old, new) = (Path::new("/d/old"), Path::new("/d/new"));
     create_dirs_durably(&disk, Path::new("/d")).unwrap();
     disk.open(old, OpenMode::CreateNew).unwrap().fdatasync().unwrap();
-    assert!(!disk.crash(Survival::SyncedOnly).exists(old).unwrap());
+    assert!(!disk.crash(CrashPolicy::SyncedOnly).exists(old).unwrap());
     disk.sync_dir(Path::new("/d")).unwrap();
     disk.rename(old, new).unwrap();
-    let left = disk.crash(Survival::SyncedOnly);
+    let left = disk.crash(CrashPolicy::SyncedOnly);
     assert!(left.exists(old).unwrap() && !left.exists(new).unwrap());
     disk.sync_dir(Path::new("/d")).unwrap();
-    let left = disk.crash(Survival::SyncedOnly);
+    let left = disk.crash(CrashPolicy::SyncedOnly);
     assert!(!left.exists(old).unwrap() && left.exists(new).unwrap());
     assert_eq!(left.counts().names_lost, 0);
 }
@@ -158,7 +158,7 @@ fn the_machine_crashes_at_the_step_asked_for() {
     file.write_all_at(&[1; 8], 0).unwrap();
     assert!(file.fdatasync().is_err() && disk.has_crashed());
     assert!(file.write_all_at(&[1; 8], 8).is_err(), "a crashed machine does nothing more");
-    assert_eq!(disk.crash(Survival::SyncedOnly).contents(Path::new("f")).unwrap(), [0u8; 0]);
+    assert_eq!(disk.crash(CrashPolicy::SyncedOnly).contents(Path::new("f")).unwrap(), [0u8; 0]);
 }
 
 /// Appends to a file, bypassing the page cache, while other threads read it. The readers use a mapping or
@@ -174,7 +174,7 @@ fn readers_see_writes_that_bypass_the_page_cache() {
     const TOTAL: usize = 48 << 20;
     const PERIOD: usize = 65_521;
     const PIECE_MAX: usize = 700_000;
-    const LOOK_MAX: usize = 300_000;
+    const READ_BYTES_MAX: usize = 300_000;
     let pattern: Vec<u8> =
         (0..PERIOD + PIECE_MAX).map(|at| (((at % PERIOD) * 2_654_435_761) >> 11) as u8).collect();
     let bytes_at = |position: usize, len: usize| &pattern[position % PERIOD..][..len];
@@ -203,18 +203,18 @@ fn readers_see_writes_that_bypass_the_page_cache() {
     let read = |seed| {
         let mut rng = SmallRng::seed_from_u64(seed);
         let mapping = file.map(TOTAL).unwrap();
-        let mut buffer = AlignedBuffer::new(LOOK_MAX + 2 * BLOCK_BYTES).unwrap();
-        let mut looks = 0;
-        while looks < 200 || written.load(Ordering::Acquire) < TOTAL {
+        let mut buffer = AlignedBuffer::new(READ_BYTES_MAX + 2 * BLOCK_BYTES).unwrap();
+        let mut read_count = 0;
+        while read_count < 200 || written.load(Ordering::Acquire) < TOTAL {
             let end = written.load(Ordering::Acquire);
             if end == 0 {
                 std::thread::yield_now();
                 continue;
             }
-            looks += 1;
+            read_count += 1;
             // Half of the reads end at the current end of the written data.
             let to = if rng.random_bool(0.5) { end } else { rng.random_range(1..=end) };
-            let from = to.saturating_sub(rng.random_range(1..LOOK_MAX));
+            let from = to.saturating_sub(rng.random_range(1..READ_BYTES_MAX));
             if rng.random_bool(0.3) {
                 let start = from / BLOCK_BYTES * BLOCK_BYTES;
                 let blocks = &mut buffer.as_mut_bytes()[..(to - start).next_multiple_of(BLOCK_BYTES)];

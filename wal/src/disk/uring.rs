@@ -1,7 +1,7 @@
 //! WAL writes for a shard that runs on glommio: one O_DIRECT write and one fdatasync through the shard's
 //! io_uring.
 //!
-//! A [`TurnWriter`] belongs to the shard's WAL task and runs on its executor. That task must never be
+//! A [`UringWalWriter`] belongs to the shard's WAL task and runs on its executor. That task must never be
 //! cancelled, because a dropped write may still reach the disk later.
 //!
 //! This approach and two alternatives were measured with `examples/turn_cost.rs` (Linux 6.18, ext4, 4 KiB
@@ -22,7 +22,7 @@
 //! Errors are fatal (core/docs/design.md, decision 7). The state after a failed write or fdatasync is
 //! unknown, and a retry cannot establish it, so the caller logs the error and aborts the process. Two errors
 //! are transient: no file descriptor is available, or the disk is full. After either, the same WAL write is
-//! retried ([`WalError::is_passing`]). A segment's blocks are written once when the segment is prepared, so
+//! retried ([`WalError::is_transient`]). A segment's blocks are written once when the segment is prepared, so
 //! on ext4 and XFS a WAL write needs no new space. On a copy-on-write file system it may. A full disk was
 //! tested on btrfs, on a btrfs snapshot and on XFS with a reflinked copy (Linux 6.18). It was always the
 //! write that failed, without side effects, and never the fdatasync.
@@ -35,10 +35,10 @@ use std::rc::Rc;
 use glommio::GlommioError;
 use glommio::io::{DmaBuffer, DmaFile, OpenOptions};
 
-use super::{TurnDevice, still_named};
-use crate::direct_write::PlacedWrite;
+use super::{WalDevice, check_still_linked};
+use crate::direct_write::DirectWrite;
 use crate::frame::BLOCK;
-use crate::shard_wal::{OPENING, TurnWrite, WRITE, WalError, copy_in_steps};
+use crate::shard_wal::{OPENING, WRITE, WalError, WalWrite, copy_in_steps};
 use crate::types::WalWriteNumber;
 
 /// Size in blocks of the largest buffer that is kept for reuse: 64 KiB, which covers most WAL writes. One
@@ -46,7 +46,7 @@ use crate::types::WalWriteNumber;
 const POOLED_BLOCKS_MAX: usize = 16;
 
 /// Performs the WAL writes (turns) of one shard.
-pub struct TurnWriter<P> {
+pub struct UringWalWriter<P> {
     /// Yields to other tasks between the steps of a long copy.
     pause: P,
     /// The number and the open file of the slot (WAL segment file) that was last written. A write to another
@@ -56,14 +56,14 @@ pub struct TurnWriter<P> {
     pool: [Option<Rc<DmaBuffer>>; POOLED_BLOCKS_MAX],
 }
 
-impl<P: AsyncFn()> TurnWriter<P> {
+impl<P: AsyncFn()> UringWalWriter<P> {
     /// Creates a writer with no open file.
     #[must_use]
     pub fn new(pause: P) -> Self {
         Self { pause, open: None, pool: Default::default() }
     }
 
-    async fn open_slot(&mut self, wal_write: &TurnWrite) -> io::Result<()> {
+    async fn open_slot(&mut self, wal_write: &WalWrite) -> io::Result<()> {
         if self.open.as_ref().is_some_and(|(slot, _)| *slot == wal_write.slot) {
             return Ok(());
         }
@@ -95,13 +95,13 @@ impl<P: AsyncFn()> TurnWriter<P> {
     }
 }
 
-impl<P: AsyncFn()> TurnDevice for TurnWriter<P> {
-    async fn write_turn(&mut self, wal_write: &TurnWrite) -> Result<WalWriteNumber, WalError> {
+impl<P: AsyncFn()> WalDevice for UringWalWriter<P> {
+    async fn write_turn(&mut self, wal_write: &WalWrite) -> Result<WalWriteNumber, WalError> {
         let path = &wal_write.path;
         self.open_slot(wal_write).await.map_err(WalError::io(OPENING, path))?;
         let Some((_, file)) = &self.open else { unreachable!("just opened") };
         // SAFETY: `file` keeps the descriptor open during the call.
-        still_named(unsafe { BorrowedFd::borrow_raw(file.as_raw_fd()) })
+        check_still_linked(unsafe { BorrowedFd::borrow_raw(file.as_raw_fd()) })
             .map_err(WalError::io(OPENING, path))?;
         let direct = write_directly(&wal_write.placed, &self.pause).await?;
         let buffer = encode(file, &mut self.pool, wal_write, &self.pause).await;
@@ -114,7 +114,7 @@ impl<P: AsyncFn()> TurnDevice for TurnWriter<P> {
             file.close().await.map_err(|error| WalError::io("closing", path)(error.into()))?;
         }
         file.fdatasync().await.map_err(|error| WalError::io("sync", path)(error.into()))?;
-        give_back(&mut self.pool, buffer);
+        return_to_pool(&mut self.pool, buffer);
         Ok(wal_write.turn)
     }
 }
@@ -122,17 +122,17 @@ impl<P: AsyncFn()> TurnDevice for TurnWriter<P> {
 /// Performs the direct writes that belong to a WAL write, and returns the partition files that must be
 /// synced.
 async fn write_directly<'a>(
-    writes: &'a [PlacedWrite],
+    writes: &'a [DirectWrite],
     pause: &impl AsyncFn(),
 ) -> Result<Vec<(&'a Path, DmaFile)>, WalError> {
     let mut files: Vec<(&Path, DmaFile)> = Vec::new();
     for write in writes {
         let path = &*write.file.path;
-        if files.iter().all(|(known, _)| *known != path) {
+        if files.iter().all(|(open_path, _)| *open_path != path) {
             let file = OpenOptions::new().read(true).write(true).dma_open(path).await.map_err(os_error_of);
             files.push((path, file.map_err(WalError::io(OPENING, path))?));
         }
-        let (_, file) = files.iter().find(|(known, _)| *known == path).expect("it is open");
+        let (_, file) = files.iter().find(|(open_path, _)| *open_path == path).expect("it is open");
         let mut buffer = file.alloc_dma_buffer(write.data.len());
         copy_in_steps(buffer.as_bytes_mut(), &write.data, pause).await;
         write_all(file, &Rc::new(buffer), write.position).await.map_err(WalError::io(WRITE, path))?;
@@ -157,7 +157,7 @@ fn pool_slot(len: usize) -> Option<usize> {
 async fn encode(
     file: &DmaFile,
     pool: &mut [Option<Rc<DmaBuffer>>; POOLED_BLOCKS_MAX],
-    wal_write: &TurnWrite,
+    wal_write: &WalWrite,
     pause: &impl AsyncFn(),
 ) -> Rc<DmaBuffer> {
     let pooled = pool_slot(wal_write.padded_len).and_then(|index| pool[index].take());
@@ -170,7 +170,7 @@ async fn encode(
     buffer
 }
 
-fn give_back(pool: &mut [Option<Rc<DmaBuffer>>; POOLED_BLOCKS_MAX], buffer: Rc<DmaBuffer>) {
+fn return_to_pool(pool: &mut [Option<Rc<DmaBuffer>>; POOLED_BLOCKS_MAX], buffer: Rc<DmaBuffer>) {
     if let Some(index) = pool_slot(buffer.len()) {
         pool[index] = Some(buffer);
     }
@@ -194,6 +194,9 @@ async fn write_all(file: &DmaFile, buffer: &Rc<DmaBuffer>, position: u64) -> io:
     }
     Ok(())
 }
+
+#[doc(hidden)]
+pub use crate::former::disk_uring::*;
 
 #[cfg(test)]
 mod tests {
@@ -227,14 +230,14 @@ mod tests {
         tempfile::tempdir_in(std::env::current_exe().unwrap().parent().unwrap()).unwrap()
     }
 
-    async fn write_pending(wal: &mut ShardWal, writer: &mut impl TurnDevice) {
+    async fn write_pending(wal: &mut ShardWal, writer: &mut impl WalDevice) {
         while wal.has_pending() {
             if let Some(job) = wal.next_job(0) {
                 wal.job_done(job.run(&OsDisk), 0).unwrap();
             }
-            while let Some(wal_write) = wal.start_turn() {
+            while let Some(wal_write) = wal.start_write() {
                 let done = writer.write_turn(&wal_write).await.unwrap();
-                wal.turn_done(done);
+                wal.on_write_done(done);
             }
         }
     }
@@ -251,7 +254,7 @@ mod tests {
             .spawn(move || async move {
                 let mut recovered = recover(&OsDisk, &written).unwrap();
                 let mut wal = ShardWal::open(&OsDisk, written, &mut recovered).unwrap();
-                let mut writer = TurnWriter::new(glommio::yield_if_needed);
+                let mut writer = UringWalWriter::new(glommio::yield_if_needed);
                 for (index, &bytes) in (1..).zip(&sizes) {
                     wal.put_entry(GROUP, RaftIndex(0), &entry(index, bytes));
                     write_pending(&mut wal, &mut writer).await;
@@ -282,10 +285,10 @@ mod tests {
                 let mut recovered = recover(&OsDisk, &config).unwrap();
                 let mut wal = ShardWal::open(&OsDisk, config, &mut recovered).unwrap();
                 wal.put_entry(GROUP, RaftIndex(0), &entry(1, 10));
-                let mut wal_write = wal.start_turn().unwrap();
+                let mut wal_write = wal.start_write().unwrap();
                 wal_write.path = Path::new("/nowhere/0000.wal").to_path_buf();
                 assert!(matches!(
-                    TurnWriter::new(glommio::yield_if_needed).write_turn(&wal_write).await,
+                    UringWalWriter::new(glommio::yield_if_needed).write_turn(&wal_write).await,
                     Err(WalError::Io { .. })
                 ));
             })

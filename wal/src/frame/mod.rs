@@ -28,7 +28,7 @@ mod payload;
 pub(crate) use header::batch_is_valid;
 pub use header::{FRAME_HEADER, FrameHeader, FrameInfo, FrameKind};
 pub use payload::{
-    OpenedSegment, PayloadError, PlacedBatch, decode_checkpoint, decode_opened, decode_state,
+    DirectBatchPayload, OpenedSegment, PayloadError, decode_checkpoint, decode_opened, decode_state,
     encode_checkpoint, encode_opened, encode_state,
 };
 
@@ -36,7 +36,7 @@ pub use payload::{
 /// write is padded to a multiple of it (rule 1).
 pub const BLOCK: usize = 4096;
 /// Position of the first WAL write in a segment.
-pub const FIRST_TURN: u64 = BLOCK as u64;
+pub const FIRST_WRITE_POSITION: u64 = BLOCK as u64;
 /// Number of leading bytes of a record batch that the frame checksum covers: the whole v2 batch header.
 pub const BATCH_HEADER: usize = 61;
 /// The newest supported segment format. Newer formats are rejected (rule 25).
@@ -190,7 +190,7 @@ impl SegmentHeader {
 /// The header of one WAL write (turn).
 #[derive(Clone, Copy, Debug, FromBytes, IntoBytes, KnownLayout, Immutable, Unaligned)]
 #[repr(C)]
-pub struct TurnHeader {
+pub struct WalWriteHeader {
     magic: U32,
     /// Seeded CRC-32C of the remaining header fields.
     crc: U32,
@@ -205,12 +205,12 @@ pub struct TurnHeader {
 }
 
 /// Size in bytes of the header of a WAL write.
-pub const TURN_HEADER: usize = size_of::<TurnHeader>();
-const _: () = assert!(TURN_HEADER == 48);
+pub const WAL_WRITE_HEADER: usize = size_of::<WalWriteHeader>();
+const _: () = assert!(WAL_WRITE_HEADER == 48);
 
 /// The contents of the header of one WAL write (turn).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct TurnInfo {
+pub struct WalWriteInfo {
     /// The number of this WAL write.
     pub turn: WalWriteNumber,
     /// The newest WAL write known to be durable when this one was created. Never older than the preceding
@@ -224,24 +224,24 @@ pub struct TurnInfo {
     pub frames_crc: u32,
 }
 
-impl TurnInfo {
+impl WalWriteInfo {
     /// Returns the number of bytes that the WAL write occupies in the segment.
     #[must_use]
     pub fn padded_len(&self) -> u64 {
-        padded_turn_len(self.body_len as usize) as u64
+        padded_write_len(self.body_len as usize) as u64
     }
 }
 
 /// Returns the size of a WAL write with `body_len` bytes of frames, padded to a multiple of [`BLOCK`].
 #[must_use]
-pub fn padded_turn_len(body_len: usize) -> usize {
-    (TURN_HEADER + body_len).next_multiple_of(BLOCK)
+pub fn padded_write_len(body_len: usize) -> usize {
+    (WAL_WRITE_HEADER + body_len).next_multiple_of(BLOCK)
 }
 
-impl TurnHeader {
+impl WalWriteHeader {
     /// Creates the header of a WAL write, including its checksum.
     #[must_use]
-    pub fn new(seed: u32, sequence: WalSeq, info: &TurnInfo) -> Self {
+    pub fn new(seed: u32, sequence: WalSeq, info: &WalWriteInfo) -> Self {
         let mut header = Self {
             magic: U32::new(WRITE_MAGIC),
             crc: U32::new(0),
@@ -260,12 +260,12 @@ impl TurnHeader {
     /// Reads and verifies the header of a WAL write. Returns `None` unless it is valid and belongs to this
     /// segment.
     #[must_use]
-    pub fn read(block: &[u8], seed: u32, sequence: WalSeq) -> Option<TurnInfo> {
-        let (header, _) = TurnHeader::read_from_prefix(block).ok()?;
+    pub fn read(block: &[u8], seed: u32, sequence: WalSeq) -> Option<WalWriteInfo> {
+        let (header, _) = WalWriteHeader::read_from_prefix(block).ok()?;
         let valid = header.magic.get() == WRITE_MAGIC
             && header.sequence.get() == sequence.0
             && header.crc.get() == crc32c::crc32c_append(seed, &header.as_bytes()[8..]);
-        valid.then(|| TurnInfo {
+        valid.then(|| WalWriteInfo {
             turn: WalWriteNumber(header.write_number.get()),
             durable: WalWriteNumber(header.durable.get()),
             body_len: header.body_len.get(),
@@ -278,10 +278,13 @@ impl TurnHeader {
     /// Returns `None` if the block does not start with that header's magic.
     #[must_use]
     pub fn claimed_sequence(block: &[u8]) -> Option<WalSeq> {
-        let (header, _) = TurnHeader::read_from_prefix(block).ok()?;
+        let (header, _) = WalWriteHeader::read_from_prefix(block).ok()?;
         (header.magic.get() == WRITE_MAGIC).then(|| WalSeq(header.sequence.get()))
     }
 }
 
 #[cfg(test)]
 mod tests;
+
+#[doc(hidden)]
+pub use crate::former::frame::*;

@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 
-use crate::direct_write::Place;
+use crate::direct_write::BatchLocation;
 use crate::entry::{FlushPoint, GroupState, HardState, LogStart};
 use crate::types::{KafkaOffset, PeerId, RaftGroupId, RaftIndex, Term, WalSeq};
 
@@ -172,16 +172,16 @@ pub fn decode_opened(payload: &[u8]) -> Result<Vec<OpenedSegment>, PayloadError>
 /// The frame payload of a directly written batch: its location, and the bytes that are not in the partition
 /// file yet.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct PlacedBatch<'a> {
+pub struct DirectBatchPayload<'a> {
     /// Name of the partition's directory.
     pub directory: &'a str,
     /// The location of the batch in the partition's files.
-    pub place: Place,
+    pub place: BatchLocation,
     /// The first bytes of the batch, including the whole header, and its last bytes.
     pub ends: (&'a [u8], &'a [u8]),
 }
 
-impl<'a> PlacedBatch<'a> {
+impl<'a> DirectBatchPayload<'a> {
     /// Encodes the payload: the segment's base offset, the position and length of the batch, the directory
     /// name with a u64 length, and finally the first and last bytes of the batch.
     #[must_use]
@@ -214,7 +214,7 @@ impl<'a> PlacedBatch<'a> {
         if !is_name || position > i64::MAX.unsigned_abs() {
             return Err(PayloadError);
         }
-        let location = Place { segment_base, position, len };
+        let location = BatchLocation { segment_base, position, len };
         let middle = location.middle_of_batch();
         let ends_len = (len as usize).checked_sub(middle.len()).ok_or(PayloadError)?;
         if middle.is_empty() || reader.0.len() != ends_len {

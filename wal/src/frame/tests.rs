@@ -4,7 +4,7 @@ use bytes::Bytes;
 use proptest::prelude::*;
 
 use super::*;
-use crate::direct_write::Place;
+use crate::direct_write::BatchLocation;
 use crate::entry::{EntryKind, FlushPoint, GroupState, HardState, LogStart};
 use crate::test_batch::batch;
 use crate::types::{KafkaOffset, PeerId, RaftGroupId, RaftIndex, Term};
@@ -36,14 +36,14 @@ fn the_layout_of_the_headers_is_fixed() {
         [1, 0, 0, 0, 2, 1, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0, 0, 0, 64, 0, 0, 0, 0, 0]
     );
     assert_eq!(block[40..64], [9, 9, 9, 9, 9, 9, 9, 9, 9, 9, 9, 9, 9, 9, 9, 9, 7, 0, 0, 0, 2, 0, 0, 0]);
-    let info = TurnInfo {
+    let info = WalWriteInfo {
         turn: WalWriteNumber(8),
         durable: WalWriteNumber(7),
         body_len: 258,
         frames: 3,
         frames_crc: 0x0a0b_0c0d,
     };
-    let wal_write = TurnHeader::new(1, WalSeq(4), &info);
+    let wal_write = WalWriteHeader::new(1, WalSeq(4), &info);
     let bytes = wal_write.as_bytes();
     assert_eq!(&bytes[..4], b"turn");
     assert_eq!(bytes[8..32], [8, 0, 0, 0, 0, 0, 0, 0, 7, 0, 0, 0, 0, 0, 0, 0, 4, 0, 0, 0, 0, 0, 0, 0]);
@@ -133,14 +133,14 @@ proptest! {
     fn turn_and_frame_headers_round_trip(
         numbers in any::<[u64; 5]>(), seed: u32, lens in any::<[u32; 3]>(), payload in prop::collection::vec(any::<u8>(), 0..200),
     ) {
-        let turn = TurnInfo {
+        let turn = WalWriteInfo {
             turn: WalWriteNumber(numbers[0]), durable: WalWriteNumber(numbers[1]),
             body_len: lens[0], frames: lens[1], frames_crc: lens[2],
         };
-        let header = TurnHeader::new(seed, WalSeq(numbers[2]), &turn);
-        prop_assert_eq!(TurnHeader::read(header.as_bytes(), seed, WalSeq(numbers[2])), Some(turn));
-        prop_assert_eq!(TurnHeader::read(header.as_bytes(), !seed, WalSeq(numbers[2])), None);
-        prop_assert_eq!(TurnHeader::read(header.as_bytes(), seed, WalSeq(!numbers[2])), None);
+        let header = WalWriteHeader::new(seed, WalSeq(numbers[2]), &turn);
+        prop_assert_eq!(WalWriteHeader::read(header.as_bytes(), seed, WalSeq(numbers[2])), Some(turn));
+        prop_assert_eq!(WalWriteHeader::read(header.as_bytes(), !seed, WalSeq(numbers[2])), None);
+        prop_assert_eq!(WalWriteHeader::read(header.as_bytes(), seed, WalSeq(!numbers[2])), None);
         let info = FrameInfo {
             kind: FrameKind::Rewritten, entry_kind: EntryKind::ConfChange, group: RaftGroupId(numbers[0]),
             term: Term(numbers[1]), index: RaftIndex(numbers[2]), base_offset: KafkaOffset(numbers[3].cast_signed()),
@@ -184,8 +184,8 @@ proptest! {
     #[test]
     fn hostile_bytes_are_refused_without_panic(bytes in prop::collection::vec(any::<u8>(), 0..300)) {
         let _ = SegmentHeader::read(&bytes, &IDENTITY);
-        let _ = TurnHeader::read(&bytes, 0, WalSeq(0));
-        let _ = TurnHeader::claimed_sequence(&bytes);
+        let _ = WalWriteHeader::read(&bytes, 0, WalSeq(0));
+        let _ = WalWriteHeader::claimed_sequence(&bytes);
         if let Some((header, info)) = FrameHeader::read(&bytes) {
             let _ = header.verifies(0, &info, &bytes[FRAME_HEADER..]);
         }
@@ -197,21 +197,21 @@ proptest! {
 
 #[test]
 fn direct_write_payload_round_trips_and_invalid_ones_are_rejected() {
-    let location = Place { segment_base: KafkaOffset(70), position: 10_000, len: 20_000 };
+    let location = BatchLocation { segment_base: KafkaOffset(70), position: 10_000, len: 20_000 };
     assert_eq!((location.middle(), location.middle_of_batch()), (12_288..28_672, 2_288..18_672));
     let ends = (&[1; 2_288][..], &[2; 1_328][..]);
-    let batch = PlacedBatch { directory: "orders-3", place: location, ends };
+    let batch = DirectBatchPayload { directory: "orders-3", place: location, ends };
     let payload = batch.encode();
-    assert_eq!(PlacedBatch::decode(&payload), Ok(batch.clone()));
+    assert_eq!(DirectBatchPayload::decode(&payload), Ok(batch.clone()));
     for len in 0..payload.len() {
-        assert_eq!(PlacedBatch::decode(&payload[..len]), Err(PayloadError), "{len} bytes");
+        assert_eq!(DirectBatchPayload::decode(&payload[..len]), Err(PayloadError), "{len} bytes");
     }
     for directory in ["", "..", "a/b", "/etc"] {
-        let payload = PlacedBatch { directory, ..batch.clone() }.encode();
-        assert_eq!(PlacedBatch::decode(&payload), Err(PayloadError), "{directory}");
+        let payload = DirectBatchPayload { directory, ..batch.clone() }.encode();
+        assert_eq!(DirectBatchPayload::decode(&payload), Err(PayloadError), "{directory}");
     }
     // This batch is too short to contain a whole block after its header.
-    let short = Place { len: 3_000, ..location };
-    let payload = PlacedBatch { place: short, ends: (&[0; 3_000], &[]), ..batch }.encode();
-    assert_eq!(PlacedBatch::decode(&payload), Err(PayloadError));
+    let short = BatchLocation { len: 3_000, ..location };
+    let payload = DirectBatchPayload { place: short, ends: (&[0; 3_000], &[]), ..batch }.encode();
+    assert_eq!(DirectBatchPayload::decode(&payload), Err(PayloadError));
 }

@@ -20,7 +20,7 @@ use super::raft_log_file::{
 use super::segment::SegmentSummary;
 use super::{FileLimits, RollPolicy};
 use crate::batch::{empty, peek};
-use crate::direct_write::PlacedBehind;
+use crate::direct_write::PendingDirectBatches;
 use crate::entry::{EntryKind, LogEntry};
 use crate::planted::{Bug, is_planted};
 use crate::types::{KafkaOffset, RaftGroupId, RaftIndex};
@@ -48,8 +48,8 @@ pub struct ProducerSnapshot {
 pub(super) struct PlannedSegment {
     pub(super) files: Arc<SegmentFiles>,
     pub(super) created: bool,
-    pub(super) shape: SegmentSummary,
-    pub(super) new_others: Vec<NonBatchEntry>,
+    pub(super) summary: SegmentSummary,
+    pub(super) new_non_batch_entries: Vec<NonBatchEntry>,
     pub(super) new_terms: Vec<TermRun>,
     write: SegmentWrite,
 }
@@ -65,7 +65,7 @@ pub(super) struct Plan<'a> {
     pub(super) segments: Vec<PlannedSegment>,
     pub(super) snapshots: Vec<ProducerSnapshot>,
     /// Whether `segments[0]` existed before this plan.
-    pub(super) continues: bool,
+    pub(super) continues_segment: bool,
     /// Whether the roll policy applies. A segment written by compaction instead ends where the segments that
     /// it replaces end.
     pub(super) may_roll: bool,
@@ -73,14 +73,14 @@ pub(super) struct Plan<'a> {
     /// batch follows, it represents them and they are never stored.
     pub(super) held: Vec<LogEntry>,
     /// Batches whose whole blocks were already written directly to the active segment, in index order.
-    pub(super) direct_writes: PlacedBehind,
+    pub(super) direct_writes: PendingDirectBatches,
     /// Whether blocks are preallocated beyond the end of `segments[0]`.
     pub(super) is_allocated_ahead: bool,
 }
 
 impl<'a> Plan<'a> {
     /// Creates a plan that never rolls, for a segment that will replace others.
-    pub(super) fn of_one_segment(
+    pub(super) fn single_segment(
         cache: &'a Arc<FileCache>,
         dir: &Path,
         group: RaftGroupId,
@@ -98,10 +98,10 @@ impl<'a> Plan<'a> {
             wall_ms,
             segments: Vec::new(),
             snapshots: Vec::new(),
-            continues: false,
+            continues_segment: false,
             may_roll: false,
             held: Vec::new(),
-            direct_writes: PlacedBehind::default(),
+            direct_writes: PendingDirectBatches::default(),
             is_allocated_ahead: false,
         }
     }
@@ -122,31 +122,45 @@ impl<'a> Plan<'a> {
 
     /// Begins a segment in these files.
     pub(super) fn begin(&mut self, files: Arc<SegmentFiles>, head: RaftFileHeader) {
-        let mut shape = SegmentSummary::empty(head);
-        shape.raft_bytes = super::raft_log_file::HEADER_BYTES as u64;
+        let mut summary = SegmentSummary::empty(head);
+        summary.raft_bytes = super::raft_log_file::HEADER_BYTES as u64;
         let write = SegmentWrite {
-            index: shape.index_origin().header().to_vec(),
+            index: summary.index_origin().header().to_vec(),
             raft: head.encode().to_vec(),
             raft_seed: head.seed(),
             ..SegmentWrite::default()
         };
-        let (new_others, new_terms) = (Vec::new(), Vec::new());
-        self.segments.push(PlannedSegment { files, created: true, shape, new_others, new_terms, write });
+        let (new_non_batch_entries, new_terms) = (Vec::new(), Vec::new());
+        self.segments.push(PlannedSegment {
+            files,
+            created: true,
+            summary,
+            new_non_batch_entries,
+            new_terms,
+            write,
+        });
     }
 
     /// Continues the active segment.
-    pub(super) fn resume(&mut self, files: &Arc<SegmentFiles>, shape: SegmentSummary) {
+    pub(super) fn resume(&mut self, files: &Arc<SegmentFiles>, summary: SegmentSummary) {
         let write = SegmentWrite {
-            log_at: shape.log_bytes,
-            index_at: index::entry_position(shape.index_count),
-            raft_at: shape.raft_bytes,
-            raft_seed: shape.head.seed(),
+            log_at: summary.log_bytes,
+            index_at: index::entry_position(summary.index_count),
+            raft_at: summary.raft_bytes,
+            raft_seed: summary.header.seed(),
             ..SegmentWrite::default()
         };
         let files = Arc::clone(files);
-        let (new_others, new_terms) = (Vec::new(), Vec::new());
-        self.segments.push(PlannedSegment { files, created: false, shape, new_others, new_terms, write });
-        self.continues = true;
+        let (new_non_batch_entries, new_terms) = (Vec::new(), Vec::new());
+        self.segments.push(PlannedSegment {
+            files,
+            created: false,
+            summary,
+            new_non_batch_entries,
+            new_terms,
+            write,
+        });
+        self.continues_segment = true;
     }
 
     /// Adds one entry to the plan. Rolls the segment first if the roll policy requires it.
@@ -155,12 +169,12 @@ impl<'a> Plan<'a> {
         entry: &LogEntry,
         snapshot: &mut dyn FnMut(KafkaOffset) -> Option<ProducerSnapshot>,
     ) {
-        let shape = self.active().shape;
+        let summary = self.active().summary;
         let (last_index, last_term) =
-            self.held.last().map_or((shape.last_index, shape.last_term), |held| (held.index, held.term));
+            self.held.last().map_or((summary.last_index, summary.last_term), |held| (held.index, held.term));
         assert_eq!(entry.index, last_index.next(), "entries follow one another");
         assert!(entry.term >= last_term, "terms never go down: {} after {last_term}", entry.term);
-        assert!(entry.base_offset >= shape.next_offset, "offsets never go down");
+        assert!(entry.base_offset >= summary.next_offset, "offsets never go down");
         if self.may_hold(entry) {
             return self.held.push(entry.clone());
         }
@@ -176,40 +190,40 @@ impl<'a> Plan<'a> {
         }
         match entry.kind {
             EntryKind::Batch => self.add_batch(entry),
-            _ => self.add_other(entry),
+            _ => self.add_non_batch(entry),
         }
         self.advance(entry);
     }
 
     fn advance(&mut self, entry: &LogEntry) {
         let wall_ms = self.wall_ms;
-        let shape = &mut self.active().shape;
-        shape.last_index = entry.index;
-        shape.last_term = entry.term;
-        shape.next_offset = entry.next_offset();
-        shape.appended_ms = wall_ms;
+        let summary = &mut self.active().summary;
+        summary.last_index = entry.index;
+        summary.last_term = entry.term;
+        summary.next_offset = entry.next_offset();
+        summary.appended_ms = wall_ms;
     }
 
     /// Whether a later empty batch might represent this entry.
     fn may_hold(&mut self, entry: &LogEntry) -> bool {
-        let is_of_one_term = self.held.first().is_none_or(|first| first.term == entry.term);
+        let is_same_term = self.held.first().is_none_or(|first| first.term == entry.term);
         entry.kind == EntryKind::Empty
-            && self.active().shape.head.version >= COMPACTED
-            && is_of_one_term
+            && self.active().summary.header.version >= COMPACTED
+            && is_same_term
             && self.held.len() < HELD_MAX
     }
 
     fn represents_held_entries(&self, entry: &LogEntry) -> bool {
-        let is_without_records =
+        let has_no_records =
             entry.kind == EntryKind::Batch && peek(&entry.data).is_ok_and(|info| info.is_without_records());
         let follows = |first: &LogEntry| (first.term, first.base_offset) == (entry.term, entry.base_offset);
-        is_without_records && self.held.first().is_some_and(follows)
+        has_no_records && self.held.first().is_some_and(follows)
     }
 
     /// Leaves the held entries to the next job, which can see whether an empty batch follows them. If this
     /// job has nothing else to write, it keeps and writes them.
     pub(super) fn leave_held(&mut self, written: RaftIndex) {
-        if self.active().shape.last_index > written {
+        if self.active().summary.last_index > written {
             self.held.clear();
         }
     }
@@ -217,7 +231,7 @@ impl<'a> Plan<'a> {
     /// Writes the held entries as ordinary empty entries.
     fn add_held(&mut self) {
         for entry in std::mem::take(&mut self.held) {
-            self.add_other(&entry);
+            self.add_non_batch(&entry);
             self.advance(&entry);
         }
     }
@@ -231,41 +245,41 @@ impl<'a> Plan<'a> {
     /// This happens identically on every replica, and allows the old segment to be removed.
     fn must_roll(&mut self, entry: &LogEntry) -> bool {
         let (policy, limits, wall_ms) = (self.policy, self.limits, self.wall_ms);
-        let shape = self.active().shape;
+        let summary = self.active().summary;
         // Do not roll until all directly written batches have been appended, because their bytes are already
         // in this segment's file (core/docs/large-batches.md).
-        let is_behind = self.direct_writes.end > shape.log_bytes;
+        let is_behind = self.direct_writes.end > summary.log_bytes;
         if is_behind && !is_planted(Bug::PlacedLeftBehind) {
             return false;
         }
-        if shape.log_bytes == 0 {
+        if summary.log_bytes == 0 {
             // Without a batch, the next segment would have the same base offset and therefore the same name.
             return false;
         }
-        if policy.is_compacted && shape.head.version == PLAIN {
+        if policy.is_compacted && summary.header.version == PLAIN {
             return true;
         }
         if entry.kind != EntryKind::Batch {
-            return shape.raft_bytes > RAFT_FILE_ROLL_BYTES
-                || entry.deletes_below().is_some_and(|start| start >= shape.next_offset);
+            return summary.raft_bytes > RAFT_FILE_ROLL_BYTES
+                || entry.deletes_below().is_some_and(|start| start >= summary.next_offset);
         }
         let header = peek(&entry.data).expect("a batch in the log has a good header");
-        let waited_ms = match shape.first_timestamp {
+        let waited_ms = match summary.first_timestamp {
             Some(first) if first >= 0 => header.max_timestamp.saturating_sub(first),
-            _ => wall_ms.saturating_sub(shape.head.created_ms),
+            _ => wall_ms.saturating_sub(summary.header.created_ms),
         };
-        shape.log_bytes + header.size_bytes as u64 > policy.segment_bytes
+        summary.log_bytes + header.size_bytes as u64 > policy.segment_bytes
             || waited_ms > policy.segment_ms.saturating_sub(policy.jitter_ms)
-            || u64::from(shape.index_count + 1) * KAFKA_INDEX_ENTRY_BYTES > limits.index_bytes_max
-            || header.next_offset().0 - shape.head.base_offset.0 > OFFSET_SPAN_MAX
-            || entry.index.0 - shape.head.first_index.0 > OFFSET_SPAN_MAX.unsigned_abs()
+            || u64::from(summary.index_count + 1) * KAFKA_INDEX_ENTRY_BYTES > limits.index_bytes_max
+            || header.next_offset().0 - summary.header.base_offset.0 > OFFSET_SPAN_MAX
+            || entry.index.0 - summary.header.first_index.0 > OFFSET_SPAN_MAX.unsigned_abs()
     }
 
     pub(super) fn roll(&mut self, snapshot: &mut dyn FnMut(KafkaOffset) -> Option<ProducerSnapshot>) {
         let end = self.seal();
         self.snapshots.extend(snapshot(end.next_offset));
         self.create(&end);
-        self.direct_writes = PlacedBehind::default();
+        self.direct_writes = PendingDirectBatches::default();
     }
 
     /// Seals the active segment.
@@ -275,10 +289,10 @@ impl<'a> Plan<'a> {
         let sealed = self.active();
         let seed = sealed.write.raft_seed;
         let before = sealed.write.raft.len();
-        RaftRecord::Seal(sealed.shape.seal()).encode(seed, &mut sealed.write.raft);
-        sealed.write.cuts_log = is_allocated_ahead && !sealed.created;
-        sealed.shape.raft_bytes += (sealed.write.raft.len() - before) as u64;
-        sealed.shape
+        RaftRecord::Seal(sealed.summary.seal()).encode(seed, &mut sealed.write.raft);
+        sealed.write.truncates_log = is_allocated_ahead && !sealed.created;
+        sealed.summary.raft_bytes += (sealed.write.raft.len() - before) as u64;
+        sealed.summary
     }
 
     fn add_batch(&mut self, entry: &LogEntry) {
@@ -305,55 +319,56 @@ impl<'a> Plan<'a> {
             .find(|direct| direct.index == entry.index)
             .map(|direct| direct.place);
         let segment = self.active();
-        let shape = &mut segment.shape;
+        let summary = &mut segment.summary;
         if let Some(location) = direct {
-            let here = (shape.head.base_offset, shape.log_bytes, shape.log_bytes + header.size_bytes as u64);
+            let here =
+                (summary.header.base_offset, summary.log_bytes, summary.log_bytes + header.size_bytes as u64);
             assert_eq!(
                 (location.segment_base, location.position, location.end()),
                 here,
                 "a batch is appended at the position of its direct write"
             );
-            segment.write.in_place.push(location.middle());
+            segment.write.direct_ranges.push(location.middle());
         }
-        if entry.term > shape.last_term {
+        if entry.term > summary.last_term {
             let run = TermRun { first_index, term: entry.term, first_offset: entry.base_offset };
             let before = segment.write.raft.len();
-            let record = RaftRecord::TermRun { run, position: shape.log_bytes };
+            let record = RaftRecord::TermRun { run, position: summary.log_bytes };
             record.encode(segment.write.raft_seed, &mut segment.write.raft);
-            shape.raft_bytes += (segment.write.raft.len() - before) as u64;
+            summary.raft_bytes += (segment.write.raft.len() - before) as u64;
             segment.new_terms.push(run);
         }
-        if shape.unindexed_bytes > interval {
-            let mark = index_entry(shape, first_index, entry.base_offset);
-            segment.write.index.extend_from_slice(&shape.index_origin().encode(&mark));
-            shape.index_count += 1;
-            shape.unindexed_bytes = 0;
+        if summary.unindexed_bytes > interval {
+            let mark = index_entry(summary, first_index, entry.base_offset);
+            segment.write.index.extend_from_slice(&summary.index_origin().encode(&mark));
+            summary.index_count += 1;
+            summary.unindexed_bytes = 0;
         }
-        shape.unindexed_bytes += header.size_bytes as u64;
-        shape.log_bytes += header.size_bytes as u64;
-        shape.max_timestamp = shape.max_timestamp.max(header.max_timestamp);
-        shape.first_timestamp.get_or_insert(header.max_timestamp);
+        summary.unindexed_bytes += header.size_bytes as u64;
+        summary.log_bytes += header.size_bytes as u64;
+        summary.max_timestamp = summary.max_timestamp.max(header.max_timestamp);
+        summary.first_timestamp.get_or_insert(header.max_timestamp);
         segment.write.log.push(data);
     }
 
-    fn add_other(&mut self, entry: &LogEntry) {
+    fn add_non_batch(&mut self, entry: &LogEntry) {
         let segment = self.active();
-        let shape = &mut segment.shape;
-        let other = NonBatchEntry { entry: entry.clone(), position: shape.log_bytes };
+        let summary = &mut segment.summary;
+        let other = NonBatchEntry { entry: entry.clone(), position: summary.log_bytes };
         let before = segment.write.raft.len();
-        let record = RaftRecord::Other(other.clone());
+        let record = RaftRecord::NonBatch(other.clone());
         record.encode(segment.write.raft_seed, &mut segment.write.raft);
-        shape.raft_bytes += (segment.write.raft.len() - before) as u64;
-        shape.other_count += 1;
-        if entry.term > shape.last_term {
+        summary.raft_bytes += (segment.write.raft.len() - before) as u64;
+        summary.non_batch_count += 1;
+        if entry.term > summary.last_term {
             let (first_index, first_offset) = (entry.index, entry.base_offset);
             segment.new_terms.push(TermRun { first_index, term: entry.term, first_offset });
         }
-        segment.new_others.push(other);
+        segment.new_non_batch_entries.push(other);
     }
 
     /// Returns the job that writes the added entries.
-    pub(super) fn job(&mut self, create: Option<PartitionIdentity>, past_cache: bool) -> AppendJob {
+    pub(super) fn job(&mut self, create: Option<PartitionIdentity>, bypasses_page_cache: bool) -> AppendJob {
         self.add_held();
         let writes = self
             .segments
@@ -369,19 +384,19 @@ impl<'a> Plan<'a> {
             cache: Arc::clone(self.cache),
             writes,
             snapshots: self.snapshots.clone(),
-            past_cache,
+            bypasses_page_cache,
             pooled_bytes_max: 0,
         }
     }
 }
 
-/// Returns the index entry for a batch that is appended to the segment that `shape` describes.
-pub(super) fn index_entry(shape: &SegmentSummary, index: RaftIndex, offset: KafkaOffset) -> IndexEntry {
+/// Returns the index entry for a batch that is appended to the segment that `summary` describes.
+pub(super) fn index_entry(summary: &SegmentSummary, index: RaftIndex, offset: KafkaOffset) -> IndexEntry {
     IndexEntry {
-        position: shape.log_bytes,
+        position: summary.log_bytes,
         offset,
         index,
-        others_before: shape.other_count,
-        max_timestamp_before: shape.max_timestamp,
+        others_before: summary.non_batch_count,
+        max_timestamp_before: summary.max_timestamp,
     }
 }

@@ -30,10 +30,10 @@ pub(super) struct SegmentWrite {
     pub(super) log_at: u64,
     pub(super) log: Vec<Bytes>,
     /// The ranges of `log` that were already written directly, in order. Each lies within one batch.
-    pub(super) in_place: Vec<Range<u64>>,
+    pub(super) direct_ranges: Vec<Range<u64>>,
     /// Whether to truncate the `.log` file at the end of this write, which releases the preallocated blocks
     /// beyond it.
-    pub(super) cuts_log: bool,
+    pub(super) truncates_log: bool,
     pub(super) index_at: u64,
     pub(super) index: Vec<u8>,
     pub(super) raft_at: u64,
@@ -50,7 +50,7 @@ pub(super) struct AppendJob {
     pub(super) writes: Vec<(Arc<SegmentFiles>, bool, SegmentWrite)>,
     pub(super) snapshots: Vec<ProducerSnapshot>,
     /// Whether to bypass the page cache, because the batches are not expected to be read soon.
-    pub(super) past_cache: bool,
+    pub(super) bypasses_page_cache: bool,
     /// Maximum size of a segment pool file that a new segment may reuse.
     pub(super) pooled_bytes_max: u64,
 }
@@ -128,8 +128,8 @@ impl AppendJob {
             for part in Part::ALL {
                 self.write_part(disk, files, part, write)?;
             }
-            if write.cuts_log {
-                self.cut(disk, files, write)?;
+            if write.truncates_log {
+                self.truncate_log(disk, files, write)?;
             }
         }
         Ok(())
@@ -139,11 +139,16 @@ impl AppendJob {
     ///
     /// ORDER: the truncation removes no valid data. Any directly written data beyond the last batch belongs
     /// to entries that were replaced, and the entries that replaced them are durable.
-    fn cut(&self, disk: &dyn Disk, files: &SegmentFiles, write: &SegmentWrite) -> Result<(), FilesError> {
+    fn truncate_log(
+        &self,
+        disk: &dyn Disk,
+        files: &SegmentFiles,
+        write: &SegmentWrite,
+    ) -> Result<(), FilesError> {
         let (at, bytes) = write.extent(Part::Log);
         let file = self.cache.writer(disk, files, Part::Log);
         let file = file.map_err(|error| FilesError::write(&files.path(Part::Log), "opening", error))?;
-        files.cut_log(&*file, at + bytes)
+        files.truncate_log(&*file, at + bytes)
     }
 
     fn write_part(
@@ -185,23 +190,23 @@ impl AppendJob {
         let (start, bytes) = write.extent(Part::Log);
         let mark = end_mark(start + bytes, files.stale_to());
         let mark = zeros((mark.end - mark.start) as usize);
-        let mut pieces = write.missing();
+        let mut pieces = write.unwritten_parts();
         if let Some((_, slices)) = pieces.last_mut().filter(|_| !mark.is_empty()) {
             slices.push(&mark);
         }
-        let mut withheld = None;
+        let mut deferred_length = None;
         if start < files.stale_to()
-            && write.in_place.len() < write.log.len()
+            && write.direct_ranges.len() < write.log.len()
             && !is_planted(Bug::EndMarkNotSynced)
         {
             let (at, slices) = &mut pieces[0];
             let (length, rest) = slices[0].split_at(LENGTH_PREFIX_BYTES);
-            (*at, slices[0], withheld) = (*at + LENGTH_PREFIX_BYTES as u64, rest, Some(length));
+            (*at, slices[0], deferred_length) = (*at + LENGTH_PREFIX_BYTES as u64, rest, Some(length));
         }
         for (at, slices) in &pieces {
-            write_slices(file, *at, slices, self.past_cache).map_err(failed)?;
+            write_slices(file, *at, slices, self.bypasses_page_cache).map_err(failed)?;
         }
-        let Some(length) = withheld else { return Ok(()) };
+        let Some(length) = deferred_length else { return Ok(()) };
         file.fdatasync().map_err(|error| fatal(&path, "fdatasync", error))?;
         file.write_all_at(length, start).map_err(failed)
     }
@@ -209,14 +214,14 @@ impl AppendJob {
 
 impl SegmentWrite {
     /// Returns the parts of the batches that are not in the file yet, with their positions.
-    fn missing(&self) -> Vec<(u64, Vec<&[u8]>)> {
+    fn unwritten_parts(&self) -> Vec<(u64, Vec<&[u8]>)> {
         let mut pieces = vec![(self.log_at, Vec::new())];
-        let mut in_place = self.in_place.iter().peekable();
+        let mut direct_ranges = self.direct_ranges.iter().peekable();
         let mut at = self.log_at;
         for batch in &self.log {
             let end = at + batch.len() as u64;
             let (_, slices) = pieces.last_mut().expect("there is always one");
-            match in_place.next_if(|middle| middle.end <= end) {
+            match direct_ranges.next_if(|middle| middle.end <= end) {
                 None => slices.push(&batch[..]),
                 Some(middle) => {
                     slices.push(&batch[..(middle.start - at) as usize]);
@@ -243,9 +248,14 @@ pub(super) fn snapshot_path(dir: &std::path::Path, offset: KafkaOffset) -> PathB
     dir.join(super::names::file_name(offset, "snapshot"))
 }
 
-fn write_slices(file: &dyn DiskFile, at: u64, slices: &[&[u8]], past_cache: bool) -> std::io::Result<()> {
+fn write_slices(
+    file: &dyn DiskFile,
+    at: u64,
+    slices: &[&[u8]],
+    bypasses_page_cache: bool,
+) -> std::io::Result<()> {
     let bytes: u64 = slices.iter().map(|slice| slice.len() as u64).sum();
-    if past_cache && bytes >= UNCACHED_WRITE_BYTES_MIN {
+    if bypasses_page_cache && bytes >= UNCACHED_WRITE_BYTES_MIN {
         file.write_past_cache_at(slices, at)
     } else {
         file.write_vectored_at(slices, at)

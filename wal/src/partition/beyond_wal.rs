@@ -27,7 +27,7 @@ impl PartitionLog {
     ///
     /// # Errors
     /// If the files cannot be accessed or have a newer format. Corruption is left to [`Self::open`].
-    pub fn beyond_wal(
+    pub fn find_batch_beyond_wal(
         disk: &dyn Disk,
         store: &FileStore,
         identity: &PartitionIdentity,

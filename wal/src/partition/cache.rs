@@ -41,7 +41,7 @@ impl fmt::Debug for FileCache {
 
 #[derive(Default)]
 struct State {
-    open: BTreeMap<Key, (Held, u64)>,
+    open: BTreeMap<Key, (CachedHandle, u64)>,
     by_use: BTreeMap<u64, Key>,
     uses: u64,
     /// Total cost of all entries, in descriptors.
@@ -73,7 +73,7 @@ impl Key {
 }
 
 #[derive(Clone)]
-enum Held {
+enum CachedHandle {
     File(Arc<dyn DiskFile>),
     /// The file stays open so that mapped bytes can be sent with `sendfile`.
     Map {
@@ -117,7 +117,7 @@ impl FileCache {
     }
 
     /// Evicts the least recently used half of the cache, to free file descriptors for other work.
-    pub fn make_room(&self) {
+    pub fn evict_half(&self) {
         let mut state = self.lock();
         let half = state.cost / 2;
         state.shrink_to(half);
@@ -150,14 +150,14 @@ impl FileCache {
 
     /// Returns a handle for fdatasync: the cached write handle if there is one, otherwise a read handle,
     /// which cannot create a missing file.
-    pub(super) fn syncer(
+    pub(super) fn sync_handle(
         &self,
         disk: &dyn Disk,
         files: &SegmentFiles,
         part: Part,
     ) -> io::Result<Arc<dyn DiskFile>> {
         match self.get(Key { segment: files.id, slot: Slot::Write(part) }) {
-            Some(Held::File(file)) => Ok(file),
+            Some(CachedHandle::File(file)) => Ok(file),
             _ => self.reader(disk, files, part),
         }
     }
@@ -171,7 +171,7 @@ impl FileCache {
         mode: OpenMode,
     ) -> io::Result<Arc<dyn DiskFile>> {
         let key = Key { segment: files.id, slot };
-        if let Some(Held::File(file)) = self.get(key) {
+        if let Some(CachedHandle::File(file)) = self.get(key) {
             return Ok(file);
         }
         let is_writer = mode != OpenMode::Read;
@@ -179,11 +179,11 @@ impl FileCache {
             files.check_name(part)?;
         }
         let file = disk.open(&files.path(part), mode)?;
-        not_replaced(files)?;
+        check_not_replaced(files)?;
         if is_writer {
             files.track(part, &*file)?;
         }
-        self.put(files, key, Held::File(Arc::clone(&file)));
+        self.put(files, key, CachedHandle::File(Arc::clone(&file)));
         Ok(file)
     }
 
@@ -197,7 +197,7 @@ impl FileCache {
         growing: bool,
     ) -> io::Result<Arc<MappedLog>> {
         let key = Key { segment: files.id, slot: Slot::Map };
-        if let Some(Held::Map { map, .. }) = self.get(key)
+        if let Some(CachedHandle::Map { map, .. }) = self.get(key)
             && map.len() as u64 >= bytes
         {
             return Ok(map);
@@ -205,30 +205,30 @@ impl FileCache {
         let ahead = if growing { MAP_AHEAD_BYTES } else { 0 };
         let len = usize::try_from(bytes + ahead).map_err(|_| io::Error::from(io::ErrorKind::OutOfMemory))?;
         let file = disk.open(&files.path(Part::Log), OpenMode::Read)?;
-        not_replaced(files)?;
-        let map = self.watch(file.map(len)?);
-        self.put(files, key, Held::Map { map: Arc::clone(&map), _file: file });
+        check_not_replaced(files)?;
+        let map = self.wrap_mapping(file.map(len)?);
+        self.put(files, key, CachedHandle::Map { map: Arc::clone(&map), _file: file });
         Ok(map)
     }
 
     /// Wraps a mapping in a `MappedLog` without caching it. Its idle windows count toward the same node-wide
     /// limit as those of cached mappings.
-    pub(super) fn watch(&self, map: Arc<dyn Mapping>) -> Arc<MappedLog> {
+    pub(super) fn wrap_mapping(&self, map: Arc<dyn Mapping>) -> Arc<MappedLog> {
         MappedLog::new(map, &self.idle)
     }
 
     /// Permanently evicts all entries of a dropped segment.
     pub(super) fn forget(&self, files: &SegmentFiles) {
         files.set_dropped();
-        self.let_go(files);
+        self.evict_segment(files);
     }
 
     /// Evicts all entries of a segment. Its files are reopened when they are next needed.
-    pub(super) fn let_go(&self, files: &SegmentFiles) {
+    pub(super) fn evict_segment(&self, files: &SegmentFiles) {
         self.evict_from(files, Slot::Write(Part::Log));
     }
 
-    /// Like [`Self::let_go`], but keeps the handles for writing.
+    /// Like [`Self::evict_segment`], but keeps the handles for writing.
     pub(super) fn close_readers(&self, files: &SegmentFiles) {
         self.evict_from(files, Slot::Read(Part::Log));
     }
@@ -245,7 +245,7 @@ impl FileCache {
         self.buffers.forget(files.id);
     }
 
-    fn get(&self, key: Key) -> Option<Held> {
+    fn get(&self, key: Key) -> Option<CachedHandle> {
         let mut guard = self.lock();
         let state = &mut *guard;
         let (held, used) = state.open.get_mut(&key)?;
@@ -256,7 +256,7 @@ impl FileCache {
         Some(held.clone())
     }
 
-    fn put(&self, files: &SegmentFiles, key: Key, held: Held) {
+    fn put(&self, files: &SegmentFiles, key: Key, held: CachedHandle) {
         let mut state = self.lock();
         if files.is_dropped() {
             return;
@@ -276,7 +276,7 @@ impl FileCache {
 }
 
 /// Checks, after opening a file, that it belongs to this segment and not to a replacement with the same name.
-fn not_replaced(files: &SegmentFiles) -> io::Result<()> {
+fn check_not_replaced(files: &SegmentFiles) -> io::Result<()> {
     if files.is_dropped() { Err(io::ErrorKind::NotFound.into()) } else { Ok(()) }
 }
 

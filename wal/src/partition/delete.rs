@@ -70,8 +70,8 @@ pub fn sweep_except(
     let known: BTreeSet<(String, String)> =
         known.iter().map(|identity| (identity.directory_name(), topic_id_text(identity.topic_id))).collect();
     let entries = disk.list_dir(data_dir).map_err(|error| FilesError::read(data_dir, error))?;
-    let is_left_alone = |name: &str| name.ends_with(STRAY_SUFFIX) || name == "lost+found";
-    for entry in entries.iter().filter(|entry| entry.is_dir && !is_left_alone(&entry.name)) {
+    let is_ignored = |name: &str| name.ends_with(STRAY_SUFFIX) || name == "lost+found";
+    for entry in entries.iter().filter(|entry| entry.is_dir && !is_ignored(&entry.name)) {
         let path = data_dir.join(&entry.name);
         if is_retired(&entry.name) {
             destroy::remove_directory(disk, &path, Reason::Retired)
@@ -90,8 +90,8 @@ pub fn sweep_except(
             continue;
         }
         let id = topic_id.unwrap_or_else(|| "unknown".to_owned());
-        let aside = free_name(disk, data_dir, &entry.name, &id)?;
-        report.stray.extend(move_directory(disk, &path, aside, None)?);
+        let stray_path = unused_stray_path(disk, data_dir, &entry.name, &id)?;
+        report.stray.extend(move_directory(disk, &path, stray_path, None)?);
     }
     Ok(report)
 }
@@ -104,7 +104,7 @@ fn is_retired(name: &str) -> bool {
 
 /// Returns the path `<name>.<topic id>-stray`. Shortens a name that is too long, and adds a number if the
 /// path already exists.
-pub(super) fn free_name(
+pub(super) fn unused_stray_path(
     disk: &dyn Disk,
     data_dir: &Path,
     name: &str,

@@ -64,7 +64,7 @@ pub(super) struct UncachedReadTracker(OnceLock<Box<[AtomicU64]>>);
 
 impl UncachedReadTracker {
     /// Records a read of `range` in a file of `file_bytes` bytes.
-    fn note(&self, range: &Range<u64>, file_bytes: usize) {
+    fn record_read(&self, range: &Range<u64>, file_bytes: usize) {
         let words = self.0.get_or_init(|| {
             let words = file_bytes.div_ceil(UNIT_BYTES).div_ceil(UNITS_PER_WORD);
             (0..words).map(|_| AtomicU64::new(0)).collect()
@@ -78,12 +78,12 @@ impl UncachedReadTracker {
     }
 
     /// Whether most of a range has already been read more than once.
-    fn knows(&self, range: &Range<u64>) -> bool {
+    fn is_hot(&self, range: &Range<u64>) -> bool {
         let Some(words) = self.0.get() else { return false };
-        let is_known = |(word, once): &(usize, u64)| {
+        let is_hot_unit = |(word, once): &(usize, u64)| {
             words.get(*word).is_some_and(|word| word.load(Ordering::Relaxed) & (once << 1) != 0)
         };
-        units(range).filter(is_known).count() * 2 > units(range).count()
+        units(range).filter(is_hot_unit).count() * 2 > units(range).count()
     }
 }
 
@@ -97,45 +97,45 @@ fn units(range: &Range<u64>) -> impl Iterator<Item = (usize, u64)> + use<> {
 /// The read buffers of a node.
 #[derive(Default)]
 pub(super) struct ReadBuffers {
-    kept: Mutex<Vec<AlignedBuffer>>,
-    out: AtomicUsize,
-    ahead: Mutex<Ahead>,
+    free: Mutex<Vec<AlignedBuffer>>,
+    in_use: AtomicUsize,
+    ahead: Mutex<ReadAhead>,
 }
 
 /// The read-ahead pieces that are waiting to be requested.
 #[derive(Default)]
-struct Ahead {
+struct ReadAhead {
     /// The pieces, oldest first.
-    pieces: Vec<Piece>,
+    pieces: Vec<ReadAheadChunk>,
     /// Number of reads so far.
     reads: u64,
 }
 
-struct Piece {
+struct ReadAheadChunk {
     segment: u64,
     /// The value of the read counter when this piece was read.
     read: u64,
-    loaded: Loaded,
+    loaded: LoadedRange,
 }
 
-impl Ahead {
+impl ReadAhead {
     /// Removes and returns the oldest piece if it has waited for more than `reads` reads.
-    fn give_up(&mut self, reads: u64) -> Option<Piece> {
+    fn evict_oldest(&mut self, reads: u64) -> Option<ReadAheadChunk> {
         let oldest = self.pieces.first()?;
         (oldest.read + reads < self.reads).then(|| self.pieces.remove(0))
     }
 }
 
 /// A buffer that is in use.
-struct Lent {
+struct PooledBuffer {
     /// `Some` until the value is dropped.
     buffer: Option<AlignedBuffer>,
-    from: Arc<ReadBuffers>,
+    pool: Arc<ReadBuffers>,
 }
 
 /// Bytes of a file that were read bypassing the page cache.
 #[derive(Clone)]
-pub(super) struct Loaded {
+pub(super) struct LoadedRange {
     /// The position of the bytes in the file.
     pub(super) range: Range<u64>,
     pub(super) bytes: Bytes,
@@ -144,27 +144,27 @@ pub(super) struct Loaded {
 impl ReadBuffers {
     /// Returns the number of buffers in use.
     #[cfg(test)]
-    pub(super) fn out(&self) -> usize {
-        self.out.load(Ordering::Relaxed)
+    pub(super) fn in_use(&self) -> usize {
+        self.in_use.load(Ordering::Relaxed)
     }
 
-    fn lend(self: &Arc<Self>) -> Option<Lent> {
-        let is_room = |out| (out < BUFFERS_MAX).then_some(out + 1);
-        self.out.fetch_update(Ordering::Relaxed, Ordering::Relaxed, is_room).ok()?;
-        let mut lent = Lent { buffer: lock(&self.kept).pop(), from: Arc::clone(self) };
-        if lent.buffer.is_none() {
-            lent.buffer = Some(AlignedBuffer::new(BUFFER_BYTES).ok()?);
+    fn acquire(self: &Arc<Self>) -> Option<PooledBuffer> {
+        let has_capacity = |out| (out < BUFFERS_MAX).then_some(out + 1);
+        self.in_use.fetch_update(Ordering::Relaxed, Ordering::Relaxed, has_capacity).ok()?;
+        let mut pooled = PooledBuffer { buffer: lock(&self.free).pop(), pool: Arc::clone(self) };
+        if pooled.buffer.is_none() {
+            pooled.buffer = Some(AlignedBuffer::new(BUFFER_BYTES).ok()?);
         }
-        Some(lent)
+        Some(pooled)
     }
 
     /// Returns a buffer for a read. If all are in use, reclaims one from a read-ahead piece that has waited
     /// too long.
-    fn lend_for_read(self: &Arc<Self>) -> Option<Lent> {
-        self.lend().or_else(|| {
-            let given_up = lock(&self.ahead).give_up(AHEAD_READS_MAX);
-            drop(given_up?);
-            self.lend()
+    fn acquire_for_read(self: &Arc<Self>) -> Option<PooledBuffer> {
+        self.acquire().or_else(|| {
+            let evicted = lock(&self.ahead).evict_oldest(AHEAD_READS_MAX);
+            drop(evicted?);
+            self.acquire()
         })
     }
 
@@ -172,26 +172,27 @@ impl ReadBuffers {
     fn may_read_ahead(&self) -> bool {
         let mut ahead = lock(&self.ahead);
         ahead.reads += 1;
-        let given_up = if ahead.pieces.len() < AHEAD_MAX { None } else { ahead.give_up(AHEAD_READS_MAX) };
-        let is_room = ahead.pieces.len() < AHEAD_MAX;
+        let evicted = if ahead.pieces.len() < AHEAD_MAX { None } else { ahead.evict_oldest(AHEAD_READS_MAX) };
+        let has_capacity = ahead.pieces.len() < AHEAD_MAX;
         // Unlock first, because returning a buffer takes another lock.
         drop(ahead);
-        drop(given_up);
-        is_room
+        drop(evicted);
+        has_capacity
     }
 
     /// Returns the read-ahead bytes at the start of `wanted`, if there are enough to be worth using. A piece
     /// that extends beyond `wanted` is kept.
-    fn take_ahead(&self, segment: u64, wanted: &Range<u64>) -> Option<Loaded> {
+    fn take_read_ahead(&self, segment: u64, wanted: &Range<u64>) -> Option<LoadedRange> {
         let mut ahead = lock(&self.ahead);
         let index = ahead.pieces.iter().position(|piece| {
             let range = &piece.loaded.range;
             let end = range.end.min(wanted.end);
-            let at_hand = end.saturating_sub(wanted.start);
+            let available_bytes = end.saturating_sub(wanted.start);
             // A first batch that the piece cuts off would be read through the page cache.
             let has_batch = || {
                 let header = peek(&piece.loaded.bytes[(wanted.start - range.start) as usize..]);
-                header.map_or(0, |info| info.size_bytes).max(UNCACHED_READ_BYTES_MIN) as u64 <= at_hand
+                header.map_or(0, |info| info.size_bytes).max(UNCACHED_READ_BYTES_MIN) as u64
+                    <= available_bytes
             };
             piece.segment == segment && range.contains(&wanted.start) && (end == wanted.end || has_batch())
         })?;
@@ -202,13 +203,14 @@ impl ReadBuffers {
         Some(loaded)
     }
 
-    fn keep_ahead(&self, segment: u64, loaded: Loaded) {
+    fn store_read_ahead(&self, segment: u64, loaded: LoadedRange) {
         let mut ahead = lock(&self.ahead);
-        let is_in_place =
-            |piece: &mut Piece| piece.segment == segment && piece.loaded.range.contains(&loaded.range.start);
-        let mut gone: Vec<_> = ahead.pieces.extract_if(.., is_in_place).collect();
+        let is_superseded = |piece: &mut ReadAheadChunk| {
+            piece.segment == segment && piece.loaded.range.contains(&loaded.range.start)
+        };
+        let mut gone: Vec<_> = ahead.pieces.extract_if(.., is_superseded).collect();
         let read = ahead.reads;
-        ahead.pieces.push(Piece { segment, read, loaded });
+        ahead.pieces.push(ReadAheadChunk { segment, read, loaded });
         if ahead.pieces.len() > AHEAD_MAX {
             gone.push(ahead.pieces.remove(0));
         }
@@ -219,7 +221,7 @@ impl ReadBuffers {
 
     /// Discards the read-ahead pieces of a segment.
     pub(super) fn forget(&self, segment: u64) {
-        let of_segment = |piece: &mut Piece| piece.segment == segment;
+        let of_segment = |piece: &mut ReadAheadChunk| piece.segment == segment;
         let forgotten: Vec<_> = lock(&self.ahead).pieces.extract_if(.., of_segment).collect();
         drop(forgotten);
     }
@@ -229,17 +231,17 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-impl AsRef<[u8]> for Lent {
+impl AsRef<[u8]> for PooledBuffer {
     fn as_ref(&self) -> &[u8] {
         self.buffer.as_ref().map_or(&[], AlignedBuffer::as_bytes)
     }
 }
 
-impl Drop for Lent {
+impl Drop for PooledBuffer {
     fn drop(&mut self) {
-        let mut kept = lock(&self.from.kept);
+        let mut kept = lock(&self.pool.free);
         kept.extend(self.buffer.take());
-        let is_last = self.from.out.fetch_sub(1, Ordering::Relaxed) == 1;
+        let is_last = self.pool.in_use.fetch_sub(1, Ordering::Relaxed) == 1;
         let keep = if is_last { kept.len().min(BUFFERS_KEPT_MAX) } else { kept.len() };
         let too_many = kept.split_off(keep);
         drop(kept);
@@ -262,37 +264,37 @@ pub(super) struct ReadRequest<'a> {
 
 impl ReadRequest<'_> {
     /// Reads the range bypassing the page cache. Returns `None` if it is better read through the mapping.
-    pub(super) fn load(self, open: impl FnOnce() -> io::Result<Arc<dyn DiskFile>>) -> Option<Loaded> {
+    pub(super) fn load(self, open: impl FnOnce() -> io::Result<Arc<dyn DiskFile>>) -> Option<LoadedRange> {
         if self.range.end - self.range.start < UNCACHED_READ_BYTES_MIN as u64 {
             return None;
         }
-        let ahead = self.buffers.take_ahead(self.segment, &self.range);
+        let ahead = self.buffers.take_read_ahead(self.segment, &self.range);
         let loaded = ahead.or_else(|| self.read(open))?;
-        self.map.read_past.note(&self.range, self.map.len());
+        self.map.uncached_reads.record_read(&self.range, self.map.len());
         Some(loaded)
     }
 
-    fn read(&self, open: impl FnOnce() -> io::Result<Arc<dyn DiskFile>>) -> Option<Loaded> {
+    fn read(&self, open: impl FnOnce() -> io::Result<Arc<dyn DiskFile>>) -> Option<LoadedRange> {
         let wanted = self.range.start as usize..self.range.end as usize;
-        let is_better_mapped = self.map.read_past.knows(&self.range)
+        let prefers_mapping = self.map.uncached_reads.is_hot(&self.range)
             || self.map.resident_bytes(wanted.clone()) * 2 > wanted.len();
-        if is_better_mapped {
+        if prefers_mapping {
             return None;
         }
-        let mut lent = self.buffers.lend_for_read()?;
+        let mut pooled = self.buffers.acquire_for_read()?;
         let within = wanted.start % BLOCK_BYTES;
         let end = if self.buffers.may_read_ahead() { self.end } else { self.range.end };
         let len = (BUFFER_BYTES - within).min((end - self.range.start) as usize);
         let blocks =
-            &mut lent.buffer.as_mut()?.as_mut_bytes()[..(within + len).next_multiple_of(BLOCK_BYTES)];
+            &mut pooled.buffer.as_mut()?.as_mut_bytes()[..(within + len).next_multiple_of(BLOCK_BYTES)];
         let count = open().ok()?.read_past_cache_at(blocks, self.range.start - within as u64).ok()?;
         if count < within + len {
             return None;
         }
         let range = self.range.start..self.range.start + len as u64;
-        let loaded = Loaded { range, bytes: Bytes::from_owner(lent).slice(within..within + len) };
+        let loaded = LoadedRange { range, bytes: Bytes::from_owner(pooled).slice(within..within + len) };
         if loaded.range.end > self.range.end {
-            self.buffers.keep_ahead(self.segment, loaded.clone());
+            self.buffers.store_read_ahead(self.segment, loaded.clone());
         }
         Some(loaded)
     }
@@ -303,84 +305,87 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_ranges_read_twice_are_known() {
-        let read_past = UncachedReadTracker::default();
+    fn only_ranges_read_twice_are_hot() {
+        let uncached_reads = UncachedReadTracker::default();
         const READ: u64 = 1 << 20;
         let file_bytes = 10 << 20;
         for reader in 1..=2 {
             let mut at = 1000;
             while at + READ < file_bytes {
-                assert!(!read_past.knows(&(at..at + READ)), "reader {reader} at {at}");
-                read_past.note(&(at..at + READ), file_bytes as usize);
+                assert!(!uncached_reads.is_hot(&(at..at + READ)), "reader {reader} at {at}");
+                uncached_reads.record_read(&(at..at + READ), file_bytes as usize);
                 // The last batch did not fit whole.
                 at += READ - 60_000;
             }
         }
-        assert!(read_past.knows(&(5_000..5_000 + READ)));
+        assert!(uncached_reads.is_hot(&(5_000..5_000 + READ)));
         let beyond = 2 * file_bytes..2 * file_bytes + READ;
-        (0..2).for_each(|_| read_past.note(&beyond, file_bytes as usize));
-        assert!(!read_past.knows(&beyond), "reads beyond the mapping are not tracked");
+        (0..2).for_each(|_| uncached_reads.record_read(&beyond, file_bytes as usize));
+        assert!(!uncached_reads.is_hot(&beyond), "reads beyond the mapping are not tracked");
     }
 
     #[test]
     fn buffers_are_reused_and_bounded() {
         let buffers = Arc::new(ReadBuffers::default());
-        let mut lent: Vec<_> = (0..BUFFERS_MAX).map(|_| buffers.lend().expect("a buffer")).collect();
-        assert!(buffers.lend_for_read().is_none(), "all buffers are in use");
-        let first = lent[0].as_ref().as_ptr();
-        assert!(first.addr().is_multiple_of(BLOCK_BYTES) && lent[0].as_ref().len() == BUFFER_BYTES);
-        let last = lent.pop();
-        drop(lent);
+        let mut pooled: Vec<_> = (0..BUFFERS_MAX).map(|_| buffers.acquire().expect("a buffer")).collect();
+        assert!(buffers.acquire_for_read().is_none(), "all buffers are in use");
+        let first = pooled[0].as_ref().as_ptr();
+        assert!(first.addr().is_multiple_of(BLOCK_BYTES) && pooled[0].as_ref().len() == BUFFER_BYTES);
+        let last = pooled.pop();
+        drop(pooled);
         assert_eq!(
-            lock(&buffers.kept).len(),
+            lock(&buffers.free).len(),
             BUFFERS_MAX - 1,
             "all free buffers are kept while one is in use"
         );
         drop(last);
-        assert_eq!(lock(&buffers.kept).len(), BUFFERS_KEPT_MAX);
-        assert_eq!(buffers.out(), 0);
-        let again = buffers.lend().expect("a buffer");
-        assert_eq!(lock(&buffers.kept).len(), BUFFERS_KEPT_MAX - 1);
+        assert_eq!(lock(&buffers.free).len(), BUFFERS_KEPT_MAX);
+        assert_eq!(buffers.in_use(), 0);
+        let again = buffers.acquire().expect("a buffer");
+        assert_eq!(lock(&buffers.free).len(), BUFFERS_KEPT_MAX - 1);
         let slice = Bytes::from_owner(again).slice(5..9);
         let other = slice.clone();
         drop(slice);
-        assert_eq!(buffers.out(), 1, "a slice keeps its buffer in use");
+        assert_eq!(buffers.in_use(), 1, "a slice keeps its buffer in use");
         drop(other);
-        assert_eq!(buffers.out(), 0);
+        assert_eq!(buffers.in_use(), 0);
     }
 
-    fn piece(start: u64) -> Loaded {
-        Loaded { range: start..start + 1_000_000, bytes: Bytes::from(vec![0; 1_000_000]) }
+    fn piece(start: u64) -> LoadedRange {
+        LoadedRange { range: start..start + 1_000_000, bytes: Bytes::from(vec![0; 1_000_000]) }
     }
 
     #[test]
     fn read_ahead_is_consumed_once() {
         let buffers = ReadBuffers::default();
-        buffers.keep_ahead(7, piece(5_000));
-        assert!(buffers.take_ahead(8, &(5_000..600_000)).is_none(), "the piece belongs to another segment");
+        buffers.store_read_ahead(7, piece(5_000));
         assert!(
-            buffers.take_ahead(7, &(4_000..600_000)).is_none(),
+            buffers.take_read_ahead(8, &(5_000..600_000)).is_none(),
+            "the piece belongs to another segment"
+        );
+        assert!(
+            buffers.take_read_ahead(7, &(4_000..600_000)).is_none(),
             "the requested range begins before the piece"
         );
         assert!(
-            buffers.take_ahead(7, &(900_000..1_900_000)).is_none(),
+            buffers.take_read_ahead(7, &(900_000..1_900_000)).is_none(),
             "the piece covers too little of the requested range"
         );
-        assert!(buffers.take_ahead(7, &(5_000..600_000)).is_some());
+        assert!(buffers.take_read_ahead(7, &(5_000..600_000)).is_some());
         assert!(
-            buffers.take_ahead(7, &(600_000..1_600_000)).is_some(),
+            buffers.take_read_ahead(7, &(600_000..1_600_000)).is_some(),
             "the rest of the piece is still available"
         );
-        assert!(buffers.take_ahead(7, &(600_000..1_600_000)).is_none(), "the piece was fully consumed");
-        buffers.keep_ahead(7, piece(5_000));
-        buffers.keep_ahead(7, piece(900_000));
+        assert!(buffers.take_read_ahead(7, &(600_000..1_600_000)).is_none(), "the piece was fully consumed");
+        buffers.store_read_ahead(7, piece(5_000));
+        buffers.store_read_ahead(7, piece(900_000));
         assert_eq!(
             lock(&buffers.ahead).pieces.len(),
             1,
             "the later piece replaces the remainder of the earlier one"
         );
         buffers.forget(7);
-        assert!(buffers.take_ahead(7, &(900_000..1_500_000)).is_none());
+        assert!(buffers.take_read_ahead(7, &(900_000..1_500_000)).is_none());
     }
 
     #[test]
@@ -388,14 +393,15 @@ mod tests {
         let buffers = ReadBuffers::default();
         for segment in 0..AHEAD_MAX as u64 {
             assert!(buffers.may_read_ahead());
-            buffers.keep_ahead(segment, piece(0));
+            buffers.store_read_ahead(segment, piece(0));
         }
         for _ in 0..=AHEAD_READS_MAX - AHEAD_MAX as u64 {
             assert!(!buffers.may_read_ahead(), "no piece is old enough to be evicted");
         }
         assert!(buffers.may_read_ahead(), "the oldest piece is old enough to be evicted");
         assert!(
-            buffers.take_ahead(0, &(0..500_000)).is_none() && buffers.take_ahead(1, &(0..500_000)).is_some()
+            buffers.take_read_ahead(0, &(0..500_000)).is_none()
+                && buffers.take_read_ahead(1, &(0..500_000)).is_some()
         );
     }
 }

@@ -8,7 +8,7 @@ use std::io;
 use std::path::Path;
 
 use super::names::{Part, SegmentFiles};
-use crate::disk::{self, Disk, DiskFile, FileId, OpenMode, displaced};
+use crate::disk::{self, Disk, DiskFile, FileId, OpenMode, displaced_error};
 
 const COPY_BYTES: usize = 1 << 20;
 
@@ -16,13 +16,19 @@ impl SegmentFiles {
     /// Records the file that receives the writes. An index is not tracked, because startup rebuilds it.
     pub(super) fn track(&self, part: Part, file: &dyn DiskFile) -> io::Result<()> {
         let Some(id) = file.id()?.filter(|_| part != Part::Index) else { return Ok(()) };
-        if *self.written[part as usize].get_or_init(|| id) == id { Ok(()) } else { Err(displaced()) }
+        if *self.written_file_ids[part as usize].get_or_init(|| id) == id {
+            Ok(())
+        } else {
+            Err(displaced_error())
+        }
     }
 
     /// Checks that the file that has received the writes still has its name.
     pub(super) fn check_name(&self, part: Part) -> io::Result<()> {
-        match self.written[part as usize].get() {
-            Some(id) if FileId::at(&self.path(part))? != Some(*id) && !self.is_dropped() => Err(displaced()),
+        match self.written_file_ids[part as usize].get() {
+            Some(id) if FileId::at(&self.path(part))? != Some(*id) && !self.is_dropped() => {
+                Err(displaced_error())
+            }
             _ => Ok(()),
         }
     }
@@ -38,7 +44,7 @@ impl SegmentFiles {
     ) -> io::Result<()> {
         let Err(error) = self.check_name(part) else { return Ok(()) };
         let path = self.path(part);
-        if disk.exists(&path)? || file.id()?.as_ref() != self.written[part as usize].get() {
+        if disk.exists(&path)? || file.id()?.as_ref() != self.written_file_ids[part as usize].get() {
             return Err(error);
         }
         write_back(disk, file, &path)?;

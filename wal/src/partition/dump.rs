@@ -50,7 +50,7 @@ pub fn dump_log(disk: &dyn Disk, path: &Path, detail: Detail, out: &mut dyn Writ
                 .map_err(result);
         }
         let info = log.header(position, next_offset)?;
-        let crc = match log.checked(position, &info) {
+        let crc = match log.verified_batch(position, &info) {
             Ok(_) => "ok",
             Err(FilesError::Damaged { .. }) => "WRONG",
             Err(error) => return Err(error),
@@ -80,7 +80,7 @@ pub fn dump_log(disk: &dyn Disk, path: &Path, detail: Detail, out: &mut dyn Writ
         )
         .map_err(result)?;
         if detail == Detail::Records
-            && let Ok(batch) = log.checked(position, &info)
+            && let Ok(batch) = log.verified_batch(position, &info)
         {
             write_records(batch, out).map_err(result)?;
         }

@@ -107,10 +107,10 @@ impl FilesError {
     }
 
     /// Converts the I/O error of a call that modifies the disk.
-    pub(super) fn write(path: &Path, doing: &'static str, source: io::Error) -> Self {
+    pub(super) fn write(path: &Path, operation: &'static str, source: io::Error) -> Self {
         match source.kind() {
             io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => Self::NoSpace { path: path.into() },
-            _ => Self::Fatal { path: path.into(), doing, source: Arc::new(source) },
+            _ => Self::Fatal { path: path.into(), doing: operation, source: Arc::new(source) },
         }
     }
 

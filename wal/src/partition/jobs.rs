@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use super::append_job::AppendJob;
 use super::cache::FileCache;
-use super::compact::{Compaction, CompactionStep, Discard, FinalizeJob, ReplaceJob};
+use super::compact::{Compaction, CompactionStep, DiscardJob, FinalizeJob, ReplaceJob};
 use super::error::FilesError;
 use super::names::{DELETED, EPOCHS_FILE, Part, SegmentFiles, topic_id_in, topic_id_text};
 use super::pool::PoolJob;
@@ -33,7 +33,7 @@ pub(super) enum Work {
     Compact(Box<Compaction>),
     Replace(ReplaceJob),
     Finalize(FinalizeJob),
-    Discard(Discard),
+    Discard(DiscardJob),
     Unlink(Vec<PathBuf>),
     Delete {
         cache: Arc<FileCache>,
@@ -77,7 +77,7 @@ pub(super) enum Work {
 pub enum FileDone {
     /// Result of an append.
     Appended(Result<(), FilesError>),
-    /// Result of [`super::PartitionLog::allocate_ahead`] or [`super::PartitionLog::give_back_ahead`].
+    /// Result of [`super::PartitionLog::allocate_ahead`] or [`super::PartitionLog::release_preallocated`].
     Allocated(Result<(), FilesError>),
     /// Result of a sync.
     Synced(Result<(), FilesError>),
@@ -87,9 +87,9 @@ pub enum FileDone {
     Dropped(Result<(), FilesError>),
     /// Result of one step of [`super::PartitionLog::compact`], with the compaction round to continue.
     Compacted(Box<Compaction>, Result<CompactionStep, FilesError>),
-    /// Result of [`super::PartitionLog::replace`]. Call [`super::PartitionLog::settle_replacement`] next.
+    /// Result of [`super::PartitionLog::replace`]. Call [`super::PartitionLog::finalize_replacement`] next.
     Replaced(Result<(), FilesError>),
-    /// Result of [`super::PartitionLog::settle_replacement`].
+    /// Result of [`super::PartitionLog::finalize_replacement`].
     Settled(Result<(), FilesError>),
     /// Result of unlinking dropped files. After an error, the next startup unlinks the remaining files.
     Unlinked(Result<(), FilesError>),
@@ -114,43 +114,46 @@ impl FileJob {
     /// Runs the job, blocking. If no file descriptor is available, a read fails, because its caller is
     /// waiting for it. All other jobs wait for a descriptor.
     pub fn run(self, disk: &dyn Disk) -> FileDone {
-        let patient = &RetryOnEmfile(disk);
+        let retrying_disk = &RetryOnEmfile(disk);
         match self.0 {
-            Work::Append(job) => FileDone::Appended(job.run(patient)),
-            Work::Allocate(job) => FileDone::Allocated(job.run(patient)),
-            Work::Sync(job) => FileDone::Synced(job.run(patient)),
-            Work::Snapshot(job) => FileDone::Kept(job.run(patient)),
-            Work::Drop(job) => FileDone::Dropped(job.run(patient)),
+            Work::Append(job) => FileDone::Appended(job.run(retrying_disk)),
+            Work::Allocate(job) => FileDone::Allocated(job.run(retrying_disk)),
+            Work::Sync(job) => FileDone::Synced(job.run(retrying_disk)),
+            Work::Snapshot(job) => FileDone::Kept(job.run(retrying_disk)),
+            Work::Drop(job) => FileDone::Dropped(job.run(retrying_disk)),
             Work::Compact(mut round) => {
-                let step = round.step(patient);
+                let step = round.step(retrying_disk);
                 FileDone::Compacted(round, step)
             }
-            Work::Replace(job) => FileDone::Replaced(job.run(patient)),
-            Work::Finalize(job) => FileDone::Settled(job.run(patient)),
+            Work::Replace(job) => FileDone::Replaced(job.run(retrying_disk)),
+            Work::Finalize(job) => FileDone::Settled(job.run(retrying_disk)),
             Work::Discard(files) => {
-                files.run(patient);
+                files.run(retrying_disk);
                 FileDone::Unlinked(Ok(()))
             }
-            Work::Unlink(paths) => FileDone::Unlinked(unlink_all(patient, &paths, Reason::Retired).map(drop)),
+            Work::Unlink(paths) => {
+                FileDone::Unlinked(unlink_all(retrying_disk, &paths, Reason::Retired).map(drop))
+            }
             Work::Delete { cache, segments, topic_id, from, to } => {
                 // A partition without files has no directory, so a directory with this name may belong to a
                 // newer partition. Check the topic id.
-                let own = topic_id_in(patient, &from).is_some_and(|id| id == topic_id_text(topic_id));
+                let is_same_topic =
+                    topic_id_in(retrying_disk, &from).is_some_and(|id| id == topic_id_text(topic_id));
                 segments.iter().for_each(|files| cache.forget(files));
-                let moved = if own {
-                    move_directory(patient, &from, to, Some(Reason::ReplicaRemoved))
+                let moved = if is_same_topic {
+                    move_directory(retrying_disk, &from, to, Some(Reason::ReplicaRemoved))
                 } else {
                     Ok(None)
                 };
                 FileDone::Moved(moved)
             }
             Work::RemoveDirectory(path) => {
-                let removed = destroy::remove_directory(patient, &path, Reason::Retired).map(drop);
+                let removed = destroy::remove_directory(retrying_disk, &path, Reason::Retired).map(drop);
                 FileDone::Unlinked(removed.map_err(|error| FilesError::write(&path, "removing", error)))
             }
-            Work::Pool(job) => job.run(patient),
-            Work::SetAside(job) => FileDone::Moved(job.run(patient)),
-            Work::Release(job) => FileDone::Unlinked(job.run(patient)),
+            Work::Pool(job) => job.run(retrying_disk),
+            Work::SetAside(job) => FileDone::Moved(job.run(retrying_disk)),
+            Work::Release(job) => FileDone::Unlinked(job.run(retrying_disk)),
             Work::Read { view, from, up_to, max_bytes, min_one_batch, hides_empty } => {
                 let read = view.read(disk, from, up_to, max_bytes, min_one_batch);
                 FileDone::Read(read.map(|read| match hides_empty {
@@ -200,7 +203,7 @@ pub(super) struct SyncJob {
     pub(super) files: Vec<(Arc<SegmentFiles>, Part)>,
     /// The id of the active segment.
     pub(super) active: Option<u64>,
-    pub(super) others: Vec<PathBuf>,
+    pub(super) other_paths: Vec<PathBuf>,
     /// Whether files were created in the directory.
     pub(super) names: bool,
     /// Whether the directory itself was created.
@@ -213,7 +216,7 @@ impl SyncJob {
     fn run(self, disk: &dyn Disk) -> Result<(), FilesError> {
         for (files, part) in &self.files {
             let path = files.path(*part);
-            let file = match self.cache.syncer(disk, files, *part) {
+            let file = match self.cache.sync_handle(disk, files, *part) {
                 // Startup rebuilds an index.
                 Err(error) if *part == Part::Index && error.kind() == std::io::ErrorKind::NotFound => {
                     continue;
@@ -226,7 +229,7 @@ impl SyncJob {
             });
             synced.map_err(|error| fatal(&path, "fdatasync", error))?;
         }
-        for path in &self.others {
+        for path in &self.other_paths {
             let synced = disk.open(path, disk::OpenMode::Read).and_then(|file| file.fdatasync());
             synced.map_err(|error| fatal(path, "fdatasync", error))?;
         }
@@ -296,8 +299,8 @@ impl DropJob {
     }
 }
 
-pub(super) fn fatal(path: &Path, doing: &'static str, error: std::io::Error) -> FilesError {
-    FilesError::Fatal { path: path.into(), doing, source: Arc::new(error) }
+pub(super) fn fatal(path: &Path, operation: &'static str, error: std::io::Error) -> FilesError {
+    FilesError::Fatal { path: path.into(), doing: operation, source: Arc::new(error) }
 }
 
 pub(super) fn deleted_path(path: &Path) -> PathBuf {

@@ -2,7 +2,7 @@
 //! process.
 //!
 //! Each mapping is divided into *windows* of 1 MiB. A reader holds the windows of the range that it reads
-//! ([`Held`]). A window without a holder is *idle*. It stays mapped for a while, because small reads often
+//! ([`HeldRange`]). A window without a holder is *idle*. It stays mapped for a while, because small reads often
 //! return to the same position. The node keeps at most [`IDLE_WINDOWS_MAX`] idle windows, and unmaps the one
 //! that has been idle longest. Unmapping only drops this process's page table entries; the bytes stay in the
 //! page cache. Reading a long backlog therefore grows the process's resident memory by some megabytes, not by
@@ -46,7 +46,7 @@ impl IdleWindows {
         if let Some((log, window)) = oldest
             && let Some(log) = log.upgrade()
         {
-            log.leave(window);
+            log.unmap_idle_window(window);
         }
     }
 }
@@ -54,8 +54,8 @@ impl IdleWindows {
 /// A mapping and the holders of its windows.
 pub(super) struct MappedLog {
     map: Arc<dyn Mapping>,
-    /// Tracks the reads that bypassed the page cache: see [`super::read_past`].
-    pub(super) read_past: UncachedReadTracker,
+    /// Tracks the reads that bypassed the page cache: see [`super::uncached_reads`].
+    pub(super) uncached_reads: UncachedReadTracker,
     /// Per window: the number of holders, and the [`QUEUED`] bit.
     holders: Box<[AtomicU32]>,
     idle: Arc<IdleWindows>,
@@ -65,7 +65,12 @@ impl MappedLog {
     pub(super) fn new(map: Arc<dyn Mapping>, idle: &Arc<IdleWindows>) -> Arc<Self> {
         let windows = map.len().div_ceil(WINDOW_BYTES);
         let holders = (0..windows).map(|_| AtomicU32::new(0)).collect();
-        Arc::new(Self { map, read_past: UncachedReadTracker::default(), holders, idle: Arc::clone(idle) })
+        Arc::new(Self {
+            map,
+            uncached_reads: UncachedReadTracker::default(),
+            holders,
+            idle: Arc::clone(idle),
+        })
     }
 
     /// Returns approximately how many bytes of a range are in the page cache.
@@ -78,17 +83,17 @@ impl MappedLog {
     }
 
     /// Holds a range, so that it stays mapped once it is populated.
-    pub(super) fn hold(self: &Arc<Self>, range: Range<usize>) -> Held {
+    pub(super) fn hold(self: &Arc<Self>, range: Range<usize>) -> HeldRange {
         for holders in &self.holders[windows(&range)] {
             let before = holders.fetch_add(1, Ordering::AcqRel);
             assert!(before & !QUEUED < QUEUED - 1, "the holder count does not overflow");
         }
-        Held { log: Arc::clone(self), range }
+        HeldRange { log: Arc::clone(self), range }
     }
 
     /// Unmaps a window that has left the idle queue, unless a reader holds it again. A reader that acquires
     /// the window concurrently can still read it, because the pages are loaded again on access.
-    fn leave(&self, window: usize) {
+    fn unmap_idle_window(&self, window: usize) {
         if self.holders[window].fetch_and(!QUEUED, Ordering::AcqRel) == QUEUED {
             let start = window * WINDOW_BYTES;
             self.map.release(start..self.map.len().min(start + WINDOW_BYTES));
@@ -97,12 +102,12 @@ impl MappedLog {
 }
 
 /// A range of a mapped file that is in use.
-pub(super) struct Held {
+pub(super) struct HeldRange {
     log: Arc<MappedLog>,
     range: Range<usize>,
 }
 
-impl Held {
+impl HeldRange {
     /// Brings a held part of the file into memory. Blocks.
     pub(super) fn populate(&self, range: Range<usize>) -> std::io::Result<()> {
         assert!(
@@ -122,13 +127,13 @@ impl Held {
     }
 }
 
-impl AsRef<[u8]> for Held {
+impl AsRef<[u8]> for HeldRange {
     fn as_ref(&self) -> &[u8] {
         self.log.map.bytes(self.range.clone())
     }
 }
 
-impl Drop for Held {
+impl Drop for HeldRange {
     fn drop(&mut self) {
         for window in windows(&self.range) {
             let holders = &self.log.holders[window];
@@ -183,8 +188,8 @@ mod tests {
 
     fn mapped(windows: usize) -> (Arc<RecordingMapping>, Arc<MappedLog>) {
         let bytes = vec![0; windows * WINDOW_BYTES - 5];
-        let noting = Arc::new(RecordingMapping { bytes, released: Mutex::default() });
-        (noting.clone(), MappedLog::new(noting, &Arc::default()))
+        let recording = Arc::new(RecordingMapping { bytes, released: Mutex::default() });
+        (recording.clone(), MappedLog::new(recording, &Arc::default()))
     }
 
     #[test]
@@ -197,7 +202,7 @@ mod tests {
 
     #[test]
     fn longest_idle_windows_are_released_first() {
-        let (noting, log) = mapped(IDLE_WINDOWS_MAX + 3);
+        let (recording, log) = mapped(IDLE_WINDOWS_MAX + 3);
         let window =
             |number: usize| number * WINDOW_BYTES..(number * WINDOW_BYTES + WINDOW_BYTES).min(log.len());
         let kept = log.hold(window(1));
@@ -205,42 +210,42 @@ mod tests {
             drop(log.hold(window(number)));
         }
         assert!(
-            noting.released.lock().unwrap().is_empty(),
+            recording.released.lock().unwrap().is_empty(),
             "one window is held, so the idle limit is not exceeded"
         );
         drop(log.hold(window(IDLE_WINDOWS_MAX + 1)));
-        assert_eq!(*noting.released.lock().unwrap(), [window(0)]);
+        assert_eq!(*recording.released.lock().unwrap(), [window(0)]);
         drop(kept);
-        assert_eq!(*noting.released.lock().unwrap(), [window(0), window(2)]);
+        assert_eq!(*recording.released.lock().unwrap(), [window(0), window(2)]);
         drop(log.hold(window(IDLE_WINDOWS_MAX + 2)));
-        assert_eq!(*noting.released.lock().unwrap(), [window(0), window(2), window(3)]);
+        assert_eq!(*recording.released.lock().unwrap(), [window(0), window(2), window(3)]);
     }
 
     #[test]
     fn repeated_small_reads_release_nothing() {
-        let (noting, log) = mapped(2);
+        let (recording, log) = mapped(2);
         for number in 0..10 * IDLE_WINDOWS_MAX {
             drop(log.hold(number..WINDOW_BYTES + number));
         }
-        assert!(noting.released.lock().unwrap().is_empty());
+        assert!(recording.released.lock().unwrap().is_empty());
         assert_eq!(log.idle.queue.lock().unwrap().len(), 2);
     }
 
     #[test]
     fn window_held_again_is_not_released() {
-        let (noting, log) = mapped(IDLE_WINDOWS_MAX + 1);
+        let (recording, log) = mapped(IDLE_WINDOWS_MAX + 1);
         drop(log.hold(0..1));
         let held = (log.hold(0..1), log.hold(5..6));
         for number in 1..=IDLE_WINDOWS_MAX {
             drop(log.hold(number * WINDOW_BYTES..number * WINDOW_BYTES + 1));
         }
         assert!(
-            noting.released.lock().unwrap().is_empty(),
+            recording.released.lock().unwrap().is_empty(),
             "the oldest idle window is held again, so it is not released"
         );
         drop(held);
         assert_eq!(
-            noting.released.lock().unwrap().len(),
+            recording.released.lock().unwrap().len(),
             1,
             "the window is queued again, which exceeds the limit by one"
         );
@@ -248,17 +253,17 @@ mod tests {
 
     #[test]
     fn unused_mapping_is_dropped() {
-        let (noting, log) = mapped(1);
+        let (recording, log) = mapped(1);
         let idle = Arc::clone(&log.idle);
         drop(log.hold(0..1));
         drop(log);
-        assert_eq!(Arc::strong_count(&noting), 1, "the queue keeps no mapping alive");
+        assert_eq!(Arc::strong_count(&recording), 1, "the queue keeps no mapping alive");
         assert_eq!(idle.queue.lock().unwrap().len(), 1);
     }
 
     #[test]
     fn many_threads_hold_and_release_windows() {
-        let (noting, log) = mapped(2 * IDLE_WINDOWS_MAX);
+        let (recording, log) = mapped(2 * IDLE_WINDOWS_MAX);
         std::thread::scope(|threads| {
             for thread in 0..4_usize {
                 let log = &log;
@@ -272,7 +277,7 @@ mod tests {
             }
         });
         let queue = log.idle.queue.lock().unwrap();
-        assert!(!noting.released.lock().unwrap().is_empty() && queue.len() <= IDLE_WINDOWS_MAX);
+        assert!(!recording.released.lock().unwrap().is_empty() && queue.len() <= IDLE_WINDOWS_MAX);
         let queued = |window: usize| queue.iter().filter(|(_, other)| *other == window).count();
         for (window, holders) in log.holders.iter().enumerate() {
             let holders = holders.load(Ordering::Acquire);

@@ -16,8 +16,8 @@
 //! ```
 //!
 //! Reading order: this file, `segment`, `write` (built on `append`), `ahead`, `read` (built on `view`,
-//! `mapped`, `read_past`, `index`), `retention`, `open` (built on `open_segment`, `scan`), `salvage`,
-//! `beyond_wal`, `set_aside`, `delete`. `jobs` is the code that helper threads run.
+//! `mapped`, `direct_read`, `index`), `retention`, `open` (built on `open_segment`, `scan`), `salvage`,
+//! `find_batch_beyond_wal`, `set_aside`, `delete`. `jobs` is the code that helper threads run.
 //!
 //! `compact` rewrites the closed segments of a compacted topic without their superseded records, and corrupt
 //! segments from other replicas. `verify` reads for the scrubber.
@@ -77,7 +77,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use crate::direct_write::PlacedBehind;
+use crate::direct_write::PendingDirectBatches;
 use crate::entry::{FlushPoint, LogEntry, LogStart};
 use crate::epochs::EpochTable;
 use crate::types::{KafkaOffset, RaftIndex, Term};
@@ -164,22 +164,22 @@ pub struct PartitionLog {
     snapshots: BTreeSet<KafkaOffset>,
     /// Offset of the newest snapshot that [`Self::keep_snapshot`] has made durable since the files were
     /// opened.
-    kept: Option<KafkaOffset>,
+    durable_snapshot_offset: Option<KafkaOffset>,
     /// Files of dropped segments, which have been renamed, with the time at which to unlink them (monotonic
     /// ms).
     unlinks: VecDeque<(u64, Vec<PathBuf>)>,
-    past_cache: bool,
+    bypasses_page_cache: bool,
     /// Whether a new segment reuses a file from the segment pool, if one is available.
     uses_pool: bool,
     /// Whether the next append closes the active segment.
     closes_segment: bool,
     /// Base offset of a compacted segment that has replaced other segments. `None` once the replacement is
     /// finalized.
-    unsettled: Option<KafkaOffset>,
+    unfinalized_base: Option<KafkaOffset>,
     /// Position up to which the active segment is preallocated; 0 for no preallocation.
     allocated_to: u64,
     /// Batches that were written directly beyond the end of the active segment.
-    direct_writes: PlacedBehind,
+    direct_writes: PendingDirectBatches,
 }
 
 impl PartitionLog {
@@ -199,14 +199,14 @@ impl PartitionLog {
             synced: FlushPoint::default(),
             pending: None,
             snapshots: BTreeSet::new(),
-            kept: None,
+            durable_snapshot_offset: None,
             unlinks: VecDeque::new(),
-            past_cache: false,
+            bypasses_page_cache: false,
             uses_pool: false,
             closes_segment: false,
-            unsettled: None,
+            unfinalized_base: None,
             allocated_to: 0,
-            direct_writes: PlacedBehind::default(),
+            direct_writes: PendingDirectBatches::default(),
         };
         log.synced = log.written();
         log
@@ -227,7 +227,7 @@ impl PartitionLog {
             index: end.last_index,
             term: end.last_term,
             next_offset: end.next_offset,
-            segment_base: end.head.base_offset,
+            segment_base: end.header.base_offset,
             position: end.log_bytes,
         }
     }
@@ -255,26 +255,27 @@ impl PartitionLog {
     /// partition's size.
     #[must_use]
     pub fn bytes(&self) -> u64 {
-        self.segments.iter().map(|segment| segment.shape.log_bytes).sum()
+        self.segments.iter().map(|segment| segment.summary.log_bytes).sum()
     }
 
     /// Returns the size of the segment that contains `offset`, and the total size of the segments after it. A
     /// segment that begins at `offset` counts as one of the latter.
     #[must_use]
     pub fn bytes_around(&self, offset: KafkaOffset) -> (u64, u64) {
-        let shapes = self.segments.iter().rev().map(|segment| &segment.shape);
-        shapes.take_while(|shape| shape.next_offset > offset).fold((0, 0), |(within, after), shape| {
-            match shape.head.base_offset < offset {
-                true => (shape.log_bytes, after),
-                false => (within, after + shape.log_bytes),
-            }
-        })
+        let summaries = self.segments.iter().rev().map(|segment| &segment.summary);
+        summaries.take_while(|summary| summary.next_offset > offset).fold(
+            (0, 0),
+            |(within, after), summary| match summary.header.base_offset < offset {
+                true => (summary.log_bytes, after),
+                false => (within, after + summary.log_bytes),
+            },
+        )
     }
 
     /// Releases descriptors and mappings; the next read reopens them. Called after startup has scanned the
     /// files, so that a gigabyte of mapped data does not count as process memory.
     pub fn unmap(&self) {
-        self.segments.iter().for_each(|segment| self.store.cache.let_go(&segment.files));
+        self.segments.iter().for_each(|segment| self.store.cache.evict_segment(&segment.files));
     }
 
     /// Makes later reads of a segment open its files by name again.
@@ -294,7 +295,7 @@ impl PartitionLog {
     /// [`Self::find_time`] to find that record.
     #[must_use]
     pub fn max_timestamp(&self) -> i64 {
-        let timestamps = self.segments.iter().map(|segment| segment.shape.max_timestamp);
+        let timestamps = self.segments.iter().map(|segment| segment.summary.max_timestamp);
         timestamps.max().unwrap_or(segment::NO_TIMESTAMP)
     }
 
@@ -304,8 +305,8 @@ impl PartitionLog {
         let mut runs: Vec<TermRun> =
             self.segments.iter().flat_map(|segment| segment.terms.iter().copied()).collect();
         let first_index = self.start.index.next();
-        let goes_on = runs.first().is_none_or(|run| run.first_index > first_index);
-        if goes_on && self.written().index >= first_index {
+        let continues_start_term = runs.first().is_none_or(|run| run.first_index > first_index);
+        if continues_start_term && self.written().index >= first_index {
             let (term, first_offset) = (self.start.term, self.start.offset);
             runs.insert(0, TermRun { first_index, term, first_offset });
         }
@@ -333,27 +334,29 @@ impl PartitionLog {
         if index < self.start.index || index > self.written().index {
             return None;
         }
-        let later = self.segments.partition_point(|segment| segment.shape.head.first_index <= index);
+        let later = self.segments.partition_point(|segment| segment.summary.header.first_index <= index);
         let Some(segment) = later.checked_sub(1).map(|number| &self.segments[number]) else {
             return Some(self.start.term);
         };
         let run = segment.terms.iter().rev().find(|run| run.first_index <= index);
-        Some(run.map_or(segment.shape.head.previous_term, |run| run.term))
+        Some(run.map_or(segment.summary.header.previous_term, |run| run.term))
     }
 
     /// Returns the non-batch entries in the files, starting at index `from`.
     pub fn other_entries(&self, from: RaftIndex) -> impl Iterator<Item = &LogEntry> {
-        let others = self.segments.iter().flat_map(|segment| segment.others.iter());
-        others.map(|other| &other.entry).filter(move |entry| entry.index >= from)
+        let non_batch_entries = self.segments.iter().flat_map(|segment| segment.non_batch_entries.iter());
+        non_batch_entries.map(|other| &other.entry).filter(move |entry| entry.index >= from)
     }
 
     /// Returns the summary ([`SegmentSummary`]) of the last segment. If there is no segment, returns that of an empty
     /// segment at the log start.
     fn end(&self) -> SegmentSummary {
-        self.segments.back().map_or_else(|| SegmentSummary::empty(self.empty_head()), |segment| segment.shape)
+        self.segments
+            .back()
+            .map_or_else(|| SegmentSummary::empty(self.empty_header()), |segment| segment.summary)
     }
 
-    fn empty_head(&self) -> RaftFileHeader {
+    fn empty_header(&self) -> RaftFileHeader {
         RaftFileHeader {
             version: raft_log_file::PLAIN,
             base_offset: self.start.base_offset,

@@ -149,7 +149,7 @@ pub(super) struct SegmentFiles {
     pub(super) dir: PathBuf,
     pub(super) base_offset: KafkaOffset,
     /// Suffix of the file names: empty, or [`COMPACTED`].
-    ending: &'static str,
+    suffix: &'static str,
     /// Set when the segment is dropped. A read still in flight must not put its files back into the cache,
     /// which would keep their disk space in use.
     dropped: AtomicBool,
@@ -157,7 +157,7 @@ pub(super) struct SegmentFiles {
     /// this position, the file may still hold data of a deleted segment (core/docs/safety.md, rule 34).
     stale_to: AtomicU64,
     /// For each part, the file to which this process has written.
-    pub(super) written: [OnceLock<FileId>; 3],
+    pub(super) written_file_ids: [OnceLock<FileId>; 3],
 }
 
 /// One of a segment's files.
@@ -182,24 +182,24 @@ impl Part {
 
 impl SegmentFiles {
     pub(super) fn new(id: u64, dir: &Path, base_offset: KafkaOffset) -> Arc<Self> {
-        Self::with_ending(id, dir, base_offset, "")
+        Self::with_suffix(id, dir, base_offset, "")
     }
 
     /// Creates the file names of a compacted segment that will replace other segments.
     pub(super) fn compacted(id: u64, dir: &Path, base_offset: KafkaOffset) -> Arc<Self> {
-        Self::with_ending(id, dir, base_offset, COMPACTED)
+        Self::with_suffix(id, dir, base_offset, COMPACTED)
     }
 
-    fn with_ending(id: u64, dir: &Path, base_offset: KafkaOffset, ending: &'static str) -> Arc<Self> {
+    fn with_suffix(id: u64, dir: &Path, base_offset: KafkaOffset, suffix: &'static str) -> Arc<Self> {
         let (dropped, stale_to) = (AtomicBool::new(false), AtomicU64::new(0));
         Arc::new(Self {
             id,
             dir: dir.into(),
             base_offset,
-            ending,
+            suffix,
             dropped,
             stale_to,
-            written: Default::default(),
+            written_file_ids: Default::default(),
         })
     }
 
@@ -213,7 +213,7 @@ impl SegmentFiles {
 
     /// Truncates the `.log` file. If that removes stale bytes, the truncation is synced. Later appends write
     /// no zeros after their batches, so the stale bytes must not reappear after a crash.
-    pub(super) fn cut_log(&self, file: &dyn DiskFile, len: u64) -> Result<(), FilesError> {
+    pub(super) fn truncate_log(&self, file: &dyn DiskFile, len: u64) -> Result<(), FilesError> {
         let path = self.path(Part::Log);
         destroy::truncate(file, len, Reason::NeverCommitted)
             .map_err(|error| FilesError::write(&path, "truncating", error))?;
@@ -232,7 +232,7 @@ impl SegmentFiles {
     }
 
     pub(super) fn path(&self, part: Part) -> PathBuf {
-        self.dir.join(file_name(self.base_offset, part.extension()) + self.ending)
+        self.dir.join(file_name(self.base_offset, part.extension()) + self.suffix)
     }
 }
 

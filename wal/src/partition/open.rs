@@ -2,7 +2,7 @@
 //!
 //! The checkpoint in the shard's WAL records how far the files were durable. Everything beyond the checkpoint
 //! is truncated, and appended again from the WAL (core/docs/safety.md, rule 4). The caller must first have checked
-//! with [`PartitionLog::beyond_wal`] that the WAL has those records. Everything
+//! with [`PartitionLog::find_batch_beyond_wal`] that the WAL has those records. Everything
 //! before the checkpoint must be present: missing bytes are reported as corruption and never cause a
 //! truncation.
 //!
@@ -29,11 +29,11 @@ use super::names::{
     COMPACTED, DELETED, Part, PartitionIdentity, REPLACING, file_name, log_path, parse_name, topic_id_in,
     topic_id_text,
 };
-use super::open_segment::{Opener, missing};
+use super::open_segment::{Opener, missing_as_corruption};
 use super::segment::Segment;
 use super::write::DirtySegment;
 use super::{FileLimits, FileStore, PartitionLog};
-use crate::direct_write::PlacedBehind;
+use crate::direct_write::PendingDirectBatches;
 use crate::disk::destroy::Reason;
 use crate::disk::{self, Disk};
 use crate::entry::{FlushPoint, LogStart};
@@ -72,7 +72,7 @@ impl PartitionLog {
         store: &FileStore,
         identity: PartitionIdentity,
         checkpoint: Option<FlushPoint>,
-        direct: PlacedBehind,
+        direct: PendingDirectBatches,
         start: LogStart,
         limits: FileLimits,
     ) -> Result<Opened, FilesError> {
@@ -80,14 +80,16 @@ impl PartitionLog {
         // A checkpoint at or below the log start refers to entries that were removed.
         let point = checkpoint.filter(|point| point.index > start.index);
         let segment = point.map(|point| point.segment_base);
-        if let Some(odd) = direct.batches.iter().find(|direct| Some(direct.place.segment_base) != segment) {
-            let path = log_path(&log.dir, odd.place.segment_base);
+        if let Some(misplaced) =
+            direct.batches.iter().find(|direct| Some(direct.place.segment_base) != segment)
+        {
+            let path = log_path(&log.dir, misplaced.place.segment_base);
             let what = format!(
                 "raft index {} was written directly to this segment, but the checkpoint does not refer \
                      to the segment",
-                odd.index
+                misplaced.index
             );
-            return Err(FilesError::corrupt(&path, odd.place.position, what));
+            return Err(FilesError::corrupt(&path, misplaced.place.position, what));
         }
         log.direct_writes = direct;
         let found = disk.exists(&log.dir).map_err(|error| FilesError::read(&log.dir, error))?;
@@ -158,11 +160,11 @@ fn open_empty(disk: &dyn Disk, mut log: PartitionLog) -> Result<Opened, FilesErr
 }
 
 fn open_at(disk: &dyn Disk, mut log: PartitionLog, point: FlushPoint) -> Result<Opened, FilesError> {
-    log.identity.check(disk, &log.dir).map_err(|error| missing(error, 0))?;
+    log.identity.check(disk, &log.dir).map_err(|error| missing_as_corruption(error, 0))?;
     log.is_created = true;
     finish_replacements(disk, &log.dir)?;
     let listing = Listing::read(disk, &log.dir)?;
-    let (kept, gone) = listing.split(point.segment_base, log.start.base_offset);
+    let (kept, obsolete) = listing.split(point.segment_base, log.start.base_offset);
     if kept.last() != Some(&point.segment_base) {
         let path = log.dir.join(file_name(point.segment_base, "log"));
         return Err(FilesError::corrupt(&path, 0, "the segment that the checkpoint refers to is missing"));
@@ -186,14 +188,14 @@ fn open_at(disk: &dyn Disk, mut log: PartitionLog, point: FlushPoint) -> Result<
     // ORDER: files are removed only once the others have opened, so a corrupt replica keeps them all. The newest
     // go first, so that a crash leaves no gap between the segments.
     let mut has_removed = false;
-    for base in gone.into_iter().rev() {
+    for base in obsolete.into_iter().rev() {
         let reason = if base > point.segment_base { Reason::InWal } else { Reason::BelowLogStart };
         has_removed |= unlink_all(disk, segment_paths(&log.dir, base), reason)?;
     }
     if unlink_all(disk, listing.leftovers, Reason::Retired)? || has_removed {
         sync_removals(disk, &log.dir)?;
     }
-    let head = log.segments[0].shape.head;
+    let head = log.segments[0].summary.header;
     let (index, term) = (RaftIndex(head.first_index.0 - 1), head.previous_term);
     log.start = LogStart { index, term, offset: log.start.offset, base_offset: head.base_offset };
     log.synced = point;
@@ -208,10 +210,10 @@ fn open_at(disk: &dyn Disk, mut log: PartitionLog, point: FlushPoint) -> Result<
 /// Checks that a segment begins where the previous one ended, or, for the first segment, at or before the log
 /// start.
 fn check_follows(log: &PartitionLog, segment: &Segment) -> Result<(), FilesError> {
-    let head = &segment.shape.head;
+    let head = &segment.summary.header;
     let follows = match log.segments.back() {
         Some(before) => {
-            let end = &before.shape;
+            let end = &before.summary;
             let same = end.next_offset == head.base_offset && end.last_term == head.previous_term;
             same && end.last_index.next() == head.first_index
         }
@@ -240,7 +242,7 @@ impl Listing {
     pub(super) fn read(disk: &dyn Disk, dir: &Path) -> Result<Self, FilesError> {
         let mut listing = Self::default();
         for entry in disk.list_dir(dir).map_err(|error| FilesError::read(dir, error))? {
-            if [DELETED, COMPACTED, REPLACING, ".tmp"].iter().any(|ending| entry.name.ends_with(ending)) {
+            if [DELETED, COMPACTED, REPLACING, ".tmp"].iter().any(|suffix| entry.name.ends_with(suffix)) {
                 listing.leftovers.push(dir.join(entry.name));
                 continue;
             }

@@ -39,7 +39,7 @@ impl Opener<'_> {
     ) -> Result<RaftFile, FilesError> {
         let path = files.path(Part::Raft);
         let bytes = disk::read_file(self.disk, &path, RAFT_FILE_BYTES_MAX);
-        let bytes = bytes.map_err(|error| missing(FilesError::read(&path, error), 0))?;
+        let bytes = bytes.map_err(|error| missing_as_corruption(FilesError::read(&path, error), 0))?;
         let file = RaftFile::decode(&path, bytes, wanted)?;
         if file.header.base_offset != self.base || file.header.group != self.log.identity.group {
             let what = format!(
@@ -53,7 +53,10 @@ impl Opener<'_> {
 
     fn log_bytes(&self, files: &SegmentFiles, wanted: u64) -> Result<u64, FilesError> {
         let path = files.path(Part::Log);
-        let bytes = self.disk.file_len(&path).map_err(|error| missing(FilesError::read(&path, error), 0))?;
+        let bytes = self
+            .disk
+            .file_len(&path)
+            .map_err(|error| missing_as_corruption(FilesError::read(&path, error), 0))?;
         if bytes < wanted {
             return Err(FilesError::corrupt(
                 &path,
@@ -74,26 +77,27 @@ impl Opener<'_> {
             return Err(FilesError::corrupt(&files.path(Part::Raft), file.valid_bytes, what));
         };
         let seal = *seal;
-        let (others, terms) = sort_records(&file);
-        let shape = SegmentSummary::sealed(file.header, &seal, file.valid_bytes, others.len() as u32);
+        let (non_batch_entries, terms) = split_records(&file);
+        let summary =
+            SegmentSummary::sealed(file.header, &seal, file.valid_bytes, non_batch_entries.len() as u32);
         self.log_bytes(&files, seal.log_bytes)?;
-        if !self.has_valid_index(&files, &shape)? {
-            self.rebuild(&files, &shape, &seal, &others)?;
+        if !self.has_valid_index(&files, &summary)? {
+            self.rebuild(&files, &summary, &seal, &non_batch_entries)?;
         }
-        Ok(Segment { files, shape, others: Arc::new(others), terms: Arc::new(terms) })
+        Ok(Segment { files, summary, non_batch_entries: Arc::new(non_batch_entries), terms: Arc::new(terms) })
     }
 
-    fn has_valid_index(&self, files: &SegmentFiles, shape: &SegmentSummary) -> Result<bool, FilesError> {
+    fn has_valid_index(&self, files: &SegmentFiles, summary: &SegmentSummary) -> Result<bool, FilesError> {
         let path = files.path(Part::Index);
         let check = || -> std::io::Result<bool> {
             let file = self.disk.open(&path, OpenMode::Read)?;
-            let reader = IndexReader::new(file, shape.index_origin(), shape.index_count)?;
-            let Some(reader) = reader.filter(|reader| reader.count() == shape.index_count) else {
+            let reader = IndexReader::new(file, summary.index_origin(), summary.index_count)?;
+            let Some(reader) = reader.filter(|reader| reader.count() == summary.index_count) else {
                 return Ok(false);
             };
-            match shape.index_count.checked_sub(1) {
+            match summary.index_count.checked_sub(1) {
                 None => Ok(true),
-                Some(last) => Ok(reader.entry(last)?.is_some_and(|entry| entry.position < shape.log_bytes)),
+                Some(last) => Ok(reader.entry(last)?.is_some_and(|entry| entry.position < summary.log_bytes)),
             }
         };
         match check() {
@@ -108,19 +112,19 @@ impl Opener<'_> {
         files: &SegmentFiles,
         sealed: &SegmentSummary,
         seal: &Seal,
-        others: &[NonBatchEntry],
+        non_batch_entries: &[NonBatchEntry],
     ) -> Result<(), FilesError> {
         tracing::warn!(path = %files.path(Part::Index).display(), "segment index is missing or corrupt; rebuilding it");
-        let mut shape = SegmentSummary::empty(sealed.head);
-        let index = self.scan(files, &mut shape, others, seal.log_bytes)?;
+        let mut summary = SegmentSummary::empty(sealed.header);
+        let index = self.scan(files, &mut summary, non_batch_entries, seal.log_bytes)?;
         // The rebuilt index may have a different number of entries, because the index interval may have
         // changed. All other fields must match the seal.
-        let found = Seal { index_count: seal.index_count, appended_ms: seal.appended_ms, ..shape.seal() };
+        let found = Seal { index_count: seal.index_count, appended_ms: seal.appended_ms, ..summary.seal() };
         if found != *seal {
             let what = format!("the segment holds {found:?} where its seal says {seal:?}");
-            return Err(FilesError::corrupt(&files.path(Part::Log), shape.log_bytes, what));
+            return Err(FilesError::corrupt(&files.path(Part::Log), summary.log_bytes, what));
         }
-        self.write_index(files, &shape, 0, &index, true)
+        self.write_index(files, &summary, 0, &index, true)
     }
 
     /// Opens the segment that contains the checkpoint, and truncates it at the checkpoint. Also returns the
@@ -130,30 +134,31 @@ impl Opener<'_> {
         let file = self.raft_file(&files, |record| {
             record.index() <= point.index && !matches!(record, RaftRecord::Seal(_))
         })?;
-        let (others, terms) = sort_records(&file);
+        let (non_batch_entries, terms) = split_records(&file);
         let log_bytes = self.log_bytes(&files, point.position)?;
 
-        let mut shape = SegmentSummary::empty(file.header);
-        let kept = self.last_mark(&files, &mut shape, point.position, &terms)?;
-        let others_before = shape.other_count as usize;
-        if others.partition_point(|other| other.entry.index <= shape.last_index) != others_before {
+        let mut summary = SegmentSummary::empty(file.header);
+        let kept = self.rewind_to_last_index_entry(&files, &mut summary, point.position, &terms)?;
+        let others_before = summary.non_batch_count as usize;
+        if non_batch_entries.partition_point(|other| other.entry.index <= summary.last_index) != others_before
+        {
             let what = format!(
                 "the index records {others_before} non-batch entries before this position, which does not \
                  match this file"
             );
             return Err(FilesError::corrupt(&files.path(Part::Raft), file.valid_bytes, what));
         }
-        let index = self.scan(&files, &mut shape, &others[others_before..], point.position)?;
-        check_end(&files, &file, &shape, point)?;
-        shape.raft_bytes = file.valid_bytes;
+        let index = self.scan(&files, &mut summary, &non_batch_entries[others_before..], point.position)?;
+        check_end(&files, &file, &summary, point)?;
+        summary.raft_bytes = file.valid_bytes;
         if point.position > 0 {
-            shape.first_timestamp =
+            summary.first_timestamp =
                 Some(self.view(&files, point.position)?.header(0, self.base)?.max_timestamp);
         }
 
-        self.write_index(&files, &shape, kept, &index, false)?;
-        let placed_to = self.log.direct_writes.end;
-        let end = if is_planted(Bug::PlacedCutOff) { point.position } else { point.position.max(placed_to) };
+        self.write_index(&files, &summary, kept, &index, false)?;
+        let direct_end = self.log.direct_writes.end;
+        let end = if is_planted(Bug::PlacedCutOff) { point.position } else { point.position.max(direct_end) };
         // A file from the segment pool is always a whole number of blocks long, so only a file of such a
         // length can hold stale bytes. Only these files are synced, because syncing every file would slow
         // down startup.
@@ -162,35 +167,43 @@ impl Opener<'_> {
             self.zero_between_direct_batches(&files, point.position..end.min(log_bytes))?;
         }
         if log_bytes > end {
-            self.cut(&files, Part::Log, end, may_be_stale)?;
+            self.truncate(&files, Part::Log, end, may_be_stale)?;
         }
-        self.cut(&files, Part::Raft, file.valid_bytes, false)?;
-        let created = shape.index_count - kept;
-        Ok((Segment { files, shape, others: Arc::new(others), terms: Arc::new(terms) }, created))
+        self.truncate(&files, Part::Raft, file.valid_bytes, false)?;
+        let created = summary.index_count - kept;
+        Ok((
+            Segment {
+                files,
+                summary,
+                non_batch_entries: Arc::new(non_batch_entries),
+                terms: Arc::new(terms),
+            },
+            created,
+        ))
     }
 
-    /// Sets `shape` to the segment's state at the last index entry below `end`. Returns the number of index
+    /// Sets `summary` to the segment's state at the last index entry below `end`. Returns the number of index
     /// entries up to and including that entry.
-    fn last_mark(
+    fn rewind_to_last_index_entry(
         &self,
         files: &SegmentFiles,
-        shape: &mut SegmentSummary,
+        summary: &mut SegmentSummary,
         end: u64,
         terms: &[TermRun],
     ) -> Result<u32, FilesError> {
         let path = files.path(Part::Index);
         let read = || -> std::io::Result<_> {
             let file = self.disk.open(&path, OpenMode::Read)?;
-            match IndexReader::new(file, shape.index_origin(), u32::MAX)? {
+            match IndexReader::new(file, summary.index_origin(), u32::MAX)? {
                 Some(reader) => reader.last_where(|entry| entry.position < end),
                 None => Ok((0, None)),
             }
         };
         match read() {
-            Ok((number, Some(mark))) => {
-                let before = terms.iter().rev().find(|run| run.first_index < mark.index);
-                let term_before = before.map_or(shape.head.previous_term, |run| run.term);
-                rewind(shape, number, &mark, term_before);
+            Ok((number, Some(index_entry))) => {
+                let before = terms.iter().rev().find(|run| run.first_index < index_entry.index);
+                let term_before = before.map_or(summary.header.previous_term, |run| run.term);
+                rewind(summary, number, &index_entry, term_before);
                 Ok(number)
             }
             Ok((_, None)) => Ok(0),
@@ -205,30 +218,30 @@ impl Opener<'_> {
         // A mapping must be at least one byte long. For an empty file, that byte is never accessed.
         let len = usize::try_from(end.max(1)).map_err(|_| failed(std::io::ErrorKind::OutOfMemory.into()))?;
         let map = self.disk.open(&path, OpenMode::Read).and_then(|file| file.map(len)).map_err(failed)?;
-        Ok(LogView::new(self.log.store.cache.watch(map), path, end))
+        Ok(LogView::new(self.log.store.cache.wrap_mapping(map), path, end))
     }
 
-    /// Scans from the end of `shape` to `end`. Returns the index entries created during the scan.
+    /// Scans from the end of `summary` to `end`. Returns the index entries created during the scan.
     fn scan(
         &self,
         files: &SegmentFiles,
-        shape: &mut SegmentSummary,
-        others: &[NonBatchEntry],
+        summary: &mut SegmentSummary,
+        non_batch_entries: &[NonBatchEntry],
         end: u64,
     ) -> Result<Vec<u8>, FilesError> {
         let log = self.view(files, end)?;
         let index_interval_bytes = self.log.limits.index_interval_bytes;
         let mut scan = Scan {
             log,
-            shape: *shape,
-            others,
+            summary: *summary,
+            non_batch_entries,
             index_interval_bytes,
-            exact: None,
+            expected_terms: None,
             index: Vec::new(),
             is_after_empty: false,
         };
         scan.run()?;
-        *shape = scan.shape;
+        *summary = scan.summary;
         Ok(scan.index)
     }
 
@@ -236,7 +249,7 @@ impl Opener<'_> {
     fn write_index(
         &self,
         files: &SegmentFiles,
-        shape: &SegmentSummary,
+        summary: &SegmentSummary,
         kept: u32,
         entries: &[u8],
         durably: bool,
@@ -247,7 +260,7 @@ impl Opener<'_> {
             let end = index::entry_position(kept);
             if kept == 0 {
                 destroy::truncate(&*file, 0, Reason::NoRecords)?;
-                file.write_all_at(&shape.index_origin().header(), 0)?;
+                file.write_all_at(&summary.index_origin().header(), 0)?;
             } else if file.len()? != end {
                 destroy::truncate(&*file, end, Reason::NoRecords)?;
             }
@@ -284,7 +297,7 @@ impl Opener<'_> {
         }
     }
 
-    fn cut(&self, files: &SegmentFiles, part: Part, len: u64, durably: bool) -> Result<(), FilesError> {
+    fn truncate(&self, files: &SegmentFiles, part: Part, len: u64, durably: bool) -> Result<(), FilesError> {
         let path = files.path(part);
         let cut = self.disk.open(&path, OpenMode::ReadWrite).and_then(|file| {
             if file.len()? != len {
@@ -300,32 +313,32 @@ impl Opener<'_> {
 fn check_end(
     files: &SegmentFiles,
     raft: &RaftFile,
-    shape: &SegmentSummary,
+    summary: &SegmentSummary,
     point: &FlushPoint,
 ) -> Result<(), FilesError> {
-    if shape.last_index < point.index {
+    if summary.last_index < point.index {
         // All batches are present, so the missing entries are non-batch entries.
         let what = format!(
             "entries up to raft index {} were durable, but the last one found is {}",
-            point.index, shape.last_index
+            point.index, summary.last_index
         );
         return Err(FilesError::corrupt(&files.path(Part::Raft), raft.valid_bytes, what));
     }
-    let found = (shape.last_index, shape.last_term, shape.next_offset);
+    let found = (summary.last_index, summary.last_term, summary.next_offset);
     let wanted = (point.index, point.term, point.next_offset);
     if found == wanted {
         return Ok(());
     }
     let what =
         format!("the segment ends with (index, term, next offset) {found:?}, the checkpoint says {wanted:?}");
-    Err(FilesError::corrupt(&files.path(Part::Log), shape.log_bytes, what))
+    Err(FilesError::corrupt(&files.path(Part::Log), summary.log_bytes, what))
 }
 
 /// Returns the non-batch entries and the term changes in a `.raft` file.
-pub(super) fn sort_records(file: &RaftFile) -> (Vec<NonBatchEntry>, Vec<TermRun>) {
-    let mut others = Vec::new();
+pub(super) fn split_records(file: &RaftFile) -> (Vec<NonBatchEntry>, Vec<TermRun>) {
+    let mut non_batch_entries = Vec::new();
     let mut terms: Vec<TermRun> = Vec::new();
-    let mut note = |run: TermRun| {
+    let mut push_term_run = |run: TermRun| {
         let before: Term = terms.last().map_or(file.header.previous_term, |last| last.term);
         if run.term > before {
             terms.push(run);
@@ -333,21 +346,21 @@ pub(super) fn sort_records(file: &RaftFile) -> (Vec<NonBatchEntry>, Vec<TermRun>
     };
     for record in &file.records {
         match record {
-            RaftRecord::TermRun { run, .. } => note(*run),
-            RaftRecord::Other(other) => {
+            RaftRecord::TermRun { run, .. } => push_term_run(*run),
+            RaftRecord::NonBatch(other) => {
                 let (first_index, term) = (other.entry.index, other.entry.term);
-                note(TermRun { first_index, term, first_offset: other.entry.base_offset });
-                others.push(other.clone());
+                push_term_run(TermRun { first_index, term, first_offset: other.entry.base_offset });
+                non_batch_entries.push(other.clone());
             }
             RaftRecord::Seal(_) => {}
         }
     }
-    (others, terms)
+    (non_batch_entries, terms)
 }
 
 /// Converts a `Gone` error into corruption. Nothing is deleted concurrently during startup, so an absent file
 /// was lost.
-pub(super) fn missing(error: FilesError, position: u64) -> FilesError {
+pub(super) fn missing_as_corruption(error: FilesError, position: u64) -> FilesError {
     match error {
         FilesError::Gone { path } => FilesError::corrupt(&path, position, "the file is missing"),
         other => other,

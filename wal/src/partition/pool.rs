@@ -29,7 +29,7 @@ use crate::planted::{Bug, is_planted};
 pub(super) const DIRECTORY: &str = "segment.pool-delete";
 
 /// The pool uses at most `1 / SPARE_PART` of the free disk space that exceeds the disk reserve.
-const SPARE_PART: u64 = 8;
+const FREE_SPACE_DIVISOR: u64 = 8;
 
 /// Limits of the segment pool.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,7 +50,7 @@ impl Default for PoolLimits {
 }
 
 #[derive(Debug)]
-struct Pooled {
+struct PooledFile {
     path: PathBuf,
     len: u64,
     since_ms: u64,
@@ -60,7 +60,7 @@ struct Pooled {
 #[derive(Debug, Default)]
 pub(super) struct SegmentPool {
     /// The oldest first.
-    files: Mutex<Vec<Pooled>>,
+    files: Mutex<Vec<PooledFile>>,
     bytes: AtomicU64,
     /// Counter that provides the name of the next file.
     added: AtomicU64,
@@ -71,9 +71,9 @@ impl SegmentPool {
         self.bytes.load(Ordering::Relaxed)
     }
 
-    fn change<R>(&self, act: impl FnOnce(&mut Vec<Pooled>) -> R) -> R {
+    fn update<R>(&self, mutate: impl FnOnce(&mut Vec<PooledFile>) -> R) -> R {
         let mut files = self.files.lock().unwrap_or_else(PoisonError::into_inner);
-        let result = act(&mut files);
+        let result = mutate(&mut files);
         self.bytes.store(files.iter().map(|file| file.len).sum(), Ordering::Relaxed);
         result
     }
@@ -81,12 +81,12 @@ impl SegmentPool {
     /// Moves the longest pooled file of at most `len_max` bytes to the path `to`, and returns its length.
     /// Returns 0 if no file can be reused, in which case the caller creates a new file.
     pub(super) fn take(&self, disk: &dyn Disk, to: &Path, len_max: u64) -> Result<u64, FilesError> {
-        let longest = self.change(|files| {
+        let longest = self.update(|files| {
             let fitting = files.iter().enumerate().filter(|(_, file)| file.len <= len_max);
             let (at, _) = fitting.max_by_key(|(_, file)| file.len)?;
             Some(files.remove(at))
         });
-        let Some(Pooled { path, .. }) = longest else { return Ok(0) };
+        let Some(PooledFile { path, .. }) = longest else { return Ok(0) };
         let Some(len) = prepare(disk, &path).ok().flatten().filter(|_| disk.rename(&path, to).is_ok()) else {
             // If this fails, the next startup deletes the file.
             let _ = destroy::remove_file(disk, &path, Reason::Retired);
@@ -159,7 +159,7 @@ impl FileJob {
 impl PoolJob {
     pub(super) fn run(self, disk: &dyn Disk) -> FileDone {
         let spare = disk.free_space(&self.store.data_dir).unwrap_or(0).saturating_sub(self.reserve_bytes);
-        let bytes_max = self.limits.bytes_max.min(spare / SPARE_PART);
+        let bytes_max = self.limits.bytes_max.min(spare / FREE_SPACE_DIVISOR);
         let added = self.deleted_logs(disk).iter().try_for_each(|path| self.add(disk, path, bytes_max));
         self.trim(disk, bytes_max);
         match (added, self.deletion) {
@@ -194,16 +194,17 @@ impl PoolJob {
         let path = dir.join(pool.added.fetch_add(1, Ordering::Relaxed).to_string());
         if disk.create_dir_all(&dir).and_then(|()| disk.rename(from, &path)).is_ok() {
             sync_rename(disk, from, &path)?;
-            pool.change(|files| files.push(Pooled { path, len, since_ms: self.now_ms }));
+            pool.update(|files| files.push(PooledFile { path, len, since_ms: self.now_ms }));
         }
         Ok(())
     }
 
     fn trim(&self, disk: &dyn Disk, bytes_max: u64) {
         let pool = &self.store.cache.pool;
-        let is_due =
-            |file: &Pooled| file.since_ms + self.limits.keep_ms <= self.now_ms || pool.bytes() > bytes_max;
-        while let Some(file) = pool.change(|files| files.first().is_some_and(is_due).then(|| files.remove(0)))
+        let is_due = |file: &PooledFile| {
+            file.since_ms + self.limits.keep_ms <= self.now_ms || pool.bytes() > bytes_max
+        };
+        while let Some(file) = pool.update(|files| files.first().is_some_and(is_due).then(|| files.remove(0)))
         {
             // If this fails, the next startup deletes the file.
             let _ = destroy::remove_file(disk, &file.path, Reason::Retired);

@@ -16,19 +16,19 @@ use super::names::{Part, SegmentFiles};
 use super::segment::{NO_TIMESTAMP, Segment};
 use super::write::Pending;
 use super::{PartitionLog, RollPolicy};
-use crate::direct_write::{Ground, PlacedBehind, PlacedFile};
+use crate::direct_write::{DirectWriteFile, DirectWriteRegion, PendingDirectBatches};
 use crate::disk::Disk;
 
 impl PartitionLog {
     /// Records which batches beyond the end of the segment were written directly. The next append writes only
     /// the gaps between these batches, and does not roll the segment until it has appended the last of them.
-    pub fn set_placed(&mut self, direct: PlacedBehind) {
+    pub fn set_direct_writes(&mut self, direct: PendingDirectBatches) {
         self.direct_writes = direct;
     }
 
     /// Sets whether a new segment reuses a file from the segment pool. The part of such a file that still
     /// holds old data counts as preallocated space. The caller must release that space with
-    /// [`Self::give_back_ahead`] when large batches stop arriving.
+    /// [`Self::release_preallocated`] when large batches stop arriving.
     pub fn set_uses_pool(&mut self, uses_pool: bool) {
         self.uses_pool = uses_pool;
     }
@@ -36,7 +36,7 @@ impl PartitionLog {
     /// Whether the active segment's file still holds bytes of a deleted segment after its last batch.
     #[must_use]
     pub fn has_stale_bytes(&self) -> bool {
-        self.segments.back().is_some_and(|active| active.files.stale_to() > active.shape.log_bytes)
+        self.segments.back().is_some_and(|active| active.files.stale_to() > active.summary.log_bytes)
     }
 
     /// Whether the pending job started a segment in a file from the segment pool. Call this only after the
@@ -81,7 +81,7 @@ impl PartitionLog {
     ///
     /// # Panics
     /// If those blocks hold directly written batches.
-    pub fn give_back_ahead(&mut self) -> Option<FileJob> {
+    pub fn release_preallocated(&mut self) -> Option<FileJob> {
         if self.is_busy() || self.allocated_to == 0 {
             return None;
         }
@@ -95,12 +95,12 @@ impl PartitionLog {
 
     /// Returns the direct-write region of the active segment, or `None` if nothing is preallocated.
     #[must_use]
-    pub fn ground(&self, policy: &RollPolicy) -> Option<Ground> {
-        let Segment { files, shape, .. } = self.segments.back().filter(|_| self.allocated_to > 0)?;
+    pub fn direct_write_region(&self, policy: &RollPolicy) -> Option<DirectWriteRegion> {
+        let Segment { files, summary: shape, .. } = self.segments.back().filter(|_| self.allocated_to > 0)?;
         let timeout_ms = policy.segment_ms.saturating_sub(policy.jitter_ms);
         let first_ms = shape.first_timestamp.filter(|first| *first != NO_TIMESTAMP);
-        Some(Ground {
-            file: Arc::new(PlacedFile {
+        Some(DirectWriteRegion {
+            file: Arc::new(DirectWriteFile {
                 directory: self.identity.directory_name(),
                 path: files.path(Part::Log).into(),
             }),
@@ -130,7 +130,7 @@ impl AllocateJob {
         let path = self.files.path(Part::Log);
         let failed = |error| FilesError::write(&path, "allocating space", error);
         let file = self.cache.writer(disk, &self.files, Part::Log).map_err(failed)?;
-        let Some(to) = self.to else { return self.files.cut_log(&*file, self.from) };
+        let Some(to) = self.to else { return self.files.truncate_log(&*file, self.from) };
         match file.allocate_behind_end(self.from, to - self.from) {
             // A file system without preallocation is treated as having no space for it.
             Err(error) if error.kind() == ErrorKind::Unsupported => Err(FilesError::NoSpace { path }),

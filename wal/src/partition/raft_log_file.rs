@@ -98,7 +98,7 @@ pub(super) struct Seal {
 /// One record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum RaftRecord {
-    Other(NonBatchEntry),
+    NonBatch(NonBatchEntry),
     TermRun { run: TermRun, position: u64 },
     Seal(Seal),
 }
@@ -162,7 +162,7 @@ impl RaftRecord {
         let start = out.len();
         out.resize(start + RECORD_BYTES, 0);
         let (kind, index, term, offset, position) = match self {
-            Self::Other(other) => {
+            Self::NonBatch(other) => {
                 let entry = &other.entry;
                 assert!(entry.kind != EntryKind::Batch, "batches belong in the .log file");
                 out.extend_from_slice(&entry.data);
@@ -193,7 +193,7 @@ impl RaftRecord {
     /// Returns the Raft index to which the record refers.
     pub(super) fn index(&self) -> RaftIndex {
         match self {
-            Self::Other(other) => other.entry.index,
+            Self::NonBatch(other) => other.entry.index,
             Self::TermRun { run, .. } => run.first_index,
             Self::Seal(seal) => seal.last_index,
         }
@@ -231,7 +231,7 @@ impl RaftRecord {
                 // Copied: a slice would keep the whole file in memory for one small entry.
                 let data = Bytes::copy_from_slice(&bytes[RECORD_BYTES..whole]);
                 let entry = LogEntry { index, term, kind, base_offset: offset, data };
-                Self::Other(NonBatchEntry { entry, position })
+                Self::NonBatch(NonBatchEntry { entry, position })
             }
         };
         Some((record, whole))
@@ -257,17 +257,17 @@ impl RaftFile {
         let header = RaftFileHeader::decode(path, &file)?;
         let seed = header.seed();
         let mut rest = Bytes::from(file).slice(HEADER_BYTES..);
-        let mut good_bytes = HEADER_BYTES as u64;
+        let mut valid_bytes = HEADER_BYTES as u64;
         let mut records = Vec::new();
         while let Some((record, bytes)) = RaftRecord::decode(seed, &rest) {
             if !wanted(&record) {
                 break;
             }
             records.push(record);
-            good_bytes += bytes as u64;
+            valid_bytes += bytes as u64;
             rest = rest.slice(bytes..);
         }
-        Ok(Self { header, records, valid_bytes: good_bytes })
+        Ok(Self { header, records, valid_bytes: valid_bytes })
     }
 }
 

@@ -53,9 +53,9 @@ pub struct ReadBatches {
 pub(super) struct SegmentView {
     pub(super) cache: Arc<FileCache>,
     pub(super) files: Arc<SegmentFiles>,
-    pub(super) shape: SegmentSummary,
+    pub(super) summary: SegmentSummary,
     pub(super) active: bool,
-    pub(super) others: Arc<Vec<NonBatchEntry>>,
+    pub(super) non_batch_entries: Arc<Vec<NonBatchEntry>>,
     terms: Arc<Vec<TermRun>>,
 }
 
@@ -71,23 +71,23 @@ impl SegmentView {
     /// Converts the error of a read. A file that this node has not deleted is lost.
     pub(super) fn read_error(&self, path: &Path, error: std::io::Error) -> FilesError {
         let error = FilesError::read(path, error);
-        if self.files.is_dropped() { error } else { super::open_segment::missing(error, 0) }
+        if self.files.is_dropped() { error } else { super::open_segment::missing_as_corruption(error, 0) }
     }
 
     /// Returns the last term that `has_started`.
     pub(super) fn term_where(&self, has_started: impl Fn(&TermRun) -> bool) -> Term {
         self.terms[..self.terms.partition_point(has_started)]
             .last()
-            .map_or(self.shape.head.previous_term, |run| run.term)
+            .map_or(self.summary.header.previous_term, |run| run.term)
     }
 
     /// Returns whether the batch at the cursor has a wrong base offset, which its checksum does not cover. A gap is
     /// accepted only in a compacted log, and only if the following data is consistent with it.
-    fn is_misplaced(&self, log: &mut LogView, cursor: Cursor, info: &BatchInfo) -> bool {
+    fn has_wrong_base_offset(&self, log: &mut LogView, cursor: Cursor, info: &BatchInfo) -> bool {
         let end = cursor.position + info.size_bytes as u64;
         info.base_offset > cursor.offset
-            && (self.shape.head.version < COMPACTED
-                || !log.goes_on(end, info.next_offset(), self.shape.next_offset))
+            && (self.summary.header.version < COMPACTED
+                || !log.has_valid_continuation(end, info.next_offset(), self.summary.next_offset))
     }
 
     /// Verifies the batch at the cursor, including the fields that its checksum does not cover.
@@ -97,14 +97,14 @@ impl SegmentView {
         cursor: Cursor,
         info: &BatchInfo,
     ) -> Result<(), FilesError> {
-        let field = if self.is_misplaced(log, cursor, info) {
+        let field = if self.has_wrong_base_offset(log, cursor, info) {
             "base offset"
         } else if info.leader_epoch.term()
             != Some(self.term_where(|run| run.first_offset <= info.base_offset))
         {
             "leader epoch"
         } else {
-            return log.checked(cursor.position, info).map(drop);
+            return log.verified_batch(cursor.position, info).map(drop);
         };
         Err(log
             .corrupt(cursor.position, format!("the batch's {field} differs from the one that was written")))
@@ -112,7 +112,7 @@ impl SegmentView {
 
     pub(super) fn log(&self, disk: &dyn Disk) -> Result<LogView, FilesError> {
         let path = self.files.path(Part::Log);
-        let bytes = self.shape.log_bytes;
+        let bytes = self.summary.log_bytes;
         let map = self
             .cache
             .map(disk, &self.files, bytes, self.active)
@@ -127,22 +127,22 @@ impl SegmentView {
         disk: &dyn Disk,
         before: impl Fn(&IndexEntry) -> bool,
     ) -> Result<Cursor, FilesError> {
-        let head = &self.shape.head;
+        let head = &self.summary.header;
         let start = Cursor { position: 0, index: head.first_index, offset: head.base_offset };
-        if self.shape.index_count == 0 {
+        if self.summary.index_count == 0 {
             return Ok(start);
         }
         let path = self.files.path(Part::Index);
         let read = || {
             let file = self.cache.reader(disk, &self.files, Part::Index)?;
-            match IndexReader::new(file, self.shape.index_origin(), self.shape.index_count)? {
+            match IndexReader::new(file, self.summary.index_origin(), self.summary.index_count)? {
                 Some(reader) => Ok(reader.last_where(before)?.1),
                 None => Ok(None),
             }
         };
         let found = read().map_err(|error: std::io::Error| self.read_error(&path, error))?;
         Ok(match found {
-            Some(entry) if entry.position < self.shape.log_bytes => {
+            Some(entry) if entry.position < self.summary.log_bytes => {
                 Cursor { position: entry.position, index: entry.index, offset: entry.offset }
             }
             _ => start,
@@ -179,7 +179,7 @@ impl SegmentView {
         let mut start = None;
         while cursor.position < log.end() {
             let header_end = cursor.position + HEADER_BYTES as u64;
-            if start.is_some() && !log.is_at_hand(&(cursor.position..header_end)) {
+            if start.is_some() && !log.is_available(&(cursor.position..header_end)) {
                 break;
             }
             let info = match log.header(cursor.position, cursor.offset) {
@@ -190,7 +190,7 @@ impl SegmentView {
             };
             let end = cursor.position + info.size_bytes as u64;
             let gap = info.base_offset.0 - cursor.offset.0;
-            let misplaced = self.is_misplaced(&mut log, cursor, &info);
+            let misplaced = self.has_wrong_base_offset(&mut log, cursor, &info);
             let batch_end = if misplaced { info.next_offset().plus(-gap) } else { info.next_offset() };
             if batch_end > from {
                 if batch_end > up_to {
@@ -205,10 +205,11 @@ impl SegmentView {
                 // `READ_BYTES_MAX` does not apply to the first batch, which is returned whenever it fits into
                 // `max_bytes`.
                 let is_first = first == cursor.position;
-                let is_near = is_first || bytes <= READ_BYTES_MAX as u64 && log.is_at_hand(&(first..end));
-                let fits = bytes <= max_bytes as u64 && is_near;
-                let goes_anyway = is_first && min_one_batch;
-                if !fits && !goes_anyway {
+                let is_contiguous =
+                    is_first || bytes <= READ_BYTES_MAX as u64 && log.is_available(&(first..end));
+                let fits = bytes <= max_bytes as u64 && is_contiguous;
+                let is_min_one_batch = is_first && min_one_batch;
+                if !fits && !is_min_one_batch {
                     break;
                 }
                 match self.check(&mut log, cursor, &info) {
@@ -223,10 +224,10 @@ impl SegmentView {
         }
         let data = log.slice(start.unwrap_or(cursor.position)..cursor.position);
         if cursor.position == log.end() && !self.active {
-            next_offset = next_offset.max(self.shape.next_offset);
+            next_offset = next_offset.max(self.summary.next_offset);
         }
         let left_bytes = log.end() - cursor.position;
-        Ok(ReadBatches { data, next_offset, left_bytes, segment_end: self.shape.next_offset })
+        Ok(ReadBatches { data, next_offset, left_bytes, segment_end: self.summary.next_offset })
     }
 
     /// Reads entries of all kinds, starting at `from`. Returns at least one entry.
@@ -262,7 +263,7 @@ impl SegmentView {
         from: KafkaOffset,
         up_to: KafkaOffset,
     ) -> Result<Option<(KafkaOffset, i64)>, FilesError> {
-        if self.shape.max_timestamp < timestamp || self.shape.max_timestamp == NO_TIMESTAMP {
+        if self.summary.max_timestamp < timestamp || self.summary.max_timestamp == NO_TIMESTAMP {
             return Ok(None);
         }
         let mut log = self.log(disk)?;
@@ -273,7 +274,7 @@ impl SegmentView {
                 break;
             }
             if info.max_timestamp >= timestamp && info.next_offset() > from {
-                let batch = log.checked(cursor.position, &info)?;
+                let batch = log.verified_batch(cursor.position, &info)?;
                 let found = find_timestamp(batch, timestamp, from);
                 let found = found.map_err(|error| log.corrupt(cursor.position, error.to_string()))?;
                 if found.is_some() {
@@ -339,19 +340,19 @@ impl PartitionLog {
     /// Returns the size of the segment that holds an offset.
     #[must_use]
     pub fn segment_bytes_at(&self, offset: KafkaOffset) -> u64 {
-        self.segments.get(self.segment_number(offset)).map_or(0, |segment| segment.shape.log_bytes)
+        self.segments.get(self.segment_number(offset)).map_or(0, |segment| segment.summary.log_bytes)
     }
 
     /// Returns the number of the first segment that ends above `offset`. For an offset in a gap, that is the
     /// segment after the gap.
     pub(super) fn segment_number(&self, offset: KafkaOffset) -> usize {
-        self.segments.partition_point(|segment| segment.shape.next_offset <= offset)
+        self.segments.partition_point(|segment| segment.summary.next_offset <= offset)
     }
 
     /// Whether an offset is before the active segment.
     #[must_use]
     pub fn is_in_older_segment(&self, offset: KafkaOffset) -> bool {
-        self.segments.back().is_some_and(|active| offset < active.shape.head.base_offset)
+        self.segments.back().is_some_and(|active| offset < active.summary.header.base_offset)
     }
 
     /// Returns a job that reads at least one entry starting at `from_index`, or `None` if the files do not
@@ -361,7 +362,7 @@ impl PartitionLog {
         if from_index <= self.start.index || from_index > self.written().index {
             return None;
         }
-        let number = self.segments.partition_point(|segment| segment.shape.last_index < from_index);
+        let number = self.segments.partition_point(|segment| segment.summary.last_index < from_index);
         let view = self.view(number)?;
         Some(FileJob(Work::Entries { view, from: from_index, max_bytes }))
     }
@@ -375,8 +376,9 @@ impl PartitionLog {
         from: KafkaOffset,
         up_to_exclusive: KafkaOffset,
     ) -> Option<FileJob> {
-        let fits =
-            |segment: &Segment| segment.shape.max_timestamp >= timestamp && segment.shape.next_offset > from;
+        let fits = |segment: &Segment| {
+            segment.summary.max_timestamp >= timestamp && segment.summary.next_offset > from
+        };
         let numbers = (0..self.segments.len()).filter(|number| fits(&self.segments[*number]));
         // Two segments suffice. In the first, the only matching records may be below `from`. In the second,
         // every record is above `from`.
@@ -393,9 +395,9 @@ impl PartitionLog {
         Some(SegmentView {
             cache: Arc::clone(&self.store.cache),
             files: Arc::clone(&segment.files),
-            shape: segment.shape,
+            summary: segment.summary,
             active: number + 1 == self.segments.len(),
-            others: Arc::clone(&segment.others),
+            non_batch_entries: Arc::clone(&segment.non_batch_entries),
             terms: Arc::clone(&segment.terms),
         })
     }

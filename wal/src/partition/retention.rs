@@ -13,7 +13,7 @@ use super::jobs::{DropJob, FileJob, Work};
 use super::names::SegmentFiles;
 use super::segment::SegmentSummary;
 use super::write::Pending;
-use crate::direct_write::PlacedBehind;
+use crate::direct_write::PendingDirectBatches;
 use crate::entry::LogStart;
 use crate::types::KafkaOffset;
 
@@ -33,8 +33,8 @@ impl PartitionLog {
         wall_ms: i64,
         high_watermark: KafkaOffset,
     ) -> Option<KafkaOffset> {
-        self.expired_end(retention_bytes, high_watermark, |shape| {
-            retention_ms >= 0 && wall_ms.saturating_sub(shape.retention_timestamp()) > retention_ms
+        self.expired_end(retention_bytes, high_watermark, |summary| {
+            retention_ms >= 0 && wall_ms.saturating_sub(summary.retention_timestamp()) > retention_ms
         })
     }
 
@@ -48,10 +48,10 @@ impl PartitionLog {
         wall_ms: i64,
         tiered_end: KafkaOffset,
     ) -> Option<KafkaOffset> {
-        self.expired_end(retention_bytes, tiered_end, |shape| {
-            let since_ms = Some(shape.retention_timestamp())
+        self.expired_end(retention_bytes, tiered_end, |summary| {
+            let since_ms = Some(summary.retention_timestamp())
                 .filter(|timestamp| *timestamp <= wall_ms)
-                .unwrap_or(shape.appended_ms);
+                .unwrap_or(summary.appended_ms);
             retention_ms >= 0 && wall_ms.saturating_sub(since_ms) > retention_ms
         })
     }
@@ -68,14 +68,16 @@ impl PartitionLog {
         };
         let mut candidate = None;
         for segment in &self.segments {
-            let shape = &segment.shape;
-            let too_much = shape.log_bytes <= excess;
-            if shape.log_bytes == 0 || shape.next_offset > high_watermark || !(is_too_old(shape) || too_much)
+            let summary = &segment.summary;
+            let exceeds_retention_bytes = summary.log_bytes <= excess;
+            if summary.log_bytes == 0
+                || summary.next_offset > high_watermark
+                || !(is_too_old(summary) || exceeds_retention_bytes)
             {
                 break;
             }
-            excess = excess.saturating_sub(shape.log_bytes);
-            candidate = Some(shape.next_offset);
+            excess = excess.saturating_sub(summary.log_bytes);
+            candidate = Some(summary.next_offset);
         }
         candidate.filter(|candidate| *candidate > self.start.offset)
     }
@@ -84,7 +86,7 @@ impl PartitionLog {
     /// never included.
     #[must_use]
     pub fn segments_to_drop(&self, log_start: KafkaOffset) -> Vec<KafkaOffset> {
-        let droppable = self.segments.iter().take(self.droppable(log_start));
+        let droppable = self.segments.iter().take(self.droppable_count(log_start));
         droppable.map(|segment| segment.files.base_offset).collect()
     }
 
@@ -95,10 +97,10 @@ impl PartitionLog {
     /// called. If startup finds fewer entries than the log start implies, it reports corruption.
     #[must_use]
     pub fn drop_point(&self, log_start: KafkaOffset) -> Option<LogStart> {
-        let last = self.droppable(log_start).checked_sub(1)?;
-        let shape = &self.segments[last].shape;
+        let last = self.droppable_count(log_start).checked_sub(1)?;
+        let summary = &self.segments[last].summary;
         let base_offset = self.segments[last + 1].files.base_offset;
-        Some(LogStart { index: shape.last_index, term: shape.last_term, offset: log_start, base_offset })
+        Some(LogStart { index: summary.last_index, term: summary.last_term, offset: log_start, base_offset })
     }
 
     /// Returns a job that drops the segments below a durable log start. They are renamed immediately, and
@@ -112,11 +114,11 @@ impl PartitionLog {
         if self.is_busy() {
             return None;
         }
-        let dropped = self.segments.iter().take_while(|segment| segment.shape.last_index <= durable.index);
+        let dropped = self.segments.iter().take_while(|segment| segment.summary.last_index <= durable.index);
         let count = dropped.count().min(self.segments.len().saturating_sub(1));
-        let shape = &self.segments[count.checked_sub(1)?].shape;
+        let summary = &self.segments[count.checked_sub(1)?].summary;
         let base_offset = self.segments[count].files.base_offset;
-        let (index, term, offset) = (shape.last_index, shape.last_term, durable.offset);
+        let (index, term, offset) = (summary.last_index, summary.last_term, durable.offset);
         let start = LogStart { index, term, offset, base_offset };
         let snapshots = self.snapshots.range(..start.base_offset).copied().collect();
         Some(self.drop_job(start, count, snapshots, now_ms + delete_delay_ms))
@@ -143,9 +145,9 @@ impl PartitionLog {
         self.unlinks.pop_front().map(|(_, paths)| FileJob(Work::Unlink(paths)))
     }
 
-    fn droppable(&self, log_start: KafkaOffset) -> usize {
-        let followers = self.segments.iter().skip(1);
-        followers.take_while(|segment| segment.files.base_offset <= log_start).count()
+    fn droppable_count(&self, log_start: KafkaOffset) -> usize {
+        let next_segments = self.segments.iter().skip(1);
+        next_segments.take_while(|segment| segment.files.base_offset <= log_start).count()
     }
 
     fn drop_job(
@@ -164,13 +166,13 @@ impl PartitionLog {
         FileJob(Work::Drop(job))
     }
 
-    pub(super) fn dropped(&mut self, start: LogStart, count: usize, snapshots: &[KafkaOffset]) {
+    pub(super) fn on_dropped(&mut self, start: LogStart, count: usize, snapshots: &[KafkaOffset]) {
         for segment in self.segments.drain(..count) {
             self.dirty.segments.retain(|dirty| dirty.files.id != segment.files.id);
         }
         for offset in snapshots {
             self.snapshots.remove(offset);
-            self.kept.take_if(|kept| kept == offset);
+            self.durable_snapshot_offset.take_if(|kept| kept == offset);
             let path = snapshot_path(&self.dir, *offset);
             self.dirty.snapshots.retain(|dirty| *dirty != path);
         }
@@ -178,7 +180,7 @@ impl PartitionLog {
         self.dirty.epochs = true;
         if self.segments.is_empty() {
             self.allocated_to = 0;
-            self.direct_writes = PlacedBehind::default();
+            self.direct_writes = PendingDirectBatches::default();
             self.synced = self.written();
         }
     }

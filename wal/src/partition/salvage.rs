@@ -17,7 +17,7 @@ use super::error::FilesError;
 use super::jobs::unlink_all;
 use super::names::{METADATA_FILE, Part, file_name};
 use super::open::Listing;
-use super::open_segment::{Opener, sort_records};
+use super::open_segment::{Opener, split_records};
 use super::raft_log_file::{RAFT_FILE_BYTES_MAX, RaftFile, RaftRecord};
 use super::scan::Scan;
 use super::segment::SegmentSummary;
@@ -70,10 +70,10 @@ impl PartitionLog {
         let mut salvaged = Salvaged { start, ..Salvaged::default() };
         if !disk.exists(&log.dir).map_err(|error| FilesError::read(&log.dir, error))? {
             salvaged.damage =
-                expected(to).then(|| format!("{}: the directory is missing", log.dir.display()));
+                expects_files(to).then(|| format!("{}: the directory is missing", log.dir.display()));
             return Ok(salvaged);
         }
-        salvaged.unnamed = is_unnamed(disk, &log)?;
+        salvaged.unnamed = lacks_metadata(disk, &log)?;
         match finish_replacements(disk, &log.dir) {
             Err(error) if error.is_corruption() => salvaged.damage = Some(error.to_string()),
             finished => finished?,
@@ -88,7 +88,7 @@ impl PartitionLog {
             SalvageTo::End => listing.bases.last().copied().unwrap_or_default(),
         };
         let (bases, _) = listing.split(last, start.base_offset);
-        let mut walk = Walk { disk, log: &log, to, found: salvaged, before: None };
+        let mut walk = Walk { disk, log: &log, to, salvaged: salvaged, previous_summary: None };
         for base in bases {
             if !walk.segment(base)? {
                 break;
@@ -145,23 +145,23 @@ impl PartitionLog {
         let (mut entries, last) = (Vec::new(), salvaged.end.unwrap_or_default().index);
         for (base, _) in &salvaged.segments {
             let opener = Opener { disk, log: &log, base: *base };
-            let (others, _) =
-                sort_records(&opener.raft_file(&opener.files(), |record| record.index() <= last)?);
-            entries.extend(others.into_iter().map(|other| other.entry));
+            let (non_batch_entries, _) =
+                split_records(&opener.raft_file(&opener.files(), |record| record.index() <= last)?);
+            entries.extend(non_batch_entries.into_iter().map(|other| other.entry));
         }
         Ok(entries)
     }
 
-    /// Calls `take` for every salvaged batch.
+    /// Calls `on_batch` for every salvaged batch.
     ///
     /// # Errors
     /// If a disk operation fails, or the files were corrupted after they were salvaged.
-    pub fn visit_salvaged(
+    pub fn for_each_salvaged(
         disk: &dyn Disk,
         store: &FileStore,
         identity: &PartitionIdentity,
         salvaged: &Salvaged,
-        take: &mut dyn FnMut(&BatchInfo, &[u8]),
+        on_batch: &mut dyn FnMut(&BatchInfo, &[u8]),
     ) -> Result<(), FilesError> {
         let log = Self::new(store, identity.clone(), salvaged.start, FileLimits::default());
         for (base, bytes) in salvaged.segments.iter().filter(|(_, bytes)| *bytes > 0) {
@@ -170,7 +170,7 @@ impl PartitionLog {
             let (mut position, mut next) = (0, *base);
             while position < *bytes {
                 let info = view.header(position, next)?;
-                take(&info, view.checked(position, &info)?);
+                on_batch(&info, view.verified_batch(position, &info)?);
                 position += info.size_bytes as u64;
                 next = info.next_offset();
             }
@@ -179,17 +179,17 @@ impl PartitionLog {
     }
 }
 
-fn expected(to: SalvageTo) -> bool {
+fn expects_files(to: SalvageTo) -> bool {
     matches!(to, SalvageTo::Checkpoint(_))
 }
 
 /// Returns whether `partition.metadata` is missing or unreadable. Fails if it names another topic, because
 /// the files then do not belong to this partition.
-fn is_unnamed(disk: &dyn Disk, log: &PartitionLog) -> Result<bool, FilesError> {
+fn lacks_metadata(disk: &dyn Disk, log: &PartitionLog) -> Result<bool, FilesError> {
     let Err(error) = log.identity.check(disk, &log.dir) else { return Ok(false) };
-    let own = super::names::topic_id_text(log.identity.topic_id);
+    let expected_id = super::names::topic_id_text(log.identity.topic_id);
     match super::names::topic_id_in(disk, &log.dir) {
-        Some(id) if id != own => Err(error),
+        Some(id) if id != expected_id => Err(error),
         _ if !error.is_corruption() || log.identity.is_foreign(disk, &log.dir) => Err(error),
         _ => Ok(true),
     }
@@ -200,9 +200,9 @@ struct Walk<'a> {
     disk: &'a dyn Disk,
     log: &'a PartitionLog,
     to: SalvageTo,
-    found: Salvaged,
+    salvaged: Salvaged,
     /// The summary of the last segment that survives.
-    before: Option<SegmentSummary>,
+    previous_summary: Option<SegmentSummary>,
 }
 
 impl Walk<'_> {
@@ -210,7 +210,7 @@ impl Walk<'_> {
     fn segment(&mut self, base: KafkaOffset) -> Result<bool, FilesError> {
         let opener = Opener { disk: self.disk, log: self.log, base };
         let files = opener.files();
-        let active = self.to_is_in(base);
+        let active = self.contains_target(base);
         let wanted = |record: &RaftRecord| match self.to {
             SalvageTo::Checkpoint(point) if active => {
                 record.index() <= point.index && !matches!(record, RaftRecord::Seal(_))
@@ -219,60 +219,63 @@ impl Walk<'_> {
         };
         let file = match opener.raft_file(&files, wanted) {
             Ok(file) => file,
-            Err(error) => return self.ends_with(error, None),
+            Err(error) => return self.stop_at_corruption(error, None),
         };
         if let Some(error) = self.does_not_follow(&file, &files.path(Part::Raft)) {
-            return self.ends_with(error, None);
+            return self.stop_at_corruption(error, None);
         }
-        if self.before.is_none() {
+        if self.previous_summary.is_none() {
             self.begin_at(&file);
         }
         let path = files.path(Part::Log);
-        let have = match self.disk.file_len(&path) {
-            Ok(have) => have,
+        let actual_bytes = match self.disk.file_len(&path) {
+            Ok(actual_bytes) => actual_bytes,
             Err(error) => {
-                return self.ends_with(super::open_segment::missing(FilesError::read(&path, error), 0), None);
+                return self.stop_at_corruption(
+                    super::open_segment::missing_as_corruption(FilesError::read(&path, error), 0),
+                    None,
+                );
             }
         };
         let seal = match file.records.last() {
             Some(RaftRecord::Seal(seal)) => Some(*seal),
             _ => None,
         };
-        let should = match self.to {
+        let expected_bytes = match self.to {
             SalvageTo::Checkpoint(point) if active => point.position,
-            _ => seal.map_or(have, |seal| seal.log_bytes),
+            _ => seal.map_or(actual_bytes, |seal| seal.log_bytes),
         };
-        let (others, terms) = sort_records(&file);
-        let view = opener.view(&files, should.min(have))?;
+        let (non_batch_entries, terms) = split_records(&file);
+        let view = opener.view(&files, expected_bytes.min(actual_bytes))?;
         let mut scan = Scan {
             log: view,
-            shape: SegmentSummary::empty(file.header),
-            others: &others,
+            summary: SegmentSummary::empty(file.header),
+            non_batch_entries: &non_batch_entries,
             index_interval_bytes: u32::MAX,
-            exact: Some(&terms),
+            expected_terms: Some(&terms),
             index: Vec::new(),
             // The previous segment may have ended with an empty entry.
             is_after_empty: true,
         };
         let walked = scan.run();
-        let mut shape = scan.shape;
-        shape.raft_bytes = file.valid_bytes;
+        let mut summary = scan.summary;
+        summary.raft_bytes = file.valid_bytes;
         if let Err(error) = walked {
             let kept = match self.has_all_raft_records(&file, &files.path(Part::Raft), active)? {
-                true => Some(shape),
+                true => Some(summary),
                 false => self.up_to_last_record(base, &file)?,
             };
-            return self.ends_with(error, kept.map(|shape| (base, shape)));
+            return self.stop_at_corruption(error, kept.map(|summary| (base, summary)));
         }
-        if have < should {
+        if actual_bytes < expected_bytes {
             let error = FilesError::corrupt(
                 &path,
-                have,
-                format!("the file ends here, but {should} bytes were durable"),
+                actual_bytes,
+                format!("the file ends here, but {expected_bytes} bytes were durable"),
             );
-            return self.ends_with(error, Some((base, shape)));
+            return self.stop_at_corruption(error, Some((base, summary)));
         }
-        self.check_end(base, shape, seal.map(|seal| (seal.last_index, seal.next_offset)), &file, active)
+        self.check_end(base, summary, seal.map(|seal| (seal.last_index, seal.next_offset)), &file, active)
     }
 
     fn raft_path(&self, base: KafkaOffset) -> PathBuf {
@@ -292,7 +295,7 @@ impl Walk<'_> {
         Ok(all.valid_bytes == len || (active && all.valid_bytes > file.valid_bytes))
     }
 
-    fn to_is_in(&self, base: KafkaOffset) -> bool {
+    fn contains_target(&self, base: KafkaOffset) -> bool {
         matches!(self.to, SalvageTo::Checkpoint(point) if point.segment_base == base)
     }
 
@@ -302,7 +305,7 @@ impl Walk<'_> {
     fn check_end(
         &mut self,
         base: KafkaOffset,
-        shape: SegmentSummary,
+        summary: SegmentSummary,
         seal: Option<(RaftIndex, KafkaOffset)>,
         file: &RaftFile,
         active: bool,
@@ -312,8 +315,8 @@ impl Walk<'_> {
             _ => seal,
         };
         match ends {
-            Some(ends) if ends == (shape.last_index, shape.next_offset) => {
-                self.keep(base, shape);
+            Some(ends) if ends == (summary.last_index, summary.next_offset) => {
+                self.keep(base, summary);
                 Ok(true)
             }
             Some((index, offset)) => {
@@ -321,22 +324,22 @@ impl Walk<'_> {
                 let what = format!(
                     "the segment should end at raft index {index} and offset {offset}, but ends at index {} \
                      and offset {}",
-                    shape.last_index, shape.next_offset
+                    summary.last_index, summary.next_offset
                 );
                 let error = FilesError::corrupt(&path, file.valid_bytes, what);
                 // An older copy of the newest segment has every batch, and lacks only later elections.
                 let has_all_batches = active
-                    && shape.next_offset == offset
+                    && summary.next_offset == offset
                     && self.has_all_raft_records(file, &path, active)?;
-                let kept = if has_all_batches { Some(shape) } else { self.up_to_last_record(base, file)? };
-                self.ends_with(error, kept.map(|shape| (base, shape)))
+                let kept = if has_all_batches { Some(summary) } else { self.up_to_last_record(base, file)? };
+                self.stop_at_corruption(error, kept.map(|summary| (base, summary)))
             }
             // The newest segment has no seal and there is no checkpoint, so accept the end that the scan
             // found.
             None if self.to == SalvageTo::End
                 && self.has_all_raft_records(file, &self.raft_path(base), active)? =>
             {
-                self.keep(base, shape);
+                self.keep(base, summary);
                 Ok(true)
             }
             None => {
@@ -344,7 +347,7 @@ impl Walk<'_> {
                 let error =
                     FilesError::corrupt(&path, file.valid_bytes, "the seal is missing or does not verify");
                 let kept = self.up_to_last_record(base, file)?;
-                self.ends_with(error, kept.map(|shape| (base, shape)))
+                self.stop_at_corruption(error, kept.map(|summary| (base, summary)))
             }
         }
     }
@@ -357,31 +360,31 @@ impl Walk<'_> {
         file: &RaftFile,
     ) -> Result<Option<SegmentSummary>, FilesError> {
         let position = file.records.iter().rev().find_map(|record| match record {
-            RaftRecord::Other(other) => Some(other.position),
+            RaftRecord::NonBatch(other) => Some(other.position),
             RaftRecord::TermRun { position, .. } => Some(*position),
             RaftRecord::Seal(_) => None,
         });
         let Some(position) = position.filter(|position| *position > 0) else { return Ok(None) };
         let opener = Opener { disk: self.disk, log: self.log, base };
-        let (others, terms) = sort_records(file);
+        let (non_batch_entries, terms) = split_records(file);
         let view = opener.view(&opener.files(), position)?;
         let mut scan = Scan {
             log: view,
-            shape: SegmentSummary::empty(file.header),
-            others: &others,
+            summary: SegmentSummary::empty(file.header),
+            non_batch_entries: &non_batch_entries,
             index_interval_bytes: u32::MAX,
-            exact: Some(&terms),
+            expected_terms: Some(&terms),
             index: Vec::new(),
             is_after_empty: true,
         };
         // The corruption that stops the scan has already been reported.
         let _ = scan.run();
-        Ok(Some(scan.shape))
+        Ok(Some(scan.summary))
     }
 
     fn does_not_follow(&self, file: &RaftFile, path: &Path) -> Option<FilesError> {
         let head = &file.header;
-        let follows = match &self.before {
+        let follows = match &self.previous_summary {
             Some(end) => {
                 end.next_offset == head.base_offset
                     && end.last_index.next() == head.first_index
@@ -404,10 +407,10 @@ impl Walk<'_> {
                 self.log.dir.display(),
                 head.base_offset
             );
-            self.found.damage.get_or_insert(what);
+            self.salvaged.damage.get_or_insert(what);
             let offset = self.log.start.offset.max(head.base_offset);
             let index = RaftIndex(head.first_index.0 - 1);
-            self.found.start =
+            self.salvaged.start =
                 LogStart { index, term: head.previous_term, offset, base_offset: head.base_offset };
         }
     }
@@ -415,7 +418,7 @@ impl Walk<'_> {
     /// Records a corruption that ends the valid prefix. `kept` is the valid part of the current segment, if
     /// any. If no valid data precedes the corruption, returns true, so that the walk continues with the next
     /// segment.
-    fn ends_with(
+    fn stop_at_corruption(
         &mut self,
         error: FilesError,
         kept: Option<(KafkaOffset, SegmentSummary)>,
@@ -429,30 +432,30 @@ impl Walk<'_> {
             }
             other => other.to_string(),
         };
-        self.found.damage.get_or_insert(what);
-        if let Some((base, shape)) = kept.filter(|(_, shape)| shape.log_bytes > 0) {
-            self.keep(base, shape);
+        self.salvaged.damage.get_or_insert(what);
+        if let Some((base, summary)) = kept.filter(|(_, summary)| summary.log_bytes > 0) {
+            self.keep(base, summary);
         }
-        let nothing_yet = self.before.is_none();
+        let nothing_yet = self.previous_summary.is_none();
         if nothing_yet {
-            self.found.start = self.log.start;
+            self.salvaged.start = self.log.start;
         }
         Ok(nothing_yet)
     }
 
-    fn keep(&mut self, base: KafkaOffset, shape: SegmentSummary) {
-        self.found.segments.push((base, shape.log_bytes));
-        self.before = Some(shape);
+    fn keep(&mut self, base: KafkaOffset, summary: SegmentSummary) {
+        self.salvaged.segments.push((base, summary.log_bytes));
+        self.previous_summary = Some(summary);
     }
 
     fn finish(self) -> Result<Salvaged, FilesError> {
-        let mut found = self.found;
-        found.end = self.before.map(|shape| FlushPoint {
-            index: shape.last_index,
-            term: shape.last_term,
-            next_offset: shape.next_offset,
-            segment_base: shape.head.base_offset,
-            position: shape.log_bytes,
+        let mut found = self.salvaged;
+        found.end = self.previous_summary.map(|summary| FlushPoint {
+            index: summary.last_index,
+            term: summary.last_term,
+            next_offset: summary.next_offset,
+            segment_base: summary.header.base_offset,
+            position: summary.log_bytes,
         });
         if let SalvageTo::Checkpoint(point) = self.to
             && found.end != Some(point)

@@ -19,7 +19,7 @@ pub(super) const NO_TIMESTAMP: i64 = -1;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct SegmentSummary {
     /// The header of the `.raft` file: base offset, first index, preceding term and creation time.
-    pub(super) head: RaftFileHeader,
+    pub(super) header: RaftFileHeader,
     pub(super) last_index: RaftIndex,
     pub(super) last_term: Term,
     pub(super) next_offset: KafkaOffset,
@@ -29,7 +29,7 @@ pub(super) struct SegmentSummary {
     /// Bytes of batches since the last index entry.
     pub(super) unindexed_bytes: u64,
     /// Number of non-batch entries.
-    pub(super) other_count: u32,
+    pub(super) non_batch_count: u32,
     pub(super) max_timestamp: i64,
     /// Highest timestamp of the first batch. As in Kafka, time-based rolling is measured from it.
     pub(super) first_timestamp: Option<i64>,
@@ -38,27 +38,27 @@ pub(super) struct SegmentSummary {
 
 impl SegmentSummary {
     /// Returns the summary of an empty segment.
-    pub(super) fn empty(head: RaftFileHeader) -> Self {
+    pub(super) fn empty(header: RaftFileHeader) -> Self {
         Self {
-            head,
-            last_index: RaftIndex(head.first_index.0 - 1),
-            last_term: head.previous_term,
-            next_offset: head.base_offset,
+            header,
+            last_index: RaftIndex(header.first_index.0 - 1),
+            last_term: header.previous_term,
+            next_offset: header.base_offset,
             log_bytes: 0,
             raft_bytes: 0,
             index_count: 0,
             unindexed_bytes: 0,
-            other_count: 0,
+            non_batch_count: 0,
             max_timestamp: NO_TIMESTAMP,
             first_timestamp: None,
-            appended_ms: head.created_ms,
+            appended_ms: header.created_ms,
         }
     }
 
     /// Returns the summary of a sealed segment, taken from its seal.
-    pub(super) fn sealed(head: RaftFileHeader, seal: &Seal, raft_bytes: u64, other_count: u32) -> Self {
+    pub(super) fn sealed(header: RaftFileHeader, seal: &Seal, raft_bytes: u64, non_batch_count: u32) -> Self {
         Self {
-            head,
+            header,
             last_index: seal.last_index,
             last_term: seal.last_term,
             next_offset: seal.next_offset,
@@ -66,7 +66,7 @@ impl SegmentSummary {
             raft_bytes,
             index_count: seal.index_count,
             unindexed_bytes: 0,
-            other_count,
+            non_batch_count,
             max_timestamp: seal.max_timestamp,
             first_timestamp: None,
             appended_ms: seal.appended_ms,
@@ -87,7 +87,7 @@ impl SegmentSummary {
     }
 
     pub(super) fn index_origin(&self) -> IndexOrigin {
-        IndexOrigin::new(self.head.base_offset, self.head.first_index)
+        IndexOrigin::new(self.header.base_offset, self.header.first_index)
     }
 
     /// Returns the timestamp that time-based retention uses: the highest record timestamp, or the time of the
@@ -101,9 +101,9 @@ impl SegmentSummary {
 #[derive(Debug)]
 pub(super) struct Segment {
     pub(super) files: Arc<SegmentFiles>,
-    pub(super) shape: SegmentSummary,
+    pub(super) summary: SegmentSummary,
     /// The non-batch entries, in index order. Shared with the reads in flight.
-    pub(super) others: Arc<Vec<NonBatchEntry>>,
+    pub(super) non_batch_entries: Arc<Vec<NonBatchEntry>>,
     /// The terms that begin in this segment.
     pub(super) terms: Arc<Vec<TermRun>>,
 }

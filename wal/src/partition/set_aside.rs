@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 
 use bytes::{Buf as _, BufMut as _};
 
-use super::delete::free_name;
+use super::delete::unused_stray_path;
 use super::error::FilesError;
 use super::headers::Headers;
 use super::jobs::{FileJob, Work, move_directory};
@@ -94,7 +94,7 @@ impl SetAsideJob {
             .join(identity.name_with_id(&format!(".{}.{}{SUFFIX}", identity.group, self.successor.0)));
         if is_foreign || disk.exists(&to).map_err(|error| FilesError::read(&to, error))? {
             let id = topic_id_in(disk, &dir).unwrap_or_default();
-            to = free_name(disk, &store.data_dir, &identity.directory_name(), &id)?;
+            to = unused_stray_path(disk, &store.data_dir, &identity.directory_name(), &id)?;
         }
         segments.iter().for_each(|segment| store.cache.forget(&segment.files));
         if is_foreign && !self.was_foreign { Ok(None) } else { move_directory(disk, &dir, to, None) }

@@ -6,7 +6,7 @@
 use bytes::Bytes;
 
 use super::PartitionLog;
-use super::direct_read::Loaded;
+use super::direct_read::LoadedRange;
 use super::error::FilesError;
 use super::jobs::{FileJob, Work};
 use super::names::{Part, REPLACING};
@@ -21,7 +21,7 @@ impl PartitionLog {
     /// files. Its result is that of a read.
     #[must_use]
     pub fn verify(&self, from: KafkaOffset, max_bytes: usize) -> Option<FileJob> {
-        let view = self.view(self.segment_number(from)).filter(|view| view.shape.log_bytes > 0)?;
+        let view = self.view(self.segment_number(from)).filter(|view| view.summary.log_bytes > 0)?;
         Some(FileJob(Work::Verify { view, from, max_bytes: max_bytes.min(READ_BYTES_MAX) }))
     }
 }
@@ -56,21 +56,21 @@ impl SegmentView {
         let failed = |error| self.read_error(&path, error);
         let file = disk.open(&path, OpenMode::Read).map_err(failed)?;
         let len = file.len().map_err(failed)?;
-        if len < self.shape.log_bytes {
+        if len < self.summary.log_bytes {
             return Err(FilesError::corrupt(
                 &path,
                 len,
-                format!("the file ends here, but {} bytes were written", self.shape.log_bytes),
+                format!("the file ends here, but {} bytes were written", self.summary.log_bytes),
             ));
         }
         let cursor = self.seek(disk, |entry| entry.offset <= from)?;
         let start = cursor.position - cursor.position % BLOCK_BYTES as u64;
-        let wanted = (self.shape.log_bytes - start).min((max_bytes + 2 * BLOCK_BYTES) as u64) as usize;
+        let wanted = (self.summary.log_bytes - start).min((max_bytes + 2 * BLOCK_BYTES) as u64) as usize;
         let mut buffer = AlignedBuffer::new(wanted.next_multiple_of(BLOCK_BYTES)).map_err(failed)?;
         let count = file.read_past_cache_at(buffer.as_mut_bytes(), start).map_err(failed)?.min(wanted);
-        let map = file.map(self.shape.log_bytes as usize).map_err(failed)?;
-        let mut log = LogView::new(self.cache.watch(map), path.clone(), self.shape.log_bytes);
-        log.set_loaded(Loaded {
+        let map = file.map(self.summary.log_bytes as usize).map_err(failed)?;
+        let mut log = LogView::new(self.cache.wrap_mapping(map), path.clone(), self.summary.log_bytes);
+        log.set_loaded(LoadedRange {
             range: start..start + count as u64,
             bytes: Bytes::copy_from_slice(&buffer.as_bytes()[..count]),
         });
@@ -86,9 +86,9 @@ impl SegmentView {
         }
         let bytes = disk::read_file(disk, &path, RAFT_FILE_BYTES_MAX)
             .map_err(|error| self.read_error(&path, error))?;
-        let good_bytes = RaftFile::decode(&path, bytes, |_| true).map_or(0, |file| file.valid_bytes);
-        match good_bytes < self.shape.raft_bytes {
-            true => Err(FilesError::corrupt(&path, good_bytes, "a record is missing or does not verify")),
+        let valid_bytes = RaftFile::decode(&path, bytes, |_| true).map_or(0, |file| file.valid_bytes);
+        match valid_bytes < self.summary.raft_bytes {
+            true => Err(FilesError::corrupt(&path, valid_bytes, "a record is missing or does not verify")),
             false => Ok(()),
         }
     }

@@ -1,5 +1,5 @@
 //! A view of a segment's `.log` file through its mapping. All batch reads use it: fetches, recovery and
-//! dumps. If part of the file was read bypassing the page cache ([`super::read_past`]), the view serves that
+//! dumps. If part of the file was read bypassing the page cache ([`super::uncached_reads`]), the view serves that
 //! part from the read buffer.
 //!
 //! Pages are populated before they are accessed, so that an unreadable sector causes an error and not a
@@ -12,9 +12,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::direct_read::{Loaded, ReadBuffers, ReadRequest};
+use super::direct_read::{LoadedRange, ReadBuffers, ReadRequest};
 use super::error::FilesError;
-use super::mapped::{Held, MappedLog};
+use super::mapped::{HeldRange, MappedLog};
 use crate::batch::{BatchInfo, HEADER_BYTES, check_crc, peek};
 use crate::disk::DiskFile;
 use crate::types::KafkaOffset;
@@ -32,9 +32,9 @@ pub(super) struct LogView {
     end: u64,
     populated: Range<u64>,
     /// Keeps the populated range mapped while it is scanned.
-    held: Held,
+    held: HeldRange,
     /// The bytes that were read bypassing the page cache.
-    loaded: Option<Loaded>,
+    loaded: Option<LoadedRange>,
 }
 
 impl LogView {
@@ -60,12 +60,12 @@ impl LogView {
     }
 
     /// Serves a range from bytes that the caller has read.
-    pub(super) fn set_loaded(&mut self, loaded: Loaded) {
+    pub(super) fn set_loaded(&mut self, loaded: LoadedRange) {
         self.loaded = Some(loaded);
     }
 
     /// Whether a range can be read from the same source (read buffer or mapping) as the preceding bytes.
-    pub(super) fn is_at_hand(&self, range: &Range<u64>) -> bool {
+    pub(super) fn is_available(&self, range: &Range<u64>) -> bool {
         self.loaded.as_ref().is_none_or(|loaded| range.end <= loaded.range.end)
     }
 
@@ -110,7 +110,7 @@ impl LogView {
 
     /// Returns whether a batch that ends at `position` and `next_offset` is consistent with the data that
     /// follows it. `end_offset` is the end offset of the segment.
-    pub(super) fn goes_on(
+    pub(super) fn has_valid_continuation(
         &mut self,
         position: u64,
         next_offset: KafkaOffset,
@@ -120,7 +120,7 @@ impl LogView {
     }
 
     /// Loads the batch with this header, verifies its checksum and returns its bytes.
-    pub(super) fn checked(&mut self, position: u64, info: &BatchInfo) -> Result<&[u8], FilesError> {
+    pub(super) fn verified_batch(&mut self, position: u64, info: &BatchInfo) -> Result<&[u8], FilesError> {
         let range = position..position + info.size_bytes as u64;
         if let Err(error) = check_crc(self.bytes(range.clone())?) {
             return Err(self.corrupt(position, error.to_string()));
@@ -133,7 +133,7 @@ impl LogView {
     pub(super) fn entry_count(&mut self, position: u64, info: &BatchInfo) -> Result<u64, FilesError> {
         let count = info.entry_count();
         if count > 1 {
-            self.checked(position, info)?;
+            self.verified_batch(position, info)?;
         }
         Ok(count)
     }

@@ -16,7 +16,7 @@ pub(super) struct EntryWalk<'a> {
     view: &'a SegmentView,
     log: LogView,
     cursor: Cursor,
-    others: &'a [NonBatchEntry],
+    non_batch_entries: &'a [NonBatchEntry],
     /// An empty batch may represent several entries. This is the number of them that the walk has already
     /// passed for the batch at the cursor.
     passed: u64,
@@ -25,22 +25,22 @@ pub(super) struct EntryWalk<'a> {
 impl<'a> EntryWalk<'a> {
     pub(super) fn new(view: &'a SegmentView, disk: &dyn Disk, from: RaftIndex) -> Result<Self, FilesError> {
         let cursor = view.seek(disk, |entry| entry.index <= from)?;
-        let skipped = view.others.partition_point(|other| other.entry.index < cursor.index);
+        let skipped = view.non_batch_entries.partition_point(|other| other.entry.index < cursor.index);
         // A segment without batches has an empty file, so nothing in its mapping is accessed.
         let log = view.log(disk)?;
-        Ok(Self { view, log, cursor, others: &view.others[skipped..], passed: 0 })
+        Ok(Self { view, log, cursor, non_batch_entries: &view.non_batch_entries[skipped..], passed: 0 })
     }
 
     /// Returns the next entry at or above `from`. For a batch below `from`, only the header is read.
     pub(super) fn next(&mut self, from: RaftIndex) -> Result<Option<LogEntry>, FilesError> {
-        while self.cursor.index <= self.view.shape.last_index {
+        while self.cursor.index <= self.view.summary.last_index {
             let index = self.cursor.index;
-            if let Some((other, rest)) = self.others.split_first()
+            if let Some((other, rest)) = self.non_batch_entries.split_first()
                 && other.entry.index == index
             {
                 self.cursor.index = index.next();
                 self.cursor.offset = self.cursor.offset.max(other.entry.base_offset);
-                self.others = rest;
+                self.non_batch_entries = rest;
                 if index >= from {
                     return Ok(Some(other.entry.clone()));
                 }
@@ -60,10 +60,10 @@ impl<'a> EntryWalk<'a> {
             if removed > 0 {
                 let skipped = from.0.saturating_sub(index.0).min(removed);
                 if skipped > 0 {
-                    self.pass(skipped);
+                    self.skip_removed(skipped);
                     continue;
                 }
-                self.pass(1);
+                self.skip_removed(1);
                 return Ok(Some(removed_entry(index, term, &info)));
             }
             self.passed = 0;
@@ -85,7 +85,7 @@ impl<'a> EntryWalk<'a> {
     }
 
     /// Skips entries that compaction removed.
-    fn pass(&mut self, count: u64) {
+    fn skip_removed(&mut self, count: u64) {
         self.passed += count;
         self.cursor.index = RaftIndex(self.cursor.index.0 + count);
     }

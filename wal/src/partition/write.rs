@@ -10,7 +10,7 @@ use super::jobs::{FileDone, FileJob, SnapshotJob, SyncJob, Work};
 use super::names::{self, Part, SegmentFiles};
 use super::segment::{Segment, SegmentSummary};
 use super::{PartitionLog, RollPolicy};
-use crate::direct_write::PlacedBehind;
+use crate::direct_write::PendingDirectBatches;
 use crate::entry::{FlushPoint, LogEntry, LogStart};
 use crate::types::KafkaOffset;
 
@@ -111,14 +111,14 @@ impl PartitionLog {
             wall_ms,
             segments: Vec::new(),
             snapshots: Vec::new(),
-            continues: false,
+            continues_segment: false,
             may_roll: true,
             held: Vec::new(),
             direct_writes: self.direct_writes.clone(),
             is_allocated_ahead: self.allocated_to > 0,
         };
         match self.segments.back() {
-            Some(active) => plan.resume(&active.files, active.shape),
+            Some(active) => plan.resume(&active.files, active.summary),
             None => plan.create(&self.end()),
         }
         if rolls {
@@ -137,10 +137,10 @@ impl PartitionLog {
         plan.snapshots.retain(|snapshot| !self.snapshots.contains(&snapshot.offset));
         plan.snapshots.dedup_by_key(|snapshot| snapshot.offset);
         let create = (!self.is_created).then(|| self.identity.clone());
-        let mut job = plan.job(create, self.past_cache);
+        let mut job = plan.job(create, self.bypasses_page_cache);
         job.pooled_bytes_max = if self.uses_pool { policy.segment_bytes } else { 0 };
         let snapshots = plan.snapshots.iter().map(|snapshot| snapshot.offset).collect();
-        let (segments, continues) = (plan.segments, plan.continues);
+        let (segments, continues) = (plan.segments, plan.continues_segment);
         self.pending = Some(Pending::Append { segments, continues, snapshots, made: !self.is_created });
         Some(FileJob(Work::Append(job)))
     }
@@ -152,14 +152,14 @@ impl PartitionLog {
 
     /// Sets whether subsequent writes bypass the page cache. Used when no reader needs the partition's newest
     /// batches from its files. Reads still work, but go to the disk.
-    pub fn set_past_cache(&mut self, past_cache: bool) {
-        self.past_cache = past_cache;
+    pub fn set_bypasses_page_cache(&mut self, bypasses_page_cache: bool) {
+        self.bypasses_page_cache = bypasses_page_cache;
     }
 
     /// Whether writes of batches bypass the page cache.
     #[must_use]
-    pub fn writes_past_cache(&self) -> bool {
-        self.past_cache
+    pub fn bypasses_page_cache(&self) -> bool {
+        self.bypasses_page_cache
     }
 
     /// Returns a job that makes all written data durable. Returns `None` if the data is already durable or
@@ -191,7 +191,7 @@ impl PartitionLog {
             dir: self.dir.clone(),
             files,
             active,
-            others: others.into_iter().chain(dirty.snapshots).collect(),
+            other_paths: others.into_iter().chain(dirty.snapshots).collect(),
             names: dirty.names,
             is_created: dirty.is_created,
             epochs,
@@ -230,14 +230,14 @@ impl PartitionLog {
     pub fn may_keep_snapshot(&self, offset: KafkaOffset) -> bool {
         let is_synced = self.is_created && !self.dirty.is_created && self.dirty.snapshots.is_empty();
         let is_newest = self.snapshots.last().is_none_or(|newest| *newest <= offset);
-        !self.is_busy() && is_synced && is_newest && self.kept != Some(offset)
+        !self.is_busy() && is_synced && is_newest && self.durable_snapshot_offset != Some(offset)
     }
 
     /// Whether a snapshot at or above `offset` is known to be durable. Such a snapshot exists until the log
     /// start passes it.
     #[must_use]
     pub fn has_kept_snapshot(&self, offset: KafkaOffset) -> bool {
-        self.kept.is_some_and(|kept| kept >= offset)
+        self.durable_snapshot_offset.is_some_and(|kept| kept >= offset)
     }
 
     /// Applies the result of a finished job.
@@ -275,56 +275,57 @@ impl PartitionLog {
                 let paths = snapshots.iter().map(|offset| snapshot_path(&self.dir, *offset));
                 self.dirty.snapshots.extend(paths);
                 self.snapshots.extend(snapshots);
-                self.appended(segments, continues);
+                self.on_appended(segments, continues);
             }
             Pending::Allocate { to } => self.allocated_to = to,
             Pending::Sync { point } => self.synced = point,
             Pending::Snapshot { offset, obsolete } => {
                 self.snapshots.insert(offset);
-                self.kept = Some(offset);
+                self.durable_snapshot_offset = Some(offset);
                 for offset in obsolete {
                     self.snapshots.remove(&offset);
                 }
             }
             Pending::Drop { start, count, renamed, unlink_at_ms, snapshots } => {
-                self.dropped(start, count, &snapshots);
+                self.on_dropped(start, count, &snapshots);
                 self.unlinks.push_back((unlink_at_ms, renamed));
             }
             Pending::Finalize => {}
             Pending::Replace { at, count, segment, renamed, unlink_at_ms } => {
-                self.replaced(at, count, segment);
+                self.on_replaced(at, count, segment);
                 self.unlinks.push_back((unlink_at_ms, renamed));
             }
         }
         Ok(())
     }
 
-    fn appended(&mut self, segments: Vec<PlannedSegment>, continues: bool) {
+    fn on_appended(&mut self, segments: Vec<PlannedSegment>, continues: bool) {
         for (number, planned) in segments.into_iter().enumerate() {
             if planned.created {
                 self.closes_segment = false;
                 self.allocated_to = planned.files.stale_to();
-                self.direct_writes = PlacedBehind::default();
+                self.direct_writes = PendingDirectBatches::default();
             }
-            let before = if planned.created { SegmentSummary::empty(planned.shape.head) } else { self.end() };
+            let before =
+                if planned.created { SegmentSummary::empty(planned.summary.header) } else { self.end() };
             self.dirty.epochs |= !planned.new_terms.is_empty();
             self.dirty.names |= planned.created;
             self.mark_dirty(&planned, &before);
             if number == 0 && continues {
                 let active = self.segments.back_mut().expect("there was an active segment");
-                active.shape = planned.shape;
-                Arc::make_mut(&mut active.others).extend(planned.new_others);
+                active.summary = planned.summary;
+                Arc::make_mut(&mut active.non_batch_entries).extend(planned.new_non_batch_entries);
                 Arc::make_mut(&mut active.terms).extend(planned.new_terms);
             } else {
-                let (files, shape) = (planned.files, planned.shape);
-                let (others, terms) = (Arc::new(planned.new_others), Arc::new(planned.new_terms));
-                self.segments.push_back(Segment { files, shape, others, terms });
+                let (files, summary) = (planned.files, planned.summary);
+                let (others, terms) = (Arc::new(planned.new_non_batch_entries), Arc::new(planned.new_terms));
+                self.segments.push_back(Segment { files, summary, non_batch_entries: others, terms });
             }
         }
     }
 
     fn mark_dirty(&mut self, planned: &PlannedSegment, before: &SegmentSummary) {
-        let shape = &planned.shape;
+        let summary = &planned.summary;
         let known = self.dirty.segments.iter().position(|dirty| dirty.files.id == planned.files.id);
         let number = known.unwrap_or_else(|| {
             let files = Arc::clone(&planned.files);
@@ -332,8 +333,8 @@ impl PartitionLog {
             self.dirty.segments.len() - 1
         });
         let dirty = &mut self.dirty.segments[number];
-        dirty.log |= planned.created || shape.log_bytes > before.log_bytes;
-        dirty.raft |= planned.created || shape.raft_bytes > before.raft_bytes;
-        dirty.index_entries += shape.index_count - before.index_count;
+        dirty.log |= planned.created || summary.log_bytes > before.log_bytes;
+        dirty.raft |= planned.created || summary.raft_bytes > before.raft_bytes;
+        dirty.index_entries += summary.index_count - before.index_count;
     }
 }

@@ -37,7 +37,7 @@ use self::producer::{
 };
 pub use self::snapshot::SnapshotError;
 use self::transactions::Verification;
-pub use self::transactions::{AbortedTransaction, MarkerRefusal};
+pub use self::transactions::{AbortedTransaction, MarkerRejection};
 use crate::batch::{BatchInfo, NO_SEQUENCE};
 use crate::planted::{Bug, is_planted};
 use crate::records::Marker;
@@ -206,10 +206,10 @@ impl ProducerTable {
                 let is_in_transaction = producer.is_some_and(Producer::is_in_transaction);
                 if is_in_transaction { ProducerCheck::OutsideTransaction } else { ProducerCheck::New }
             }
-            ProducerCheck::New if !self.is_admitted(info.producer_id, info.producer_epoch) => {
+            ProducerCheck::New if !self.is_verified(info.producer_id, info.producer_epoch) => {
                 ProducerCheck::NotAdmitted
             }
-            validated => validated,
+            check_result => check_result,
         }
     }
 
@@ -279,13 +279,13 @@ impl ProducerTable {
         if is_transactional {
             self.verifications.remove(&info.producer_id);
         }
-        let what = InFlightKind::Batch {
+        let kind = InFlightKind::Batch {
             sequences: SequenceRange::of(info),
             base_offset: info.base_offset,
             timestamp: info.max_timestamp,
             is_transactional,
         };
-        self.push_in_flight(info.producer_id, InFlight { epoch: info.producer_epoch, index, term, what });
+        self.push_in_flight(info.producer_id, InFlight { epoch: info.producer_epoch, index, term, kind });
     }
 
     fn push_in_flight(&mut self, producer_id: i64, in_flight: InFlight) {
@@ -310,7 +310,7 @@ impl ProducerTable {
         if info.base_offset < self.as_of || !is_tracked(info) {
             return;
         }
-        let producer = self.used(info.producer_id, wall_ms);
+        let producer = self.touch(info.producer_id, wall_ms);
         if producer.batches.back().is_some_and(|newest| info.base_offset <= newest.base_offset) {
             return;
         }
@@ -359,7 +359,7 @@ impl ProducerTable {
     }
 
     /// Returns the producer and updates its last activity time.
-    fn used(&mut self, producer_id: i64, wall_ms: i64) -> &mut Producer {
+    fn touch(&mut self, producer_id: i64, wall_ms: i64) -> &mut Producer {
         let producer = self.producer_mut(producer_id);
         producer.applied_wall_ms = wall_ms;
         producer
@@ -377,7 +377,7 @@ impl ProducerTable {
         for producer_id in abandoned.into_values() {
             let Some(producer) = self.producers.get_mut(&producer_id) else { continue };
             producer.in_flight.retain(|batch| batch.index < index);
-            self.drop_if_blank(producer_id);
+            self.remove_if_empty(producer_id);
         }
     }
 
@@ -399,16 +399,16 @@ impl ProducerTable {
                 break;
             }
             // The producer may have expired since the marker was written.
-            let producer = self.producers.entry(producer_id).or_insert_with(Producer::blank);
+            let producer = self.producers.entry(producer_id).or_insert_with(Producer::empty);
             producer.epoch = producer.epoch.max(0);
             producer.transaction_start = Some(first_offset);
             self.open.insert((first_offset, producer_id));
         }
         self.producers.retain(|_, producer| {
-            let stays = producer.has_state_below(end) || producer.is_held();
+            let is_retained = producer.has_state_below(end) || producer.is_exempt_from_expiry();
             producer.batches.retain(|batch| batch.last_offset() < end);
             producer.marker_offset = producer.marker_offset.filter(|marker| *marker < end);
-            stays
+            is_retained
         });
     }
 
@@ -442,8 +442,10 @@ impl ProducerTable {
     /// Keeps only the last batch of each producer, and returns the number of producers that had more. A retry
     /// of a forgotten batch gets OUT_OF_ORDER_SEQUENCE_NUMBER instead of its offset.
     pub fn keep_last_batches(&mut self) -> usize {
-        let with_more = self.producers.values_mut().filter(|producer| producer.batches.len() > 1);
-        with_more.map(|producer| drop(producer.batches.drain(..producer.batches.len() - 1))).count()
+        let with_several_batches = self.producers.values_mut().filter(|producer| producer.batches.len() > 1);
+        with_several_batches
+            .map(|producer| drop(producer.batches.drain(..producer.batches.len() - 1)))
+            .count()
     }
 
     /// Returns the producers that have applied state, ordered by id.
@@ -500,7 +502,7 @@ impl ProducerTable {
         let before = self.producers.len();
         let expiration_ms = self.limits.expiration_ms;
         self.producers.retain(|_, producer| {
-            producer.is_held() || wall_ms.saturating_sub(time_ms(producer)) < expiration_ms
+            producer.is_exempt_from_expiry() || wall_ms.saturating_sub(time_ms(producer)) < expiration_ms
         });
         before - self.producers.len()
     }
@@ -515,12 +517,12 @@ impl ProducerTable {
             if let Some(producer) = self.producers.get_mut(&producer_id) {
                 producer.in_flight.pop_front();
             }
-            self.drop_if_blank(producer_id);
+            self.remove_if_empty(producer_id);
         }
     }
 
-    fn drop_if_blank(&mut self, producer_id: i64) {
-        if self.producers.get(&producer_id).is_some_and(Producer::is_blank) {
+    fn remove_if_empty(&mut self, producer_id: i64) {
+        if self.producers.get(&producer_id).is_some_and(Producer::is_empty) {
             self.producers.remove(&producer_id);
         }
     }
@@ -528,9 +530,9 @@ impl ProducerTable {
     /// The producer with this id, created if need be.
     fn producer_mut(&mut self, producer_id: i64) -> &mut Producer {
         if is_planted(Bug::ProducersEvicted) && self.producers.len() > PLANTED_PRODUCERS_MAX {
-            self.producers.retain(|id, producer| *id == producer_id || producer.is_held());
+            self.producers.retain(|id, producer| *id == producer_id || producer.is_exempt_from_expiry());
         }
-        self.producers.entry(producer_id).or_insert_with(Producer::blank)
+        self.producers.entry(producer_id).or_insert_with(Producer::empty)
     }
 }
 
@@ -539,3 +541,6 @@ impl ProducerTable {
 fn is_tracked(info: &BatchInfo) -> bool {
     info.has_producer_id() && !info.is_control() && (info.base_sequence >= 0 || info.is_transactional())
 }
+
+#[doc(hidden)]
+pub use crate::former::producer_state::*;

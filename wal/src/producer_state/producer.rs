@@ -51,7 +51,7 @@ pub(super) struct InFlight {
     pub(super) epoch: i16,
     pub(super) index: RaftIndex,
     pub(super) term: Term,
-    pub(super) what: InFlightKind,
+    pub(super) kind: InFlightKind,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -82,7 +82,7 @@ impl SequenceRange {
 
 impl Producer {
     /// Creates a producer with no state.
-    pub(super) fn blank() -> Self {
+    pub(super) fn empty() -> Self {
         Self {
             epoch: NO_PRODUCER_EPOCH,
             coordinator_epoch: NO_COORDINATOR_EPOCH,
@@ -115,12 +115,12 @@ impl Producer {
         by_marker || self.batches.front().is_some_and(|oldest| oldest.last_offset() < offset)
     }
 
-    pub(super) fn is_blank(&self) -> bool {
-        self.epoch == NO_PRODUCER_EPOCH && !self.is_held()
+    pub(super) fn is_empty(&self) -> bool {
+        self.epoch == NO_PRODUCER_EPOCH && !self.is_exempt_from_expiry()
     }
 
     /// Whether the producer must not expire, regardless of its age.
-    pub(super) fn is_held(&self) -> bool {
+    pub(super) fn is_exempt_from_expiry(&self) -> bool {
         !self.in_flight.is_empty() || self.transaction_start.is_some()
     }
 
@@ -132,7 +132,7 @@ impl Producer {
     fn newest_sequences(&self) -> Option<SequenceRange> {
         let epoch = self.newest_epoch();
         let of_epoch = self.in_flight.iter().rev().take_while(|in_flight| in_flight.epoch == epoch);
-        let mut in_flight = of_epoch.filter_map(|in_flight| match in_flight.what {
+        let mut in_flight = of_epoch.filter_map(|in_flight| match in_flight.kind {
             InFlightKind::Batch { sequences, .. } => sequences,
             InFlightKind::Marker(_) => None,
         });
@@ -147,7 +147,7 @@ impl Producer {
 
     /// Whether a transaction will be open once all in-flight entries are applied.
     pub(super) fn is_in_transaction(&self) -> bool {
-        let newest = self.in_flight.iter().rev().find_map(|in_flight| match in_flight.what {
+        let newest = self.in_flight.iter().rev().find_map(|in_flight| match in_flight.kind {
             InFlightKind::Marker(_) => Some(false),
             InFlightKind::Batch { is_transactional, .. } => is_transactional.then_some(true),
         });
@@ -156,7 +156,7 @@ impl Producer {
 
     /// Returns the epoch of the newest coordinator that has ended one of this producer's transactions.
     pub(super) fn newest_coordinator_epoch(&self) -> i32 {
-        let newest = self.in_flight.iter().rev().find_map(|in_flight| match in_flight.what {
+        let newest = self.in_flight.iter().rev().find_map(|in_flight| match in_flight.kind {
             InFlightKind::Marker(marker) => Some(marker.coordinator_epoch),
             InFlightKind::Batch { .. } => None,
         });
@@ -177,7 +177,7 @@ impl Producer {
         // Newest first, because a retry nearly always repeats a recent batch.
         let in_flight = self.in_flight.iter().rev();
         for pending in in_flight.take_while(|pending| pending.epoch == info.producer_epoch) {
-            if let InFlightKind::Batch { sequences, base_offset, timestamp, .. } = pending.what
+            if let InFlightKind::Batch { sequences, base_offset, timestamp, .. } = pending.kind
                 && sequences == wanted
             {
                 let (index, term) = (pending.index, pending.term);

@@ -412,9 +412,9 @@ fn transaction_starts_only_after_verification() {
     let mut table = table();
     let first = in_transaction(7, 0, 0, 0);
     assert_eq!(table.check(&first), ProducerCheck::NotAdmitted);
-    let number = table.ask_admission(7, 0);
+    let number = table.start_verification(7, 0);
     assert_eq!(table.check(&first), ProducerCheck::NotAdmitted, "the verification is still pending");
-    assert!(!table.grant_admission(7, number + 1) && table.grant_admission(7, number));
+    assert!(!table.complete_verification(7, number + 1) && table.complete_verification(7, number));
     assert_eq!(table.check(&first), ProducerCheck::New);
     assert_eq!(
         table.check(&in_transaction(7, 1, 0, 0)),
@@ -436,18 +436,21 @@ fn transaction_starts_only_after_verification() {
 #[test]
 fn marker_invalidates_a_pending_verification() {
     let mut table = table();
-    let number = table.ask_admission(7, 0);
+    let number = table.start_verification(7, 0);
     let marker = Marker { commits: false, coordinator_epoch: 3 };
     let info = peek(&marker.batch(7, 0, 0)).unwrap();
     assert_eq!(table.check_marker(7, 0, marker, 1), Ok(()));
     table.propose_marker(&info, marker, 1, RaftIndex(1), TERM);
     assert!(table.has_marker_in_flight());
-    assert!(!table.grant_admission(7, number), "the coordinator's reply refers to the previous transaction");
+    assert!(
+        !table.complete_verification(7, number),
+        "the coordinator's reply refers to the previous transaction"
+    );
     assert_eq!(table.check(&in_transaction(7, 0, 0, 1)), ProducerCheck::NotAdmitted);
     // A marker from a coordinator that has been replaced is rejected.
     let zombie = Marker { commits: true, coordinator_epoch: 2 };
-    assert_eq!(table.check_marker(7, 0, zombie, 1), Err(MarkerRefusal::CoordinatorFenced));
-    assert_eq!(table.check_marker(7, -1, marker, 1), Err(MarkerRefusal::InvalidEpoch));
+    assert_eq!(table.check_marker(7, 0, zombie, 1), Err(MarkerRejection::CoordinatorFenced));
+    assert_eq!(table.check_marker(7, -1, marker, 1), Err(MarkerRejection::InvalidEpoch));
 }
 
 /// With transaction version 2, a client begins its next transaction as soon as the outcome of the previous
@@ -456,18 +459,18 @@ fn marker_invalidates_a_pending_verification() {
 fn verification_of_the_next_transaction_survives_the_previous_marker() {
     let mut table = table();
     table.apply(&in_transaction(7, 0, 0, 0), RaftIndex(1), 0);
-    let number = table.ask_admission(7, 1);
+    let number = table.start_verification(7, 1);
     let marker = Marker { commits: true, coordinator_epoch: 3 };
     let info = peek(&marker.batch(7, 1, 0)).unwrap();
     table.propose_marker(&info, marker, 2, RaftIndex(2), TERM);
-    assert!(table.grant_admission(7, number));
+    assert!(table.complete_verification(7, number));
     assert_eq!(table.check(&in_transaction(7, 1, 0, 2)), ProducerCheck::New);
     // The transaction was being verified, but never wrote to this partition. Its marker has a higher epoch
     // than the verification, and so invalidates it.
-    let number = table.ask_admission(8, 0);
+    let number = table.start_verification(8, 0);
     let info = peek(&marker.batch(8, 1, 0)).unwrap();
     table.propose_marker(&info, marker, 2, RaftIndex(3), TERM);
-    assert!(!table.grant_admission(8, number));
+    assert!(!table.complete_verification(8, number));
 }
 
 /// From transaction version 2 on, the marker's epoch is one above that of the records.
@@ -476,14 +479,14 @@ fn a_late_marker_does_not_end_the_next_transaction() {
     let mut table = table();
     let marker = Marker { commits: true, coordinator_epoch: 1 };
     table.apply(&in_transaction(7, 4, 0, 0), RaftIndex(1), 0);
-    assert_eq!(table.check_marker(7, 4, marker, 2), Err(MarkerRefusal::InvalidEpoch));
+    assert_eq!(table.check_marker(7, 4, marker, 2), Err(MarkerRejection::InvalidEpoch));
     assert_eq!(table.check_marker(7, 4, marker, 0), Ok(()));
     assert_eq!(table.check_marker(7, 5, marker, 2), Ok(()));
     end(&mut table, 7, 5, true, 1);
     assert_eq!(table.check_marker(7, 5, marker, 2), Ok(()), "a repeated marker is accepted");
     assert_eq!(table.check(&in_transaction(7, 5, 3, 2)), ProducerCheck::OutOfOrder { expected: 0 });
     table.apply(&in_transaction(7, 5, 0, 2), RaftIndex(3), 0);
-    assert_eq!(table.check_marker(7, 5, marker, 2), Err(MarkerRefusal::InvalidEpoch));
+    assert_eq!(table.check_marker(7, 5, marker, 2), Err(MarkerRejection::InvalidEpoch));
     assert_eq!(table.first_open(), Some(KafkaOffset(2)));
 }
 
@@ -559,9 +562,9 @@ fn transactional_offset_commit_opens_a_transaction() {
     assert_eq!(table.check(&offsets), ProducerCheck::NotAdmitted);
     table.apply(&offsets, RaftIndex(1), 0);
     assert_eq!(table.first_open(), Some(KafkaOffset(3)));
-    assert!(table.is_admitted(9, 2) && !table.is_admitted(9, 3));
+    assert!(table.is_verified(9, 2) && !table.is_verified(9, 3));
     end(&mut table, 9, 2, true, 4);
-    assert!(!table.is_admitted(9, 2));
+    assert!(!table.is_verified(9, 2));
 }
 
 /// A batch that spans the end offset is forgotten too.

@@ -33,7 +33,7 @@ pub struct AbortedTransaction {
 
 /// Why a marker is refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum MarkerRefusal {
+pub enum MarkerRejection {
     /// The producer has a newer epoch: INVALID_PRODUCER_EPOCH (47).
     InvalidEpoch,
     /// A newer coordinator has written a marker: TRANSACTION_COORDINATOR_FENCED (52).
@@ -52,7 +52,7 @@ impl ProducerTable {
     /// Whether a transactional batch of the producer may be proposed: its transaction is open in this
     /// partition, or the coordinator has verified it.
     #[must_use]
-    pub fn is_admitted(&self, producer_id: i64, epoch: i16) -> bool {
+    pub fn is_verified(&self, producer_id: i64, epoch: i16) -> bool {
         let is_open = |producer: &Producer| producer.is_in_transaction() && producer.newest_epoch() == epoch;
         self.producers.get(&producer_id).is_some_and(is_open)
             || self
@@ -72,13 +72,13 @@ impl ProducerTable {
     #[must_use]
     pub fn may_append(&self, info: &BatchInfo) -> bool {
         !info.is_transactional()
-            || self.is_admitted(info.producer_id, info.producer_epoch)
+            || self.is_verified(info.producer_id, info.producer_epoch)
             || is_planted(Bug::ZombieAdmitted)
     }
 
     /// Records that a verification request is about to be sent to the coordinator. Returns the number of the
     /// request.
-    pub fn ask_admission(&mut self, producer_id: i64, epoch: i16) -> u64 {
+    pub fn start_verification(&mut self, producer_id: i64, epoch: i16) -> u64 {
         self.verification_count += 1;
         let number = self.verification_count;
         self.verifications.insert(producer_id, Verification { number, epoch, is_granted: false });
@@ -87,7 +87,7 @@ impl ProducerTable {
 
     /// Records that the coordinator verified the transaction. Returns false if the reply is stale because the
     /// transaction has already ended.
-    pub fn grant_admission(&mut self, producer_id: i64, number: u64) -> bool {
+    pub fn complete_verification(&mut self, producer_id: i64, number: u64) -> bool {
         let pending = self.verifications.get_mut(&producer_id).filter(|pending| pending.number == number);
         pending.is_some_and(|pending| {
             pending.is_granted = true;
@@ -96,7 +96,7 @@ impl ProducerTable {
     }
 
     /// Records that the coordinator rejected the verification or did not reply.
-    pub fn drop_admission(&mut self, producer_id: i64, number: u64) {
+    pub fn cancel_verification(&mut self, producer_id: i64, number: u64) {
         if self.verifications.get(&producer_id).is_some_and(|pending| pending.number == number) {
             self.verifications.remove(&producer_id);
         }
@@ -107,24 +107,24 @@ impl ProducerTable {
     /// a delayed marker from the next transaction's marker.
     ///
     /// # Errors
-    /// [`MarkerRefusal`].
+    /// [`MarkerRejection`].
     pub fn check_marker(
         &self,
         producer_id: i64,
         epoch: i16,
         marker: Marker,
         version: i16,
-    ) -> Result<(), MarkerRefusal> {
+    ) -> Result<(), MarkerRejection> {
         let Some(producer) = self.producers.get(&producer_id) else { return Ok(()) };
         let current = producer.newest_epoch();
         // A repeated marker changes nothing. It must be accepted, or its retries would fail forever.
         let is_repeated = epoch == current && (!producer.is_in_transaction() || epoch == i16::MAX);
         let is_valid = epoch > current || is_repeated || (version < 2 && epoch == current);
         if !is_valid {
-            return Err(MarkerRefusal::InvalidEpoch);
+            return Err(MarkerRejection::InvalidEpoch);
         }
         match marker.coordinator_epoch < producer.newest_coordinator_epoch() {
-            true => Err(MarkerRefusal::CoordinatorFenced),
+            true => Err(MarkerRejection::CoordinatorFenced),
             false => Ok(()),
         }
     }
@@ -146,7 +146,7 @@ impl ProducerTable {
             self.verifications.remove(&info.producer_id);
         }
         let in_flight =
-            InFlight { epoch: info.producer_epoch, index, term, what: InFlightKind::Marker(marker) };
+            InFlight { epoch: info.producer_epoch, index, term, kind: InFlightKind::Marker(marker) };
         self.push_in_flight(info.producer_id, in_flight);
     }
 
@@ -155,13 +155,13 @@ impl ProducerTable {
     pub fn has_marker_in_flight(&self) -> bool {
         let mut producers = self.in_flight.values().filter_map(|id| self.producers.get(id));
         producers.any(|producer| {
-            producer.in_flight.iter().any(|in_flight| matches!(in_flight.what, InFlightKind::Marker(_)))
+            producer.in_flight.iter().any(|in_flight| matches!(in_flight.kind, InFlightKind::Marker(_)))
         })
     }
 
     /// Applies a committed marker, which ends the producer's transaction.
     pub(super) fn apply_marker(&mut self, info: &BatchInfo, marker: Marker, wall_ms: i64) {
-        let producer = self.used(info.producer_id, wall_ms);
+        let producer = self.touch(info.producer_id, wall_ms);
         if info.producer_epoch > producer.epoch {
             producer.enter_epoch(info.producer_epoch);
         }
@@ -221,9 +221,9 @@ impl ProducerTable {
     #[must_use]
     pub fn aborted(&self, from: KafkaOffset, end: KafkaOffset) -> Vec<AbortedTransaction> {
         let first = self.aborted.partition_point(|aborted| aborted.last_offset < from);
-        let reach = end.0.saturating_add(self.aborted_span_max);
-        let near = self.aborted.range(first..).take_while(|aborted| aborted.last_offset.0 < reach);
-        let within = near.filter(|aborted| aborted.first_offset < end);
+        let scan_end = end.0.saturating_add(self.aborted_span_max);
+        let candidates = self.aborted.range(first..).take_while(|aborted| aborted.last_offset.0 < scan_end);
+        let within = candidates.filter(|aborted| aborted.first_offset < end);
         let mut within: Vec<AbortedTransaction> = within.copied().collect();
         within.sort_unstable_by_key(|aborted| aborted.first_offset);
         within
@@ -240,8 +240,8 @@ impl ProducerTable {
 
     /// Forgets the transactions that were aborted below an offset, because their records were deleted.
     pub fn forget_aborted(&mut self, below: KafkaOffset) {
-        let gone = self.aborted.partition_point(|aborted| aborted.last_offset < below);
-        self.aborted.drain(..gone);
+        let removed_count = self.aborted.partition_point(|aborted| aborted.last_offset < below);
+        self.aborted.drain(..removed_count);
     }
 
     /// Advances the log start offset. As in Kafka, open transactions keep their first offsets, so it does not
@@ -264,9 +264,9 @@ impl ProducerTable {
         {
             self.open.remove(&(offset, producer_id));
             let Some(producer) = self.producers.get_mut(&producer_id) else { continue };
-            let has_rest = producer.batches.back().is_some_and(|batch| batch.base_offset >= below);
-            producer.transaction_start = has_rest.then_some(below);
-            self.open.extend(has_rest.then_some((below, producer_id)));
+            let has_later_batches = producer.batches.back().is_some_and(|batch| batch.base_offset >= below);
+            producer.transaction_start = has_later_batches.then_some(below);
+            self.open.extend(has_later_batches.then_some((below, producer_id)));
         }
     }
 }

@@ -4,26 +4,27 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use super::direct_writes::{Whole, read_direct_batch};
+use super::direct_writes::{DirectBatchRead, read_direct_batch};
 use super::groups::GroupBuilder;
-use super::scan::{Found, ScannedFrame, SegmentScan};
+use super::scan::{ScanResult, ScannedFrame, SegmentScan};
 use super::{CorruptGroups, LiveSegment, Recovered, Slot};
 use crate::disk::Disk;
 use crate::frame::{
-    BLOCK, FIRST_TURN, FrameKind, OpenedSegment, PlacedBatch, TurnInfo, WalIdentity, decode_opened,
+    BLOCK, DirectBatchPayload, FIRST_WRITE_POSITION, FrameKind, OpenedSegment, WalIdentity, WalWriteInfo,
+    decode_opened,
 };
 use crate::planted::{Bug, is_planted};
 use crate::types::{RaftGroupId, RaftIndex, WalSeq, WalWriteNumber};
 
 /// A slot with a valid header.
 #[derive(Clone, Copy)]
-struct Valid<'a> {
+struct ValidSlot<'a> {
     slot: &'a Slot,
     len: u64,
     has_direct_writes: bool,
 }
 
-impl Valid<'_> {
+impl ValidSlot<'_> {
     /// Returns this slot as a live segment that is valid up to `end`.
     fn live(&self, sequence: WalSeq, end: u64) -> LiveSegment {
         LiveSegment {
@@ -40,7 +41,7 @@ struct Replay<'a> {
     identity: WalIdentity,
     /// The disk and directory of the partition files, for reading directly written batches.
     partitions: (&'a dyn Disk, &'a Path),
-    valid: BTreeMap<WalSeq, Valid<'a>>,
+    valid: BTreeMap<WalSeq, ValidSlot<'a>>,
     builder: GroupBuilder,
     corrupt_groups: CorruptGroups,
     live: Vec<LiveSegment>,
@@ -76,7 +77,7 @@ pub(super) fn replay(slots: &[Slot], identity: &WalIdentity, partitions: (&dyn D
         oldest_live = oldest_live.max(info.oldest_live);
         if replay
             .valid
-            .insert(info.sequence, Valid { slot, len: info.len, has_direct_writes: info.has_places })
+            .insert(info.sequence, ValidSlot { slot, len: info.len, has_direct_writes: info.has_places })
             .is_some()
         {
             replay
@@ -87,11 +88,11 @@ pub(super) fn replay(slots: &[Slot], identity: &WalIdentity, partitions: (&dyn D
     let newest_claimed = slots.iter().filter_map(|slot| slot.claimed).max();
     replay.run(oldest_live, newest_claimed);
     let newest = replay.valid.keys().next_back().copied().max(newest_claimed).unwrap_or_default();
-    let (groups, ledger) = replay.builder.finish(&mut replay.corrupt_groups);
+    let (groups, live_data) = replay.builder.finish(&mut replay.corrupt_groups);
     // A gap's sequence number is never assigned to a real segment, so every later startup finds that segment
     // missing.
     let unused = WalSeq(newest.max(oldest_live).0.saturating_add(1));
-    let is_taken = replay.gaps.iter().any(|(_, sequence)| sequence.is_none());
+    let is_unused_sequence_taken = replay.gaps.iter().any(|(_, sequence)| sequence.is_none());
     Recovered {
         groups,
         gaps: replay.gaps.iter().map(|(at, sequence)| (*at, sequence.unwrap_or(unused))).collect(),
@@ -102,8 +103,8 @@ pub(super) fn replay(slots: &[Slot], identity: &WalIdentity, partitions: (&dyn D
         incomplete: replay.incomplete,
         live: replay.live,
         slots: Vec::new(),
-        ledger,
-        next_sequence: WalSeq(unused.0.saturating_add(is_taken.into())),
+        live_data,
+        next_sequence: WalSeq(unused.0.saturating_add(is_unused_sequence_taken.into())),
         next_write: WalWriteNumber(replay.newest_seen.max(replay.last).0.saturating_add(1)),
     }
 }
@@ -128,12 +129,12 @@ impl Replay<'_> {
         }
         // A segment newer than all live segments has lost its header, so its contents are lost.
         if let Some(claimed) = newest_claimed.filter(|&claimed| claimed > newest) {
-            self.gap(format!("the header of segment {claimed} is corrupt"));
+            self.record_gap(format!("the header of segment {claimed} is corrupt"));
         }
     }
 
     /// Records a loss after the segments replayed so far.
-    fn gap(&mut self, reason: String) {
+    fn record_gap(&mut self, reason: String) {
         self.incomplete.get_or_insert_with(|| reason.clone());
         self.corrupt_groups.mark_all_corrupt(reason);
         self.gaps.push((self.live.len(), None));
@@ -156,7 +157,7 @@ impl Replay<'_> {
             return Some(oldest_live);
         }
         let (&first, _) = self.valid.range(oldest_live..).next()?;
-        self.gap(format!("segment {oldest_live}, the oldest live segment, is missing"));
+        self.record_gap(format!("segment {oldest_live}, the oldest live segment, is missing"));
         Some(first)
     }
 
@@ -169,7 +170,7 @@ impl Replay<'_> {
                 "segment {sequence} is missing, or is a placeholder for a loss that an earlier startup \
                      found"
             ));
-            if accepted.end > FIRST_TURN {
+            if accepted.end > FIRST_WRITE_POSITION {
                 self.incomplete.get_or_insert_with(|| format!("segment {sequence} is missing"));
             }
             self.gaps.push((self.live.len(), Some(sequence)));
@@ -188,7 +189,7 @@ impl Replay<'_> {
             .range(WalSeq(sequence.0.saturating_add(1))..)
             .map(|(&later, valid)| {
                 let scan = SegmentScan::new(valid.slot.file.as_ref(), &self.identity, later, valid.len);
-                (later, scan.first_mark())
+                (later, scan.highest_durable_mark())
             })
             .collect();
         let newest_mark = marks.iter().map(|(_, mark)| *mark).max().unwrap_or_default();
@@ -201,11 +202,11 @@ impl Replay<'_> {
             if self.valid.contains_key(&next) {
                 return Some(next);
             }
-            self.gap(format!("segment {sequence} has an end frame, but segment {next} is missing"));
+            self.record_gap(format!("segment {sequence} has an end frame, but segment {next} is missing"));
         }
         marks.into_iter().find(|(_, mark)| *mark > self.last).map(|(later, mark)| {
             let reason = format!("segment {sequence} lacks WAL writes up to {mark}, which were durable");
-            self.gap(reason);
+            self.record_gap(reason);
             later
         })
     }
@@ -216,15 +217,15 @@ impl Replay<'_> {
     fn replay_segment(
         &mut self,
         live: LiveSegment,
-        valid: Valid<'_>,
+        valid: ValidSlot<'_>,
         durable: WalWriteNumber,
     ) -> (u64, bool) {
         let mut scan = SegmentScan::new(valid.slot.file.as_ref(), &self.identity, live.sequence, live.end);
         let accepted = durable == WalWriteNumber(u64::MAX);
-        let mut position = FIRST_TURN;
+        let mut position = FIRST_WRITE_POSITION;
         loop {
             let found = match scan.read_write(position, self.last) {
-                Found::Whole(wal_write)
+                ScanResult::Valid(wal_write)
                     if live.has_direct_writes && !accepted && durable < wal_write.turn =>
                 {
                     self.verify_direct_batches(&scan, position, wal_write)
@@ -232,18 +233,18 @@ impl Replay<'_> {
                 found => found,
             };
             let next = match found {
-                Found::Whole(wal_write) => {
+                ScanResult::Valid(wal_write) => {
                     if self.apply(&scan, live, position, wal_write) {
                         return (position + wal_write.padded_len(), true);
                     }
                     Some(position + wal_write.padded_len())
                 }
-                Found::BadFrames(wal_write, groups) => {
+                ScanResult::CorruptFrames(wal_write, groups) => {
                     self.newest_seen = self.newest_seen.max(wal_write.turn);
                     let after = position + wal_write.padded_len();
-                    let known =
-                        durable >= wal_write.turn || self.later(&scan, after, wal_write.turn).is_some();
-                    if !known {
+                    let is_known_durable = durable >= wal_write.turn
+                        || self.find_later_write(&scan, after, wal_write.turn).is_some();
+                    if !is_known_durable {
                         self.torn_tail = true;
                         return (position, false);
                     }
@@ -253,9 +254,9 @@ impl Replay<'_> {
                     }
                     Some(after)
                 }
-                Found::Nothing if accepted && position >= live.end => None,
-                Found::Nothing => self.skip_to_later(&scan, live, position, durable),
-                Found::Unreadable(error) => {
+                ScanResult::Nothing if accepted && position >= live.end => None,
+                ScanResult::Nothing => self.skip_to_later(&scan, live, position, durable),
+                ScanResult::Unreadable(error) => {
                     let reason = format!("segment {} cannot be read at {position}: {error}", live.sequence);
                     self.corrupt_groups.mark_all_corrupt(reason);
                     let later = scan.find_later_write(position + BLOCK as u64, self.last).ok().flatten();
@@ -277,41 +278,52 @@ impl Replay<'_> {
 
     /// Verifies the directly written batches of a WAL write whose frames are all valid. If the next WAL write
     /// exists, the batches were durable and need no check.
-    fn verify_direct_batches(&self, scan: &SegmentScan<'_>, position: u64, wal_write: TurnInfo) -> Found {
+    fn verify_direct_batches(
+        &self,
+        scan: &SegmentScan<'_>,
+        position: u64,
+        wal_write: WalWriteInfo,
+    ) -> ScanResult {
         let is_direct = |frame: &ScannedFrame<'_>| frame.info.kind == FrameKind::Placed;
         if !scan.frames(position, wal_write).any(|frame| is_direct(&frame))
             || scan.is_followed(position + wal_write.padded_len(), wal_write.turn)
         {
-            return Found::Whole(wal_write);
+            return ScanResult::Valid(wal_write);
         }
         let (disk, partitions) = self.partitions;
         // Skip batches that this same WAL write replaced, because they may have been overwritten since.
-        let mut counts: BTreeMap<(RaftGroupId, RaftIndex), ScannedFrame<'_>> = BTreeMap::new();
+        let mut effective_frames: BTreeMap<(RaftGroupId, RaftIndex), ScannedFrame<'_>> = BTreeMap::new();
         for frame in scan.frames(position, wal_write) {
             let (group, index) = (frame.info.group, frame.info.index);
             match frame.info.kind {
-                FrameKind::Entry | FrameKind::Placed => counts.retain(|at, _| at.0 != group || at.1 < index),
-                FrameKind::Removed => counts.retain(|at, _| at.0 != group),
+                FrameKind::Entry | FrameKind::Placed => {
+                    effective_frames.retain(|at, _| at.0 != group || at.1 < index)
+                }
+                FrameKind::Removed => effective_frames.retain(|at, _| at.0 != group),
                 _ => {}
             }
             if is_direct(&frame) {
-                counts.insert((group, index), frame);
+                effective_frames.insert((group, index), frame);
             }
         }
         let mut missing = Vec::new();
-        for frame in counts.values() {
-            let read = PlacedBatch::decode(frame.payload)
+        for frame in effective_frames.values() {
+            let read = DirectBatchPayload::decode(frame.payload)
                 .map(|batch| read_direct_batch(disk, partitions, &batch, true));
             match read {
                 // A missing file means that the partition was deleted; its removal frame may be in the next
                 // WAL write. An unreadable file is corruption of that partition only, and is detected when
                 // the partition is opened.
-                Ok(Ok(Whole::Valid(_) | Whole::NoFile) | Err(_)) => {}
-                Ok(Ok(Whole::Missing)) if is_planted(Bug::PlacedUnchecked) => {}
-                Ok(Ok(Whole::Missing)) | Err(_) => missing.push(frame.info.group),
+                Ok(Ok(DirectBatchRead::Valid(_) | DirectBatchRead::NoFile) | Err(_)) => {}
+                Ok(Ok(DirectBatchRead::Missing)) if is_planted(Bug::PlacedUnchecked) => {}
+                Ok(Ok(DirectBatchRead::Missing)) | Err(_) => missing.push(frame.info.group),
             }
         }
-        if missing.is_empty() { Found::Whole(wal_write) } else { Found::BadFrames(wal_write, Some(missing)) }
+        if missing.is_empty() {
+            ScanResult::Valid(wal_write)
+        } else {
+            ScanResult::CorruptFrames(wal_write, Some(missing))
+        }
     }
 
     /// Handles a position without a valid WAL write. Normally the WAL ends here. If a later write proves that
@@ -324,7 +336,7 @@ impl Replay<'_> {
         position: u64,
         durable: WalWriteNumber,
     ) -> Option<u64> {
-        let later = self.later(scan, position, WalWriteNumber(self.last.0.saturating_add(1)));
+        let later = self.find_later_write(scan, position, WalWriteNumber(self.last.0.saturating_add(1)));
         if later.is_some() || durable > self.last {
             let after = self.last;
             let reason = format!(
@@ -338,7 +350,12 @@ impl Replay<'_> {
 
     /// Returns the position of a WAL write at or after `from` whose durable mark shows that write `wal_write` was
     /// durable.
-    fn later(&mut self, scan: &SegmentScan<'_>, from: u64, wal_write: WalWriteNumber) -> Option<u64> {
+    fn find_later_write(
+        &mut self,
+        scan: &SegmentScan<'_>,
+        from: u64,
+        wal_write: WalWriteNumber,
+    ) -> Option<u64> {
         match scan.find_later_write(from, WalWriteNumber(wal_write.0.saturating_sub(1))) {
             Ok(position) => position,
             Err(error) => {
@@ -352,7 +369,7 @@ impl Replay<'_> {
     fn mark_write_corrupt(
         &mut self,
         live: LiveSegment,
-        wal_write: TurnInfo,
+        wal_write: WalWriteInfo,
         groups: Option<Vec<RaftGroupId>>,
     ) {
         let reason = format!("WAL write {} in segment {} is corrupt", wal_write.turn, live.sequence);
@@ -370,7 +387,7 @@ impl Replay<'_> {
         scan: &SegmentScan<'_>,
         live: LiveSegment,
         position: u64,
-        wal_write: TurnInfo,
+        wal_write: WalWriteInfo,
     ) -> bool {
         let mut ends = false;
         for frame in scan.frames(position, wal_write) {

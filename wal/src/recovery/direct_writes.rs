@@ -5,11 +5,11 @@ use std::io;
 use std::path::Path;
 
 use crate::disk::{Disk, OpenMode, RetryOnEmfile};
-use crate::frame::{PlacedBatch, batch_is_valid};
+use crate::frame::{DirectBatchPayload, batch_is_valid};
 use crate::partition::log_path;
 
 /// The result of reading a directly written batch.
-pub(super) enum Whole {
+pub(super) enum DirectBatchRead {
     /// The complete, valid batch.
     Valid(Vec<u8>),
     /// The partition file does not hold the batch.
@@ -26,13 +26,13 @@ pub(super) enum Whole {
 pub(super) fn read_direct_batch(
     disk: &dyn Disk,
     partitions: &Path,
-    batch: &PlacedBatch<'_>,
+    batch: &DirectBatchPayload<'_>,
     may_be_unsynced: bool,
-) -> io::Result<Whole> {
+) -> io::Result<DirectBatchRead> {
     let disk = &RetryOnEmfile(disk);
     let path = log_path(&partitions.join(batch.directory), batch.place.segment_base);
     let file = match disk.open(&path, OpenMode::Read) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Whole::NoFile),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(DirectBatchRead::NoFile),
         file => file?,
     };
     if may_be_unsynced {
@@ -43,7 +43,7 @@ pub(super) fn read_direct_batch(
     let middle = batch.place.middle();
     // Check before allocating, because the length was read from the disk.
     if file.len()? < middle.end {
-        return Ok(Whole::Missing);
+        return Ok(DirectBatchRead::Missing);
     }
     let (head, tail) = batch.ends;
     let mut whole = vec![0; batch.place.len as usize];
@@ -51,5 +51,5 @@ pub(super) fn read_direct_batch(
     let tail_at = whole.len() - tail.len();
     file.read_exact_at(&mut whole[head.len()..tail_at], middle.start)?;
     whole[tail_at..].copy_from_slice(tail);
-    Ok(if batch_is_valid(&whole) { Whole::Valid(whole) } else { Whole::Missing })
+    Ok(if batch_is_valid(&whole) { DirectBatchRead::Valid(whole) } else { DirectBatchRead::Missing })
 }

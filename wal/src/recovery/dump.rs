@@ -4,11 +4,12 @@
 use std::io::Write;
 use std::path::Path;
 
-use super::scan::{Found, ScannedFrame, SegmentScan};
+use super::scan::{ScanResult, ScannedFrame, SegmentScan};
 use crate::disk::{Disk, OpenMode};
 use crate::entry::EntryKind;
 use crate::frame::{
-    BLOCK, FIRST_TURN, FrameKind, HeaderFault, PlacedBatch, SegmentHeader, decode_checkpoint, decode_state,
+    BLOCK, DirectBatchPayload, FIRST_WRITE_POSITION, FrameKind, HeaderFault, SegmentHeader,
+    decode_checkpoint, decode_state,
 };
 use crate::records::{Detail, write_records};
 use crate::types::WalWriteNumber;
@@ -62,17 +63,17 @@ pub fn dump_segment(
     .map_err(failed)?;
     let limit = file.len().map_err(failed)?.min(info.len);
     let mut scan = SegmentScan::new(&*file, &owner, info.sequence, limit);
-    let (mut position, mut last) = (FIRST_TURN, WalWriteNumber(0));
+    let (mut position, mut last) = (FIRST_WRITE_POSITION, WalWriteNumber(0));
     loop {
         let wal_write = match scan.read_write(position, last) {
-            Found::Whole(wal_write) => wal_write,
-            Found::BadFrames(wal_write, groups) => {
+            ScanResult::Valid(wal_write) => wal_write,
+            ScanResult::CorruptFrames(wal_write, groups) => {
                 writeln!(out, "turn {} at {position}: frames of {groups:?} are corrupt", wal_write.turn)
                     .map_err(failed)?;
                 wal_write
             }
-            Found::Nothing => return writeln!(out, "no further turn at {position}").map_err(failed),
-            Found::Unreadable(error) => return Err(failed(error)),
+            ScanResult::Nothing => return writeln!(out, "no further turn at {position}").map_err(failed),
+            ScanResult::Unreadable(error) => return Err(failed(error)),
         };
         writeln!(
             out,
@@ -101,7 +102,7 @@ fn line(frame: &ScannedFrame<'_>) -> String {
             "{kind} group {} index {} term {} {:?} offset {} commit {} bytes {}",
             info.group, info.index, info.term, info.entry_kind, info.base_offset, info.commit, info.len
         ),
-        FrameKind::Placed | FrameKind::PlacedAgain => match PlacedBatch::decode(frame.payload) {
+        FrameKind::Placed | FrameKind::PlacedAgain => match DirectBatchPayload::decode(frame.payload) {
             Ok(batch) => format!(
                 "{kind} group {} index {} term {} offset {} commit {} bytes {} in {} segment {} position {}",
                 info.group,
@@ -188,8 +189,9 @@ mod tests {
             disk
         };
         // Corrupt the payload of the second write's first frame. The dump reports it and continues.
-        let text = dump(&planted(2 * BLOCK + crate::frame::TURN_HEADER + crate::frame::FRAME_HEADER), &path)
-            .unwrap();
+        let text =
+            dump(&planted(2 * BLOCK + crate::frame::WAL_WRITE_HEADER + crate::frame::FRAME_HEADER), &path)
+                .unwrap();
         assert!(text.contains("are corrupt") && text.contains("\nturn 3 at "), "{text}");
         assert!(matches!(dump(&planted(20), &path), Err(DumpError::Header(_, HeaderFault::Damaged))));
         assert!(!is_segment(&planted(0), &path));

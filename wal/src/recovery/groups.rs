@@ -4,20 +4,20 @@ use std::collections::BTreeMap;
 
 use super::scan::ScannedFrame;
 use super::{CorruptGroups, EntryLocation, LiveSegment, RecoveredGroup};
-use crate::direct_write::Place;
+use crate::direct_write::BatchLocation;
 use crate::entry::{FlushPoint, GroupState, LogStart};
-use crate::frame::{FrameKind, PlacedBatch, decode_checkpoint, decode_state};
-use crate::shard_wal::live_data::Ledger;
+use crate::frame::{DirectBatchPayload, FrameKind, decode_checkpoint, decode_state};
+use crate::shard_wal::live_data::LiveDataTracker;
 use crate::types::{RaftGroupId, RaftIndex, WalWriteNumber};
 
 #[derive(Debug, Default)]
-struct Building {
+struct PartialGroup {
     state: Option<GroupState>,
     entries: BTreeMap<RaftIndex, EntryLocation>,
     commit: RaftIndex,
 }
 
-impl Building {
+impl PartialGroup {
     /// Applies a new log start. If it comes from retention, this removes the oldest entries. If it comes from
     /// a snapshot that is ahead of the Raft log or conflicts with it, this removes all entries.
     fn start_log_at(&mut self, start: &LogStart) {
@@ -33,9 +33,9 @@ impl Building {
 /// The state of all Raft groups during replay.
 #[derive(Debug, Default)]
 pub(super) struct GroupBuilder {
-    groups: BTreeMap<RaftGroupId, Building>,
+    groups: BTreeMap<RaftGroupId, PartialGroup>,
     flushed: BTreeMap<RaftGroupId, FlushPoint>,
-    pub(super) ledger: Ledger,
+    pub(super) live_data: LiveDataTracker,
 }
 
 impl GroupBuilder {
@@ -50,7 +50,7 @@ impl GroupBuilder {
         let group = frame.info.group;
         match frame.info.kind {
             FrameKind::Entry | FrameKind::Rewritten => self.entry(segment, write_number, frame, None),
-            FrameKind::Placed | FrameKind::PlacedAgain => match PlacedBatch::decode(frame.payload) {
+            FrameKind::Placed | FrameKind::PlacedAgain => match DirectBatchPayload::decode(frame.payload) {
                 Ok(batch) => self.entry(segment, write_number, frame, Some(batch.place)),
                 Err(error) => corruption.mark_corrupt(
                     group,
@@ -59,11 +59,11 @@ impl GroupBuilder {
             },
             FrameKind::State => match decode_state(frame.payload) {
                 Ok(state) => {
-                    self.ledger.state(segment.sequence, write_number, group, &state);
-                    let building = self.groups.entry(group).or_default();
-                    building.commit = building.commit.max(state.hard.commit);
-                    building.start_log_at(&state.log_start);
-                    building.state = Some(state);
+                    self.live_data.on_state(segment.sequence, write_number, group, &state);
+                    let partial = self.groups.entry(group).or_default();
+                    partial.commit = partial.commit.max(state.hard.commit);
+                    partial.start_log_at(&state.log_start);
+                    partial.state = Some(state);
                 }
                 Err(error) => corruption.mark_corrupt(
                     group,
@@ -71,7 +71,7 @@ impl GroupBuilder {
                 ),
             },
             FrameKind::Removed => {
-                self.ledger.removed(write_number, group);
+                self.live_data.on_removed(write_number, group);
                 self.groups.remove(&group);
                 self.flushed.remove(&group);
                 corruption.reset(group);
@@ -90,17 +90,17 @@ impl GroupBuilder {
         segment: &LiveSegment,
         write_number: WalWriteNumber,
         frame: &ScannedFrame<'_>,
-        direct_location: Option<Place>,
+        direct_location: Option<BatchLocation>,
     ) {
         let info = &frame.info;
         let Ok(position) = u32::try_from(frame.position) else { return };
-        let building = self.groups.entry(info.group).or_default();
-        building.commit = building.commit.max(info.commit);
+        let partial = self.groups.entry(info.group).or_default();
+        partial.commit = partial.commit.max(info.commit);
         if matches!(info.kind, FrameKind::Entry | FrameKind::Placed) {
-            truncate(&mut building.entries, info.index);
-            self.ledger.entry(segment.sequence, write_number, info.group, info.index);
+            truncate(&mut partial.entries, info.index);
+            self.live_data.on_entry(segment.sequence, write_number, info.group, info.index);
         } else {
-            self.ledger.rewritten(segment.sequence, info.group, info.index);
+            self.live_data.on_rewritten(segment.sequence, info.group, info.index);
         }
         let location = EntryLocation {
             index: info.index,
@@ -113,7 +113,7 @@ impl GroupBuilder {
             kind: info.entry_kind,
             place: direct_location,
         };
-        building.entries.insert(info.index, location);
+        partial.entries.insert(info.index, location);
     }
 
     /// Applies a checkpoint. A checkpoint covers all Raft groups, so it replaces the previous checkpoint.
@@ -132,8 +132,8 @@ impl GroupBuilder {
         };
         self.flushed = points.into_iter().map(newest).collect();
         for (group, point) in &self.flushed {
-            if let Some(building) = self.groups.get_mut(group) {
-                building.entries = building.entries.split_off(&point.index.next());
+            if let Some(partial) = self.groups.get_mut(group) {
+                partial.entries = partial.entries.split_off(&point.index.next());
             }
         }
     }
@@ -142,17 +142,17 @@ impl GroupBuilder {
     pub(super) fn finish(
         mut self,
         corruption: &mut CorruptGroups,
-    ) -> (BTreeMap<RaftGroupId, RecoveredGroup>, Ledger) {
+    ) -> (BTreeMap<RaftGroupId, RecoveredGroup>, LiveDataTracker) {
         for group in self.flushed.keys() {
             self.groups.entry(*group).or_default();
         }
         let mut groups = BTreeMap::new();
-        for (group, building) in self.groups {
+        for (group, partial) in self.groups {
             let flushed = self.flushed.get(&group).copied();
-            let recovered = finish_group(group, building, flushed, corruption);
+            let recovered = finish_group(group, partial, flushed, corruption);
             groups.insert(group, recovered);
         }
-        (groups, self.ledger)
+        (groups, self.live_data)
     }
 }
 
@@ -164,16 +164,16 @@ fn truncate(entries: &mut BTreeMap<RaftIndex, EntryLocation>, from: RaftIndex) {
 
 fn finish_group(
     group: RaftGroupId,
-    building: Building,
+    partial: PartialGroup,
     flushed: Option<FlushPoint>,
     corruption: &mut CorruptGroups,
 ) -> RecoveredGroup {
-    let log_start = building.state.as_ref().map_or(RaftIndex(0), |state| state.log_start.index);
+    let log_start = partial.state.as_ref().map_or(RaftIndex(0), |state| state.log_start.index);
     let before = flushed.map_or(RaftIndex(0), |point| point.index).max(log_start);
-    let mut entries = Vec::with_capacity(building.entries.len());
+    let mut entries = Vec::with_capacity(partial.entries.len());
     let mut stranded = Vec::new();
     let mut last = before;
-    for (index, location) in building.entries {
+    for (index, location) in partial.entries {
         if index <= before {
             continue;
         }
@@ -190,5 +190,5 @@ fn finish_group(
         last = index;
         entries.push(location);
     }
-    RecoveredGroup { state: building.state, flushed, entries, stranded, commit: building.commit }
+    RecoveredGroup { state: partial.state, flushed, entries, stranded, commit: partial.commit }
 }

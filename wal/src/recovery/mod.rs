@@ -31,11 +31,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
-use crate::direct_write::{Place, Placed};
+use crate::direct_write::{BatchLocation, DirectBatch};
 use crate::disk::{Disk, DiskFile, OpenMode, sync_dir_and_parent};
 use crate::entry::{EntryKind, FlushPoint, GroupState};
 use crate::frame::{BLOCK, HeaderFault, SegmentHeader, SegmentInfo, WalIdentity};
-use crate::shard_wal::live_data::Ledger;
+use crate::shard_wal::live_data::LiveDataTracker;
 use crate::shard_wal::{WalConfig, WalError, slot_of_name, slot_path};
 use crate::types::{KafkaOffset, RaftGroupId, RaftIndex, Term, WalSeq, WalWriteNumber};
 
@@ -75,7 +75,7 @@ pub struct EntryLocation {
     pub kind: EntryKind,
     /// For a directly written batch, its location in the partition file. The frame then holds only the first
     /// and last bytes of the batch.
-    pub place: Option<Place>,
+    pub place: Option<BatchLocation>,
 }
 
 /// The recovered state of one Raft group.
@@ -98,8 +98,8 @@ pub struct RecoveredGroup {
 impl RecoveredGroup {
     /// Returns the directly written entries and their locations in the partition's files.
     #[must_use]
-    pub fn placed(&self) -> Vec<Placed> {
-        let direct = |entry: &EntryLocation| Some(Placed { index: entry.index, place: entry.place? });
+    pub fn direct_writes(&self) -> Vec<DirectBatch> {
+        let direct = |entry: &EntryLocation| Some(DirectBatch { index: entry.index, place: entry.place? });
         self.entries.iter().filter_map(direct).collect()
     }
 }
@@ -171,7 +171,7 @@ pub struct Recovered {
     /// Sequence numbers of missing segments, each with the number of live segments before it.
     pub(crate) gaps: Vec<(usize, WalSeq)>,
     pub(crate) slots: Vec<Slot>,
-    pub(crate) ledger: Ledger,
+    pub(crate) live_data: LiveDataTracker,
     pub(crate) next_sequence: WalSeq,
     pub(crate) next_write: WalWriteNumber,
 }
@@ -204,7 +204,7 @@ impl Recovered {
             live: Vec::new(),
             gaps: Vec::new(),
             slots: Vec::new(),
-            ledger: Ledger::default(),
+            live_data: LiveDataTracker::default(),
             next_sequence: WalSeq(1),
             next_write: WalWriteNumber(1),
         }

@@ -8,10 +8,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::EntryLocation;
-use super::direct_writes::{Whole, read_direct_batch};
+use super::direct_writes::{DirectBatchRead, read_direct_batch};
 use crate::disk::{Disk, DiskFile, OpenMode};
 use crate::entry::LogEntry;
-use crate::frame::{FRAME_HEADER, FrameHeader, FrameInfo, PlacedBatch, WalIdentity};
+use crate::frame::{DirectBatchPayload, FRAME_HEADER, FrameHeader, FrameInfo, WalIdentity};
 use crate::shard_wal::{WalConfig, WalError, slot_path};
 use crate::types::{RaftGroupId, RaftIndex};
 
@@ -108,12 +108,12 @@ impl<'a> EntryReader<'a> {
     }
 
     fn direct_writes(&self, payload: &[u8]) -> Result<Bytes, String> {
-        let batch = PlacedBatch::decode(payload).map_err(|error| error.to_string())?;
+        let batch = DirectBatchPayload::decode(payload).map_err(|error| error.to_string())?;
         let file = || format!("the file of segment {} in {}", batch.place.segment_base, batch.directory);
         match read_direct_batch(self.disk, &self.partitions, &batch, false) {
-            Ok(Whole::Valid(data)) => Ok(data.into()),
-            Ok(Whole::Missing) => Err(format!("{} does not contain the batch", file())),
-            Ok(Whole::NoFile) => Err(format!("{} is missing", file())),
+            Ok(DirectBatchRead::Valid(data)) => Ok(data.into()),
+            Ok(DirectBatchRead::Missing) => Err(format!("{} does not contain the batch", file())),
+            Ok(DirectBatchRead::NoFile) => Err(format!("{} is missing", file())),
             Err(error) => Err(format!("{}: {error}", file())),
         }
     }

@@ -10,8 +10,8 @@ use zerocopy::IntoBytes;
 
 use crate::disk::{AlignedBuffer, BLOCK_BYTES, DiskFile};
 use crate::frame::{
-    BLOCK, FIRST_TURN, FRAME_HEADER, FrameHeader, FrameInfo, FrameKind, TURN_HEADER, TurnHeader, TurnInfo,
-    WalIdentity,
+    BLOCK, FIRST_WRITE_POSITION, FRAME_HEADER, FrameHeader, FrameInfo, FrameKind, WAL_WRITE_HEADER,
+    WalIdentity, WalWriteHeader, WalWriteInfo,
 };
 use crate::types::{RaftGroupId, WalSeq, WalWriteNumber};
 
@@ -36,12 +36,12 @@ pub(super) struct ScannedFrame<'a> {
 }
 
 /// The data found at a position where a WAL write is expected.
-pub(super) enum Found {
+pub(super) enum ScanResult {
     /// A complete, valid WAL write. Its frames are in the buffer.
-    Whole(TurnInfo),
+    Valid(WalWriteInfo),
     /// A WAL write with a valid header and some corrupt frames. The Raft groups of these frames are known if
     /// the frame headers are valid.
-    BadFrames(TurnInfo, Option<Vec<RaftGroupId>>),
+    CorruptFrames(WalWriteInfo, Option<Vec<RaftGroupId>>),
     /// No valid write header of this segment, or only the header of an older WAL write.
     Nothing,
     /// The disk returned a read error.
@@ -69,7 +69,7 @@ enum Body {
     /// In the window, at this range of the file.
     Window(Range<u64>),
     /// In a separate buffer, because it is larger than the window or the window could not be read.
-    Own(Vec<u8>),
+    Owned(Vec<u8>),
 }
 
 impl<'a> SegmentScan<'a> {
@@ -79,14 +79,14 @@ impl<'a> SegmentScan<'a> {
         sequence: WalSeq,
         limit: u64,
     ) -> SegmentScan<'a> {
-        let (seed, body) = (identity.seed(sequence), Body::Own(Vec::new()));
+        let (seed, body) = (identity.seed(sequence), Body::Owned(Vec::new()));
         let (window, in_window, window_bytes) = (None, 0..0, FIRST_WINDOW_BYTES);
         SegmentScan { file, seed, sequence, limit, window, in_window, window_bytes, body }
     }
 
     /// Loads a range into the window, and returns whether that succeeded. On a read error the caller reads
     /// the range separately, because an unreadable sector must not affect the WAL writes before it.
-    fn bring_in(&mut self, range: &Range<u64>) -> bool {
+    fn load_window(&mut self, range: &Range<u64>) -> bool {
         if self.in_window.start <= range.start && range.end <= self.in_window.end {
             return true;
         }
@@ -118,49 +118,49 @@ impl<'a> SegmentScan<'a> {
     fn body(&self) -> &[u8] {
         match &self.body {
             Body::Window(range) => self.in_window(range),
-            Body::Own(bytes) => bytes,
+            Body::Owned(bytes) => bytes,
         }
     }
 
     /// Reads the WAL write at `position`. Only a write numbered above `last` is accepted.
-    pub(super) fn read_write(&mut self, position: u64, last: WalWriteNumber) -> Found {
-        let mut block = [0; TURN_HEADER];
+    pub(super) fn read_write(&mut self, position: u64, last: WalWriteNumber) -> ScanResult {
+        let mut block = [0; WAL_WRITE_HEADER];
         if position + BLOCK as u64 > self.limit {
-            return Found::Nothing;
+            return ScanResult::Nothing;
         }
         let first = position..position + BLOCK as u64;
-        if self.bring_in(&first) {
-            block.copy_from_slice(&self.in_window(&first)[..TURN_HEADER]);
+        if self.load_window(&first) {
+            block.copy_from_slice(&self.in_window(&first)[..WAL_WRITE_HEADER]);
         } else if let Err(error) = self.file.read_exact_at(&mut block, position) {
-            return Found::Unreadable(error);
+            return ScanResult::Unreadable(error);
         }
-        let Some(wal_write) = TurnHeader::read(&block, self.seed, self.sequence) else {
-            return Found::Nothing;
+        let Some(wal_write) = WalWriteHeader::read(&block, self.seed, self.sequence) else {
+            return ScanResult::Nothing;
         };
         // The header's checksum covers the length. Also check it against the segment size before allocating.
         if wal_write.turn <= last || position + wal_write.padded_len() > self.limit {
-            return Found::Nothing;
+            return ScanResult::Nothing;
         }
-        if self.bring_in(&(position..position + wal_write.padded_len())) {
-            let start = position + TURN_HEADER as u64;
+        if self.load_window(&(position..position + wal_write.padded_len())) {
+            let start = position + WAL_WRITE_HEADER as u64;
             self.body = Body::Window(start..start + u64::from(wal_write.body_len));
         } else {
             let mut body = vec![0; wal_write.body_len as usize];
-            if let Err(error) = self.file.read_exact_at(&mut body, position + TURN_HEADER as u64) {
-                return Found::Unreadable(error);
+            if let Err(error) = self.file.read_exact_at(&mut body, position + WAL_WRITE_HEADER as u64) {
+                return ScanResult::Unreadable(error);
             }
-            self.body = Body::Own(body);
+            self.body = Body::Owned(body);
         }
         self.verify(wal_write)
     }
 
-    fn verify(&self, wal_write: TurnInfo) -> Found {
+    fn verify(&self, wal_write: WalWriteInfo) -> ScanResult {
         let mut headers_crc = self.seed;
         let mut bad = Vec::new();
         let mut at = 0;
         for _ in 0..wal_write.frames {
             let Some((header, info, payload)) = self.frame_at(at) else {
-                return Found::BadFrames(wal_write, None);
+                return ScanResult::CorruptFrames(wal_write, None);
             };
             headers_crc = crc32c::crc32c_append(headers_crc, header.as_bytes());
             if !header.verifies(self.seed, &info, payload) {
@@ -169,9 +169,13 @@ impl<'a> SegmentScan<'a> {
             at += FRAME_HEADER + payload.len();
         }
         if headers_crc != wal_write.frames_crc || at != self.body().len() {
-            return Found::BadFrames(wal_write, None);
+            return ScanResult::CorruptFrames(wal_write, None);
         }
-        if bad.is_empty() { Found::Whole(wal_write) } else { Found::BadFrames(wal_write, Some(bad)) }
+        if bad.is_empty() {
+            ScanResult::Valid(wal_write)
+        } else {
+            ScanResult::CorruptFrames(wal_write, Some(bad))
+        }
     }
 
     fn frame_at(&self, at: usize) -> Option<(FrameHeader, FrameInfo, &[u8])> {
@@ -185,12 +189,12 @@ impl<'a> SegmentScan<'a> {
     pub(super) fn frames(
         &self,
         position: u64,
-        wal_write: TurnInfo,
+        wal_write: WalWriteInfo,
     ) -> impl Iterator<Item = ScannedFrame<'_>> {
         let mut at = 0;
         (0..wal_write.frames).filter_map(move |_| {
             let (header, info, payload) = self.frame_at(at)?;
-            let frame_position = position + (TURN_HEADER + at) as u64;
+            let frame_position = position + (WAL_WRITE_HEADER + at) as u64;
             at += FRAME_HEADER + payload.len();
             header.verifies(self.seed, &info, payload).then_some(ScannedFrame {
                 info,
@@ -209,7 +213,7 @@ impl<'a> SegmentScan<'a> {
             let chunk = &mut buffer[..usize::try_from(whole).unwrap_or(BLOCK)];
             self.file.read_exact_at(chunk, at)?;
             for (number, block) in chunk.chunks_exact(BLOCK).enumerate() {
-                let wal_write = TurnHeader::read(block, self.seed, self.sequence);
+                let wal_write = WalWriteHeader::read(block, self.seed, self.sequence);
                 if wal_write.is_some_and(|wal_write| wal_write.turn > last && wal_write.durable > last) {
                     return Ok(Some(at + (number * BLOCK) as u64));
                 }
@@ -221,9 +225,11 @@ impl<'a> SegmentScan<'a> {
 
     /// Returns the payload of the segment's first frame, if its WAL write is complete and the frame is of
     /// this kind.
-    pub(super) fn first_frame(&mut self, kind: FrameKind) -> Option<(TurnInfo, Vec<u8>)> {
-        let Found::Whole(wal_write) = self.read_write(FIRST_TURN, WalWriteNumber(0)) else { return None };
-        let frame = self.frames(FIRST_TURN, wal_write).next()?;
+    pub(super) fn first_frame(&mut self, kind: FrameKind) -> Option<(WalWriteInfo, Vec<u8>)> {
+        let ScanResult::Valid(wal_write) = self.read_write(FIRST_WRITE_POSITION, WalWriteNumber(0)) else {
+            return None;
+        };
+        let frame = self.frames(FIRST_WRITE_POSITION, wal_write).next()?;
         (frame.info.kind == kind).then(|| (wal_write, frame.payload.to_vec()))
     }
 
@@ -231,12 +237,13 @@ impl<'a> SegmentScan<'a> {
     ///
     /// Two headers are read because the first may be invalid. If the first write was torn by a crash during
     /// recovery, there is no second write. If it was corrupted later, the second write provides the mark.
-    pub(super) fn first_mark(&self) -> WalWriteNumber {
-        let first = self.header_at(FIRST_TURN);
-        let second =
-            self.header_at(FIRST_TURN + first.map_or(BLOCK as u64, |wal_write| wal_write.padded_len()));
-        let mark =
-            |wal_write: Option<TurnInfo>| wal_write.map_or(WalWriteNumber(0), |wal_write| wal_write.durable);
+    pub(super) fn highest_durable_mark(&self) -> WalWriteNumber {
+        let first = self.header_at(FIRST_WRITE_POSITION);
+        let second = self
+            .header_at(FIRST_WRITE_POSITION + first.map_or(BLOCK as u64, |wal_write| wal_write.padded_len()));
+        let mark = |wal_write: Option<WalWriteInfo>| {
+            wal_write.map_or(WalWriteNumber(0), |wal_write| wal_write.durable)
+        };
         mark(first).max(mark(second))
     }
 
@@ -246,20 +253,20 @@ impl<'a> SegmentScan<'a> {
         self.header_at(position).is_some_and(|next| next.turn > wal_write && next.durable >= wal_write)
     }
 
-    fn header_at(&self, position: u64) -> Option<TurnInfo> {
-        let mut block = [0; TURN_HEADER];
+    fn header_at(&self, position: u64) -> Option<WalWriteInfo> {
+        let mut block = [0; WAL_WRITE_HEADER];
         if position + BLOCK as u64 > self.limit || self.file.read_exact_at(&mut block, position).is_err() {
             return None;
         }
-        TurnHeader::read(&block, self.seed, self.sequence)
+        WalWriteHeader::read(&block, self.seed, self.sequence)
     }
 }
 
 /// For a segment whose header block is unreadable, returns the sequence number from the header of its first
 /// WAL write, if that header is valid.
 pub(super) fn claimed_sequence(file: &dyn DiskFile, identity: &WalIdentity) -> Option<WalSeq> {
-    let mut block = [0; TURN_HEADER];
-    file.read_exact_at(&mut block, FIRST_TURN).ok()?;
-    let sequence = TurnHeader::claimed_sequence(&block)?;
-    TurnHeader::read(&block, identity.seed(sequence), sequence).map(|_| sequence)
+    let mut block = [0; WAL_WRITE_HEADER];
+    file.read_exact_at(&mut block, FIRST_WRITE_POSITION).ok()?;
+    let sequence = WalWriteHeader::claimed_sequence(&block)?;
+    WalWriteHeader::read(&block, identity.seed(sequence), sequence).map(|_| sequence)
 }

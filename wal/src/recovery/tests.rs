@@ -5,11 +5,11 @@ use std::path::Path;
 use proptest::prelude::*;
 
 use super::*;
-use crate::disk::sim::{SimFaults, Survival};
+use crate::disk::sim::{CrashPolicy, SimFaults};
 use crate::disk::{OpenMode, SimDisk};
 use crate::entry::LogSink;
-use crate::frame::FIRST_TURN;
-use crate::shard_wal::rig::{IDENTITY, Model, Rig, found, small_config};
+use crate::frame::FIRST_WRITE_POSITION;
+use crate::shard_wal::rig::{IDENTITY, Model, Rig, recovered_model, small_config};
 use crate::shard_wal::{ShardWal, slot_path};
 
 const A: RaftGroupId = RaftGroupId(1);
@@ -20,7 +20,7 @@ const B: RaftGroupId = RaftGroupId(2);
 fn recover_whole_writes(disk: &SimDisk, rig: &Rig, acked: WalWriteNumber) -> Model {
     let recovered = recover(disk, &small_config()).unwrap();
     assert!(recovered.damage.is_empty(), "{:?}", recovered.damage);
-    let model = found(disk, &small_config(), &recovered);
+    let model = recovered_model(disk, &small_config(), &recovered);
     let acceptable = [acked, WalWriteNumber(acked.0 + 1)].map(|wal_write| rig.model_at(wal_write));
     assert!(
         acceptable.contains(&model),
@@ -32,7 +32,7 @@ fn recover_whole_writes(disk: &SimDisk, rig: &Rig, acked: WalWriteNumber) -> Mod
 }
 
 fn differences(expected: &Model, found: &Model) -> String {
-    let brief = |model: &Model| {
+    let summarize = |model: &Model| {
         model
             .iter()
             .map(|(group, group_model)| {
@@ -42,7 +42,7 @@ fn differences(expected: &Model, found: &Model) -> String {
             })
             .collect::<String>()
     };
-    format!("expected\n{}found\n{}", brief(expected), brief(found))
+    format!("expected\n{}found\n{}", summarize(expected), summarize(found))
 }
 
 fn script_steps(seed: u64, rounds: usize) -> u64 {
@@ -66,24 +66,25 @@ fn a_crash_at_any_write_loses_nothing_acknowledged() {
             let mut rig = Rig::fresh(seed);
             rig.disk.crash_after(step);
             assert!(rig.script(ROUNDS).is_err(), "step {step} of {steps} crashed");
-            let acked = rig.wal.durable_turn();
-            let crash_policy = [Survival::SyncedOnly, Survival::Random, Survival::All][(step % 3) as usize];
+            let acked = rig.wal.durable_write();
+            let crash_policy =
+                [CrashPolicy::SyncedOnly, CrashPolicy::Random, CrashPolicy::All][(step % 3) as usize];
             let disk = rig.disk.crash(crash_policy);
             let model = recover_whole_writes(&disk, &rig, acked);
             crash_in_the_next_start(&disk, &rig, acked, step);
             let mut rig = Rig::open(&disk, small_config(), model, seed + step).unwrap();
             rig.script(5).unwrap();
-            let acked = rig.wal.durable_turn();
-            recover_whole_writes(&disk.crash(Survival::SyncedOnly), &rig, acked);
+            let acked = rig.wal.durable_write();
+            recover_whole_writes(&disk.crash(CrashPolicy::SyncedOnly), &rig, acked);
         }
     }
 }
 
 fn crash_in_the_next_start(disk: &SimDisk, rig: &Rig, acked: WalWriteNumber, step: u64) {
-    let disk = disk.crash(Survival::All);
+    let disk = disk.crash(CrashPolicy::All);
     disk.crash_after(1 + step % 9);
     let _ = Rig::open(&disk, small_config(), Model::new(), step);
-    recover_whole_writes(&disk.crash(Survival::Random), rig, acked);
+    recover_whole_writes(&disk.crash(CrashPolicy::Random), rig, acked);
 }
 
 /// Recovery syncs what it reads. A killed process leaves its last WAL write in the drive's cache. Once a
@@ -92,10 +93,10 @@ fn crash_in_the_next_start(disk: &SimDisk, rig: &Rig, acked: WalWriteNumber, ste
 fn what_recovery_saw_survives_a_power_cut() {
     let mut rig = Rig::fresh(9);
     rig.append(A, 100);
-    let wal_write = rig.wal.start_turn().unwrap();
+    let wal_write = rig.wal.start_write().unwrap();
     let file = rig.disk.open(&wal_write.path, OpenMode::ReadWrite).unwrap();
     file.write_all_at(&wal_write.encode(), wal_write.position).unwrap();
-    let killed = rig.disk.crash(Survival::SyncedOnly);
+    let killed = rig.disk.crash(CrashPolicy::SyncedOnly);
     assert!(
         recover(&killed, &small_config()).unwrap().groups.is_empty(),
         "the WAL write was not synced, so a power failure loses it"
@@ -103,7 +104,7 @@ fn what_recovery_saw_survives_a_power_cut() {
     // Keep using the same disk, because only the process died.
     let seen = recover(&rig.disk, &small_config()).unwrap();
     assert_eq!(seen.groups[&A].entries.len(), 1);
-    let after = recover(&rig.disk.crash(Survival::SyncedOnly), &small_config()).unwrap();
+    let after = recover(&rig.disk.crash(CrashPolicy::SyncedOnly), &small_config()).unwrap();
     assert_eq!(after.groups, seen.groups);
 }
 
@@ -124,9 +125,9 @@ fn writes_after_a_killed_process_survive_a_power_cut() {
         disk.revive();
         let mut rig = start(&disk).unwrap();
         rig.append(A, 100);
-        let wal_write = rig.wal.start_turn().unwrap();
-        crate::shard_wal::write_turn_blocking(&rig.disk, &wal_write).unwrap();
-        let after = recover(&rig.disk.crash(Survival::SyncedOnly), &small_config()).unwrap();
+        let wal_write = rig.wal.start_write().unwrap();
+        crate::shard_wal::perform_write_blocking(&rig.disk, &wal_write).unwrap();
+        let after = recover(&rig.disk.crash(CrashPolicy::SyncedOnly), &small_config()).unwrap();
         assert_eq!(after.groups.get(&A).map(|group| group.entries.len()), Some(1), "killed at step {step}");
         if !killed {
             break;
@@ -140,10 +141,10 @@ fn three_writes(rig: &mut Rig) -> Vec<u64> {
     let mut positions = Vec::new();
     for group in [A, B, A] {
         rig.append(group, 700);
-        let wal_write = rig.wal.start_turn().unwrap();
+        let wal_write = rig.wal.start_write().unwrap();
         positions.push(wal_write.position);
-        crate::shard_wal::write_turn_blocking(&rig.disk, &wal_write).unwrap();
-        rig.wal.turn_done(wal_write.turn);
+        crate::shard_wal::perform_write_blocking(&rig.disk, &wal_write).unwrap();
+        rig.wal.on_write_done(wal_write.turn);
     }
     positions
 }
@@ -192,7 +193,7 @@ fn corrupt_batch_in_the_middle_affects_only_its_group() {
 }
 
 #[test]
-fn corrupt_turn_header_in_the_middle_affects_all_groups() {
+fn corrupt_wal_write_header_in_the_middle_affects_all_groups() {
     let mut rig = Rig::fresh(13);
     let positions = three_writes(&mut rig);
     rig.disk.flip_bit(&slot(0), positions[1] + 20, 0);
@@ -291,12 +292,12 @@ fn invalid_opening_write_is_corruption_once_later_writes_exist() {
         rig.append(A, 10);
         rig.drain().unwrap();
         let mut rig = Rig::open(&rig.disk, small_config(), Model::new(), 1).unwrap();
-        let opened = rig.wal.start_turn();
+        let opened = rig.wal.start_write();
         assert!(opened.is_none(), "`ShardWal::open` has already written the `Opened` frame");
         rig.append(B, 10);
-        let wal_write = rig.wal.start_turn().unwrap();
-        crate::shard_wal::write_turn_blocking(&rig.disk, &wal_write).unwrap();
-        rig.disk.flip_bit(&wal_write.path, FIRST_TURN + byte, 1);
+        let wal_write = rig.wal.start_write().unwrap();
+        crate::shard_wal::perform_write_blocking(&rig.disk, &wal_write).unwrap();
+        rig.disk.flip_bit(&wal_write.path, FIRST_WRITE_POSITION + byte, 1);
         let recovered = recover(&rig.disk, &small_config()).unwrap();
         assert!(recovered.damage.all.is_some(), "byte {byte}");
     }
@@ -357,7 +358,7 @@ fn corrupt_header_of_an_unused_slot_is_harmless() {
 fn unreadable_sector_affects_all_groups() {
     let mut rig = Rig::fresh(19);
     three_writes(&mut rig);
-    let mut struck = 0;
+    let mut corrupt_count = 0;
     for _ in 0..30 {
         rig.disk.set_faults(SimFaults { read_error: 0.1, ..SimFaults::default() });
         let result = recover(&rig.disk, &small_config());
@@ -368,13 +369,13 @@ fn unreadable_sector_affects_all_groups() {
             whole || recovered.damage.all.is_some(),
             "an entry is missing, but no corruption is reported"
         );
-        struck += u32::from(recovered.damage.all.is_some());
+        corrupt_count += u32::from(recovered.damage.all.is_some());
     }
-    assert!(struck > 0);
+    assert!(corrupt_count > 0);
 }
 
 #[test]
-fn another_owner_and_a_newer_format_are_refused() {
+fn another_owner_and_a_newer_format_are_rejected() {
     let rig = Rig::fresh(20);
     let mut other = small_config();
     other.identity.node = crate::types::NodeId(2);
@@ -456,12 +457,12 @@ fn one_segment_can_be_recovered_from_its_bytes() {
 fn flipped_bit_is_never_accepted_as_data() {
     let image = sample_image();
     let whole = recover_image(&image, IDENTITY).unwrap();
-    let end = FIRST_TURN as usize + 5 * BLOCK;
+    let end = FIRST_WRITE_POSITION as usize + 5 * BLOCK;
     for position in (0..end).step_by(7) {
         let mut bad = image.clone();
         bad[position] ^= 1 << (position % 8);
         let Ok(recovered) = recover_image(&bad, IDENTITY) else { continue };
-        let tail = position >= FIRST_TURN as usize + 4 * BLOCK;
+        let tail = position >= FIRST_WRITE_POSITION as usize + 4 * BLOCK;
         assert!(recovered.groups == whole.groups || !recovered.damage.is_empty() || tail, "byte {position}");
     }
 }
@@ -494,5 +495,5 @@ fn an_empty_or_missing_directory_is_an_empty_wal() {
     disk.create_dir_all(Path::new("/data/wal/0")).unwrap();
     let mut recovered = recover(&disk, &small_config()).unwrap();
     let wal = ShardWal::open(&disk, small_config(), &mut recovered).unwrap();
-    assert_eq!(wal.durable_turn(), WalWriteNumber(1), "only the write with the `Opened` frame is durable");
+    assert_eq!(wal.durable_write(), WalWriteNumber(1), "only the write with the `Opened` frame is durable");
 }

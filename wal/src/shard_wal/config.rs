@@ -216,7 +216,7 @@ impl WalError {
     /// case, the data was written partly or not at all, and the retry writes all of it again. Every other
     /// write error is fatal. Every sync error is also fatal, because the state of the disk is then unknown.
     #[must_use]
-    pub fn is_passing(&self) -> bool {
+    pub fn is_transient(&self) -> bool {
         match self {
             Self::Io { what: OPENING, source, .. } => lacks_descriptor(source),
             Self::Io { what: WRITE, .. } => self.is_full_disk(),

@@ -3,9 +3,11 @@
 
 use super::wal_write::Frame;
 use super::{ShardWal, entry_info, frame_len};
-use crate::direct_write::{Ground, Placed, PlacedBehind, PlacedWrite, PlannedDirectWrite, zeros};
+use crate::direct_write::{
+    DirectBatch, DirectWrite, DirectWriteRegion, PendingDirectBatches, PlannedDirectWrite, zeros,
+};
 use crate::entry::LogEntry;
-use crate::frame::{FrameInfo, FrameKind, PlacedBatch};
+use crate::frame::{DirectBatchPayload, FrameInfo, FrameKind};
 use crate::recovery::EntryFrame;
 use crate::types::{RaftGroupId, RaftIndex, WalSeq};
 
@@ -22,7 +24,7 @@ impl ShardWal {
         let may_write_directly =
             self.segments.direct_writes_from.is_some_and(|from| self.open_write.sequence >= from);
         let bytes_min = if may_write_directly { self.config.placed_bytes_min } else { usize::MAX };
-        self.direct_writes.put(group, entry, bytes_min)
+        self.direct_writes.on_append(group, entry, bytes_min)
     }
 
     pub(super) fn put_direct_batch(
@@ -34,19 +36,19 @@ impl ShardWal {
     ) {
         let middle = location.middle_of_batch();
         let ends = (&entry.data[..middle.start], &entry.data[middle.end..]);
-        let payload = PlacedBatch { directory: &file.directory, place: location, ends }.encode();
+        let payload = DirectBatchPayload { directory: &file.directory, place: location, ends }.encode();
         let mut info = entry_info(FrameKind::Placed, group, commit, entry);
         info.len = frame_len(&payload);
         self.reserve(Frame { info, payload: payload.clone() }.len(), middle.len() + zeros_len);
         self.put_frame(info, payload);
         self.open_write.direct_len += middle.len() + zeros_len;
         let (position, data) = (location.middle().start, entry.data.slice(middle));
-        let mark = (zeros_len > 0).then(|| PlacedWrite {
+        let mark = (zeros_len > 0).then(|| DirectWrite {
             file: file.clone(),
             position: location.middle().end,
             data: zeros(zeros_len),
         });
-        self.open_write.direct_writes.push(PlacedWrite { file, position, data });
+        self.open_write.direct_writes.push(DirectWrite { file, position, data });
         self.open_write.direct_writes.extend(mark);
     }
 
@@ -60,7 +62,7 @@ impl ShardWal {
         }
         let (group, index) = (info.group, info.index);
         self.put_frame(FrameInfo { kind: FrameKind::Placed, ..info }, payload);
-        self.ledger.entry(self.open_write.sequence, self.open_write.write_number, group, index);
+        self.live_data.on_entry(self.open_write.sequence, self.open_write.write_number, group, index);
     }
 
     /// Rewrites entries of a group from their stored frames. Like [`ShardWal::rewrite_entries`], but for a
@@ -71,7 +73,7 @@ impl ShardWal {
             let kind = if is_direct { FrameKind::PlacedAgain } else { FrameKind::Rewritten };
             (FrameInfo { kind, ..*info }, payload.clone())
         });
-        self.put_again(group, frames);
+        self.put_rewritten_frames(group, frames);
     }
 
     /// Gives a Raft group a direct-write region, so that its large batches are written directly to its file.
@@ -79,48 +81,48 @@ impl ShardWal {
     ///
     /// ORDER: the file's directory entry must be durable, and the durable checkpoint must refer to the file's
     /// segment. Startup looks for directly written batches only in that segment.
-    pub fn give_ground<'a>(
+    pub fn grant_direct_write_region<'a>(
         &mut self,
         group: RaftGroupId,
-        region: Ground,
+        region: DirectWriteRegion,
         pending: impl Iterator<Item = &'a LogEntry>,
     ) {
         let newest = self.segments.newest();
         self.segments.direct_writes_from.get_or_insert(WalSeq(newest.0 + 1));
-        self.direct_writes.give(group, region, pending);
+        self.direct_writes.grant_region(group, region, pending);
     }
 
     /// Records that the group's direct-write region is preallocated up to `allocated_to`.
-    pub fn extend_ground(&mut self, group: RaftGroupId, allocated_to: u64) {
-        self.direct_writes.extend(group, allocated_to);
+    pub fn extend_direct_write_region(&mut self, group: RaftGroupId, allocated_to: u64) {
+        self.direct_writes.extend_region(group, allocated_to);
     }
 
     /// Returns the group's direct-write region, if it has one.
     #[must_use]
-    pub fn ground(&self, group: RaftGroupId) -> Option<&Ground> {
+    pub fn direct_write_region(&self, group: RaftGroupId) -> Option<&DirectWriteRegion> {
         self.direct_writes.region(group)
     }
 
     /// Withdraws the group's direct-write region, so that its batches go through the WAL again.
-    pub fn take_ground(&mut self, group: RaftGroupId) {
-        self.direct_writes.take_back(group);
+    pub fn revoke_direct_write_region(&mut self, group: RaftGroupId) {
+        self.direct_writes.revoke_region(group);
     }
 
     /// Returns the group's directly written batches that write-behind has not completed yet.
     #[must_use]
-    pub fn placed(&self, group: RaftGroupId) -> PlacedBehind {
+    pub fn pending_direct_batches(&self, group: RaftGroupId) -> PendingDirectBatches {
         self.direct_writes.direct_writes(group, self.durable)
     }
 
     /// Restores the directly written batches that recovery found for a group.
-    pub fn restore_placed(&mut self, group: RaftGroupId, direct: Vec<Placed>) {
+    pub fn restore_direct_writes(&mut self, group: RaftGroupId, direct: Vec<DirectBatch>) {
         self.direct_writes.restore(group, direct);
     }
 
     /// Records that the group's files are complete up to `index`. Returns how many of the newly completed
     /// bytes were written directly.
     pub fn written_to_files(&mut self, group: RaftGroupId, index: RaftIndex) -> u64 {
-        self.direct_writes.written(group, index)
+        self.direct_writes.on_written(group, index)
     }
 
     /// Returns the total size of the full segments that the WAL keeps before it recycles. This is roughly the
@@ -132,7 +134,7 @@ impl ShardWal {
 
     /// Returns the minimum size of a batch that may be written directly.
     #[must_use]
-    pub fn placed_bytes_min(&self) -> u64 {
+    pub fn direct_write_bytes_min(&self) -> u64 {
         self.config.placed_bytes_min as u64
     }
 }

@@ -11,7 +11,7 @@ use crate::types::{RaftGroupId, RaftGroupMap, RaftIndex, WalSeq, WalWriteNumber}
 
 /// The live data of one segment.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Held {
+pub(crate) struct SegmentLiveData {
     /// Per group: the lowest and highest index of the segment's entries that are still in the Raft log.
     pub(crate) entries: BTreeMap<RaftGroupId, (RaftIndex, RaftIndex)>,
     /// The groups whose newest state is in this segment.
@@ -22,22 +22,22 @@ pub(crate) struct Held {
 }
 
 #[derive(Clone, Copy, Debug, Default)]
-struct Track {
+struct GroupLiveData {
     last: RaftIndex,
     log_start: RaftIndex,
-    state_in: Option<WalSeq>,
+    state_segment: Option<WalSeq>,
 }
 
 /// The bookkeeping of all live segments.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Ledger {
-    segments: BTreeMap<WalSeq, Held>,
-    groups: RaftGroupMap<Track>,
+pub(crate) struct LiveDataTracker {
+    segments: BTreeMap<WalSeq, SegmentLiveData>,
+    groups: RaftGroupMap<GroupLiveData>,
 }
 
-impl Ledger {
+impl LiveDataTracker {
     /// Returns the live data of a segment, or `None` if nothing was ever recorded for it.
-    pub(crate) fn held(&self, segment: WalSeq) -> Option<&Held> {
+    pub(crate) fn segment_data(&self, segment: WalSeq) -> Option<&SegmentLiveData> {
         self.segments.get(&segment)
     }
 
@@ -48,16 +48,16 @@ impl Ledger {
 
     /// Records an entry added to `segment` in WAL write `write_number`. It becomes the last entry of the group's Raft
     /// log, and replaces any entries at or above its index.
-    pub(crate) fn entry(
+    pub(crate) fn on_entry(
         &mut self,
         segment: WalSeq,
         write_number: WalWriteNumber,
         group: RaftGroupId,
         index: RaftIndex,
     ) {
-        let track = self.groups.entry(group).or_default();
-        let truncates = index <= track.last;
-        track.last = index;
+        let group_data = self.groups.entry(group).or_default();
+        let truncates = index <= group_data.last;
+        group_data.last = index;
         if truncates {
             self.truncate(write_number, group, index);
         }
@@ -67,14 +67,14 @@ impl Ledger {
     }
 
     fn truncate(&mut self, write_number: WalWriteNumber, group: RaftGroupId, from: RaftIndex) {
-        for held in self.segments.values_mut() {
-            let Some(range) = held.entries.get_mut(&group) else { continue };
+        for segment_data in self.segments.values_mut() {
+            let Some(range) = segment_data.entries.get_mut(&group) else { continue };
             if range.1 < from {
                 continue;
             }
-            held.superseded_by = write_number;
+            segment_data.superseded_by = write_number;
             if range.0 >= from {
-                held.entries.remove(&group);
+                segment_data.entries.remove(&group);
             } else {
                 range.1 = RaftIndex(from.0 - 1);
             }
@@ -82,9 +82,9 @@ impl Ledger {
     }
 
     /// Records an entry rewritten to `segment`. It truncates nothing.
-    pub(crate) fn rewritten(&mut self, segment: WalSeq, group: RaftGroupId, index: RaftIndex) {
-        let track = self.groups.entry(group).or_default();
-        track.last = track.last.max(index);
+    pub(crate) fn on_rewritten(&mut self, segment: WalSeq, group: RaftGroupId, index: RaftIndex) {
+        let group_data = self.groups.entry(group).or_default();
+        group_data.last = group_data.last.max(index);
         let range = self.segments.entry(segment).or_default().entries.entry(group).or_insert((index, index));
         range.0 = range.0.min(index);
         range.1 = range.1.max(index);
@@ -99,35 +99,37 @@ impl Ledger {
         group: RaftGroupId,
         (first, last): (RaftIndex, RaftIndex),
     ) {
-        let Some(held) = self.segments.get_mut(&old) else { return };
-        let Some(range) = held.entries.get_mut(&group) else { return };
+        let Some(segment_data) = self.segments.get_mut(&old) else { return };
+        let Some(range) = segment_data.entries.get_mut(&group) else { return };
         if last < range.1 || first > range.1 {
             return;
         }
-        held.superseded_by = write_number;
+        segment_data.superseded_by = write_number;
         if first <= range.0 {
-            held.entries.remove(&group);
+            segment_data.entries.remove(&group);
         } else {
             range.1 = RaftIndex(first.0 - 1);
         }
     }
 
     /// Records a group state added to `segment` in WAL write `write_number`. The previous state becomes obsolete.
-    pub(crate) fn state(
+    pub(crate) fn on_state(
         &mut self,
         segment: WalSeq,
         write_number: WalWriteNumber,
         group: RaftGroupId,
         state: &GroupState,
     ) {
-        let track = self.groups.entry(group).or_default();
-        let before = track.state_in.replace(segment);
+        let group_data = self.groups.entry(group).or_default();
+        let before = group_data.state_segment.replace(segment);
         let log_start = state.log_start.index;
-        let start_moved = log_start > track.log_start;
-        track.log_start = track.log_start.max(log_start);
-        if let Some(held) = before.filter(|&old| old != segment).and_then(|old| self.segments.get_mut(&old)) {
-            held.states.remove(&group);
-            held.superseded_by = write_number;
+        let start_moved = log_start > group_data.log_start;
+        group_data.log_start = group_data.log_start.max(log_start);
+        if let Some(segment_data) =
+            before.filter(|&old| old != segment).and_then(|old| self.segments.get_mut(&old))
+        {
+            segment_data.states.remove(&group);
+            segment_data.superseded_by = write_number;
         }
         if start_moved {
             self.drop_below(write_number, group, log_start);
@@ -136,14 +138,14 @@ impl Ledger {
     }
 
     fn drop_below(&mut self, write_number: WalWriteNumber, group: RaftGroupId, log_start: RaftIndex) {
-        for held in self.segments.values_mut() {
-            let Some(range) = held.entries.get_mut(&group) else { continue };
+        for segment_data in self.segments.values_mut() {
+            let Some(range) = segment_data.entries.get_mut(&group) else { continue };
             if range.0 > log_start {
                 continue;
             }
-            held.superseded_by = write_number;
+            segment_data.superseded_by = write_number;
             if range.1 <= log_start {
-                held.entries.remove(&group);
+                segment_data.entries.remove(&group);
             } else {
                 range.0 = log_start.next();
             }
@@ -151,13 +153,13 @@ impl Ledger {
     }
 
     /// Records that WAL write `write_number` removed the group.
-    pub(crate) fn removed(&mut self, write_number: WalWriteNumber, group: RaftGroupId) {
+    pub(crate) fn on_removed(&mut self, write_number: WalWriteNumber, group: RaftGroupId) {
         self.groups.remove(&group);
-        for held in self.segments.values_mut() {
-            let entries = held.entries.remove(&group).is_some();
-            let state = held.states.remove(&group);
+        for segment_data in self.segments.values_mut() {
+            let entries = segment_data.entries.remove(&group).is_some();
+            let state = segment_data.states.remove(&group);
             if entries || state {
-                held.superseded_by = write_number;
+                segment_data.superseded_by = write_number;
             }
         }
     }

@@ -22,8 +22,8 @@
 //!   its end frame.
 //! - A segment is released only when all its live data is durable elsewhere. [`ShardWal::release_oldest`]
 //!   checks this itself instead of trusting the caller.
-//! - An error of a WAL write is fatal to the process, unless it is transient ([`WalError::is_passing`]), in
-//!   which case the same write is retried. If the disk has no space for a new segment, [`ShardWal::has_room`]
+//! - An error of a WAL write is fatal to the process, unless it is transient ([`WalError::is_transient`]), in
+//!   which case the same write is retried. If the disk has no space for a new segment, [`ShardWal::has_capacity`]
 //!   reports that.
 
 use std::cell::Cell;
@@ -31,11 +31,11 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 
-use crate::direct_write::{DirectWriteTracker, PlacedWrite};
+use crate::direct_write::{DirectWrite, DirectWriteTracker};
 use crate::entry::{EntryKind, FlushPoint, GroupState, LogEntry, LogSink};
 use crate::frame::{
-    BATCH_HEADER, BLOCK, FIRST_TURN, FRAME_HEADER, FrameInfo, FrameKind, encode_checkpoint, encode_state,
-    padded_turn_len,
+    BATCH_HEADER, BLOCK, FIRST_WRITE_POSITION, FRAME_HEADER, FrameInfo, FrameKind, encode_checkpoint,
+    encode_state, padded_write_len,
 };
 use crate::types::{RaftGroupId, RaftIndex, WalSeq, WalWriteNumber};
 use crate::write_cache::WriteCache;
@@ -53,15 +53,15 @@ mod wal_write;
 
 pub use config::{OPENING, WRITE};
 pub use config::{PARTITIONS, PAYLOAD_MAX, WalConfig, WalError, shard_directory, slot_of_name, slot_path};
-pub use open::write_turn_blocking;
+pub use open::perform_write_blocking;
 pub use preparation::WalJob;
 pub use recycle::{GroupProgress, Needs, StillNeeded};
-pub use wal_write::{TurnWrite, copy_in_steps};
+pub use wal_write::{WalWrite, copy_in_steps};
 
-use live_data::Ledger;
+use live_data::LiveDataTracker;
 use recycle::CheckpointMark;
 use segments::{Segment, Segments, segment_len_for};
-use sizing::Demand;
+use sizing::WriteLoad;
 use wal_write::Frame;
 
 /// A WAL write whose contents and position are final.
@@ -72,7 +72,7 @@ struct SealedWrite {
     position: u64,
     frames: Vec<Frame>,
     body_len: usize,
-    direct_writes: Vec<PlacedWrite>,
+    direct_writes: Vec<DirectWrite>,
     direct_len: usize,
 }
 
@@ -87,7 +87,7 @@ struct OpenWrite {
     frames: Vec<Frame>,
     body_len: usize,
     /// The direct writes to partition files, and their total size in bytes.
-    direct_writes: Vec<PlacedWrite>,
+    direct_writes: Vec<DirectWrite>,
     direct_len: usize,
 }
 
@@ -96,8 +96,8 @@ struct OpenWrite {
 pub struct ShardWal {
     config: WalConfig,
     segments: Segments,
-    demand: Demand,
-    ledger: Ledger,
+    load: WriteLoad,
+    live_data: LiveDataTracker,
     direct_writes: DirectWriteTracker,
     cache: WriteCache,
     open_write: OpenWrite,
@@ -118,15 +118,15 @@ pub struct ShardWal {
 
 impl ShardWal {
     /// Returns the next WAL write if one can start: none is in flight, frames are pending, and their segment
-    /// is prepared. The caller writes all of it, syncs, and calls [`ShardWal::turn_done`]. An error must stop
-    /// the process, unless it is transient ([`WalError::is_passing`]).
-    pub fn start_turn(&mut self) -> Option<TurnWrite> {
+    /// is prepared. The caller writes all of it, syncs, and calls [`ShardWal::on_write_done`]. An error must stop
+    /// the process, unless it is transient ([`WalError::is_transient`]).
+    pub fn start_write(&mut self) -> Option<WalWrite> {
         if self.in_flight.is_some() {
             return None;
         }
         let sequence = self.sealed.front().map_or(self.open_write.sequence, |wal_write| wal_write.sequence);
-        let something_waits = !self.sealed.is_empty() || !self.open_write.frames.is_empty();
-        if !something_waits || !self.segments.advance_to(sequence) || self.end_must_wait() {
+        let has_pending_frames = !self.sealed.is_empty() || !self.open_write.frames.is_empty();
+        if !has_pending_frames || !self.segments.advance_to(sequence) || self.end_must_wait() {
             return None;
         }
         if self.sealed.is_empty() {
@@ -140,18 +140,18 @@ impl ShardWal {
         let segment = self.segments.current();
         assert!(
             segment.sequence == sealed.sequence
-                && sealed.position + padded_turn_len(sealed.body_len) as u64 <= segment.len,
+                && sealed.position + padded_write_len(sealed.body_len) as u64 <= segment.len,
             "a WAL write lies within the segment it was planned for"
         );
         Some(self.build_write(segment, sealed))
     }
 
-    fn build_write(&self, segment: &Segment, sealed: SealedWrite) -> TurnWrite {
-        TurnWrite {
+    fn build_write(&self, segment: &Segment, sealed: SealedWrite) -> WalWrite {
+        WalWrite {
             path: slot_path(&self.config.directory, segment.slot),
             slot: segment.slot,
             position: sealed.position,
-            padded_len: padded_turn_len(sealed.body_len),
+            padded_len: padded_write_len(sealed.body_len),
             turn: sealed.write_number,
             sequence: sealed.sequence,
             durable: self.durable,
@@ -166,7 +166,7 @@ impl ShardWal {
     ///
     /// # Panics
     /// If `wal_write` is not the write in flight.
-    pub fn turn_done(&mut self, wal_write: WalWriteNumber) {
+    pub fn on_write_done(&mut self, wal_write: WalWriteNumber) {
         assert_eq!(self.in_flight, Some(wal_write), "the completed WAL write is the one in flight");
         self.in_flight = None;
         self.is_retrying = false;
@@ -176,13 +176,13 @@ impl ShardWal {
 
     /// Records that the in-flight WAL write failed for lack of disk space or a file descriptor. It is retried
     /// until it succeeds, and until then the WAL reports no free space.
-    pub fn turn_refused(&mut self) {
+    pub fn on_write_rejected(&mut self) {
         self.is_retrying = self.in_flight.is_some();
     }
 
     /// Returns the newest durable WAL write. All earlier writes are durable too.
     #[must_use]
-    pub fn durable_turn(&self) -> WalWriteNumber {
+    pub fn durable_write(&self) -> WalWriteNumber {
         self.durable
     }
 
@@ -208,8 +208,8 @@ impl ShardWal {
     /// restart would read.
     #[must_use]
     pub fn used_bytes(&self) -> u64 {
-        let filling = self.open_write.sequence;
-        self.segments.full_bytes(filling) + self.open_write.position
+        let open_write = self.open_write.sequence;
+        self.segments.full_bytes(open_write) + self.open_write.position
     }
 
     /// Returns the directory of the WAL's segments.
@@ -220,7 +220,7 @@ impl ShardWal {
 
     /// Returns the size limit of one WAL write, in bytes.
     #[must_use]
-    pub fn turn_bytes_max(&self) -> usize {
+    pub fn write_bytes_max(&self) -> usize {
         self.config.turn_bytes_max
     }
 
@@ -228,20 +228,20 @@ impl ShardWal {
     /// segments without using the reserve (rule 5). Call this before proposing. Raft group states, deletions
     /// and metadata are exempt from this check.
     #[must_use]
-    pub fn has_room(&self, bytes: usize) -> bool {
-        if self.is_retrying || self.is_overdrawn() {
+    pub fn has_capacity(&self, bytes: usize) -> bool {
+        if self.is_retrying || self.exceeds_size_limit() {
             return false;
         }
-        let need = padded_turn_len(bytes + FRAME_HEADER) as u64 + self.reserve_bytes();
-        let filling = &self.open_write;
-        let beyond = self.segments.free_bytes_beyond(filling.sequence);
-        let taken = filling.position + padded_turn_len(filling.body_len) as u64 + BLOCK as u64;
-        let rest = filling.segment_len.saturating_sub(taken);
-        beyond.is_some_and(|beyond| rest >= need || beyond >= need)
+        let required_bytes = padded_write_len(bytes + FRAME_HEADER) as u64 + self.reserve_bytes();
+        let open_write = &self.open_write;
+        let beyond = self.segments.free_bytes_beyond(open_write.sequence);
+        let taken = open_write.position + padded_write_len(open_write.body_len) as u64 + BLOCK as u64;
+        let rest = open_write.segment_len.saturating_sub(taken);
+        beyond.is_some_and(|beyond| rest >= required_bytes || beyond >= required_bytes)
     }
 
     /// Records that a request is waiting for WAL space, so that the next segment is prepared at full speed.
-    pub fn hurry(&self) {
+    pub fn mark_urgent(&self) {
         self.is_urgent.set(true);
     }
 
@@ -290,20 +290,20 @@ impl ShardWal {
             let info = entry_info(FrameKind::Rewritten, group, commit, entry);
             (info, entry.data.clone())
         });
-        self.put_again(group, frames);
+        self.put_rewritten_frames(group, frames);
     }
 
-    fn put_again(&mut self, group: RaftGroupId, frames: impl Iterator<Item = (FrameInfo, Bytes)>) {
+    fn put_rewritten_frames(&mut self, group: RaftGroupId, frames: impl Iterator<Item = (FrameInfo, Bytes)>) {
         let mut range = None;
         for (info, payload) in frames {
             self.put_frame(info, payload);
-            self.ledger.rewritten(self.open_write.sequence, group, info.index);
+            self.live_data.on_rewritten(self.open_write.sequence, group, info.index);
             range = Some((range.map_or(info.index, |(first, _)| first), info.index));
         }
         if let Some(range) = range {
             let oldest = self.segments.oldest().sequence;
             assert!(oldest < self.open_write.sequence, "a segment still being written is not recycled");
-            self.ledger.supersede(oldest, self.open_write.write_number, group, range);
+            self.live_data.supersede(oldest, self.open_write.write_number, group, range);
         }
     }
 
@@ -311,7 +311,7 @@ impl ShardWal {
     /// state frame would also carry the commit index, but can be large because it may hold a metadata image.
     pub fn put_commit(&mut self, group: RaftGroupId, commit: RaftIndex, entry: &LogEntry) {
         self.put_frame(entry_info(FrameKind::Rewritten, group, commit, entry), entry.data.clone());
-        self.ledger.rewritten(self.open_write.sequence, group, entry.index);
+        self.live_data.on_rewritten(self.open_write.sequence, group, entry.index);
     }
 
     /// Adds a frame to the WAL write that is being filled, or to a new WAL write if the frame does not fit.
@@ -345,10 +345,10 @@ impl ShardWal {
     }
 
     fn fits(&self, frame_len: usize) -> bool {
-        let filling = &self.open_write;
-        let end = filling.position + padded_turn_len(filling.body_len + frame_len) as u64;
+        let open_write = &self.open_write;
+        let end = open_write.position + padded_write_len(open_write.body_len + frame_len) as u64;
         // One block stays free, so that an end frame always fits.
-        end + BLOCK as u64 <= filling.segment_len
+        end + BLOCK as u64 <= open_write.segment_len
     }
 
     /// Whether the next WAL write holds an end frame that must wait for the next segment.
@@ -374,26 +374,26 @@ impl ShardWal {
         self.seal();
         self.open_write.sequence = WalSeq(self.open_write.sequence.0 + 1);
         self.open_write.segment_len = self.segments.plan_len(self.open_write.sequence, needed, &self.config);
-        self.open_write.position = FIRST_TURN;
+        self.open_write.position = FIRST_WRITE_POSITION;
     }
 
     fn seal(&mut self) {
-        let filling = &mut self.open_write;
+        let open_write = &mut self.open_write;
         self.sealed.push_back(SealedWrite {
-            write_number: filling.write_number,
-            sequence: filling.sequence,
-            position: filling.position,
-            frames: std::mem::take(&mut filling.frames),
-            body_len: filling.body_len,
-            direct_writes: std::mem::take(&mut filling.direct_writes),
-            direct_len: filling.direct_len,
+            write_number: open_write.write_number,
+            sequence: open_write.sequence,
+            position: open_write.position,
+            frames: std::mem::take(&mut open_write.frames),
+            body_len: open_write.body_len,
+            direct_writes: std::mem::take(&mut open_write.direct_writes),
+            direct_len: open_write.direct_len,
         });
-        self.sealed_bytes += filling.body_len + filling.direct_len;
-        self.demand.window_bytes += (padded_turn_len(filling.body_len) + filling.direct_len) as u64;
-        filling.write_number = WalWriteNumber(filling.write_number.0 + 1);
-        filling.position += padded_turn_len(filling.body_len) as u64;
-        filling.body_len = 0;
-        filling.direct_len = 0;
+        self.sealed_bytes += open_write.body_len + open_write.direct_len;
+        self.load.window_bytes += (padded_write_len(open_write.body_len) + open_write.direct_len) as u64;
+        open_write.write_number = WalWriteNumber(open_write.write_number.0 + 1);
+        open_write.position += padded_write_len(open_write.body_len) as u64;
+        open_write.body_len = 0;
+        open_write.direct_len = 0;
     }
 }
 
@@ -403,27 +403,27 @@ impl LogSink for ShardWal {
         // their indexes with entries from the write cache.
         let commit = commit.min(entry.index);
         match self.locate_direct_write(group, entry) {
-            Some(placing) => self.put_direct_batch(group, commit, entry, placing),
+            Some(planned_direct) => self.put_direct_batch(group, commit, entry, planned_direct),
             None => self.put_frame(entry_info(FrameKind::Entry, group, commit, entry), entry.data.clone()),
         }
-        self.direct_writes.put_with(group, self.open_write.write_number);
-        self.ledger.entry(self.open_write.sequence, self.open_write.write_number, group, entry.index);
-        self.cache.entry_put(group, entry, self.open_write.write_number);
+        self.direct_writes.set_write_number(group, self.open_write.write_number);
+        self.live_data.on_entry(self.open_write.sequence, self.open_write.write_number, group, entry.index);
+        self.cache.on_entry(group, entry, self.open_write.write_number);
     }
 
     fn put_state(&mut self, group: RaftGroupId, state: &GroupState) {
         let frame = state_frame(group, state);
         self.reserve(frame.len(), 0);
         self.push_frame(frame);
-        self.ledger.state(self.open_write.sequence, self.open_write.write_number, group, state);
-        self.cache.state_put(group, self.open_write.write_number);
+        self.live_data.on_state(self.open_write.sequence, self.open_write.write_number, group, state);
+        self.cache.on_state(group, self.open_write.write_number);
     }
 
     fn put_removed(&mut self, group: RaftGroupId) {
         let frame = removed_frame(group);
         self.reserve(frame.len(), 0);
         self.push_frame(frame);
-        self.ledger.removed(self.open_write.write_number, group);
+        self.live_data.on_removed(self.open_write.write_number, group);
         self.direct_writes.remove(group);
         self.cache.remove(group);
     }
@@ -435,11 +435,11 @@ impl LogSink for ShardWal {
         let (removed, new) = (removed_frame(group), state_frame(group, state));
         self.reserve(removed.len() + new.len(), 0);
         self.push_frame(removed);
-        self.ledger.removed(self.open_write.write_number, group);
+        self.live_data.on_removed(self.open_write.write_number, group);
         self.direct_writes.remove(group);
         self.cache.restart(group);
         self.push_frame(new);
-        self.ledger.state(self.open_write.sequence, self.open_write.write_number, group, state);
+        self.live_data.on_state(self.open_write.sequence, self.open_write.write_number, group, state);
     }
 
     /// Call this after adding a frame, not before, because a frame that does not fit the current WAL write
@@ -482,3 +482,6 @@ fn entry_info(kind: FrameKind, group: RaftGroupId, commit: RaftIndex, entry: &Lo
 pub(crate) mod rig;
 #[cfg(test)]
 mod tests;
+
+#[doc(hidden)]
+pub use crate::former::shard_wal::*;

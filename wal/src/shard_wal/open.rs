@@ -7,14 +7,14 @@ use std::sync::Arc;
 
 use super::preparation::WalJob;
 use super::segments::{FreeSlot, Segment, Segments};
-use super::sizing::Demand;
-use super::wal_write::{Frame, TurnWrite};
+use super::sizing::WriteLoad;
+use super::wal_write::{Frame, WalWrite};
 use super::{OPENING, OpenWrite, ShardWal, WRITE, WalConfig, WalError, frame_len, slot_path};
-use crate::direct_write::{DirectWriteTracker, PlacedFile};
+use crate::direct_write::{DirectWriteFile, DirectWriteTracker};
 use crate::disk::{Disk, DiskFile, OpenMode, create_dirs_durably};
 use crate::frame::{
-    FIRST_TURN, FRAME_HEADER, FrameInfo, FrameKind, HeaderFault, OpenedSegment, encode_opened,
-    padded_turn_len,
+    FIRST_WRITE_POSITION, FRAME_HEADER, FrameInfo, FrameKind, HeaderFault, OpenedSegment, encode_opened,
+    padded_write_len,
 };
 use crate::planted::{Bug, is_planted};
 use crate::recovery::{LiveSegment, Recovered, Slot};
@@ -38,7 +38,8 @@ impl ShardWal {
         let (mut free, quarantined) = sort_slots(&slots, &live, recovered.damage.all.is_some());
         drop(slots);
 
-        let slot = take_best(&mut free, &config).unwrap_or(FreeSlot { slot: next_slot, filled: None });
+        let slot =
+            take_best_free_slot(&mut free, &config).unwrap_or(FreeSlot { slot: next_slot, filled: None });
         let len = match slot.filled {
             Some(len) if len == config.segment_bytes => len,
             _ => config.first_segment_bytes,
@@ -65,15 +66,15 @@ impl ShardWal {
         segments.direct_writes_from = has_direct_writes.then_some(segment.sequence);
         Ok(ShardWal {
             segments,
-            demand: Demand::new(&config, segment.len),
-            ledger: std::mem::take(&mut recovered.ledger),
+            load: WriteLoad::new(&config, segment.len),
+            live_data: std::mem::take(&mut recovered.live_data),
             direct_writes: DirectWriteTracker::default(),
             cache: WriteCache::default(),
             open_write: OpenWrite {
                 write_number: WalWriteNumber(first.turn.0 + 1),
                 sequence: segment.sequence,
                 segment_len: segment.len,
-                position: FIRST_TURN + first.padded_len as u64,
+                position: FIRST_WRITE_POSITION + first.padded_len as u64,
                 frames: Vec::new(),
                 body_len: 0,
                 direct_writes: Vec::new(),
@@ -98,9 +99,9 @@ impl ShardWal {
     /// for space.
     pub(crate) fn write_pending(&mut self, disk: &dyn Disk) -> Result<(), WalError> {
         while self.has_pending() {
-            while let Some(wal_write) = self.start_turn() {
-                write_turn_blocking(disk, &wal_write)?;
-                self.turn_done(wal_write.turn);
+            while let Some(wal_write) = self.start_write() {
+                perform_write_blocking(disk, &wal_write)?;
+                self.on_write_done(wal_write.turn);
             }
             if let Some(job) = self.next_job(0) {
                 job.run(disk).map_err(WalError::io("preparation of a segment", self.directory()))?;
@@ -130,7 +131,7 @@ fn sort_slots(slots: &[Slot], live: &[LiveSegment], all_corrupt: bool) -> (Vec<F
 }
 
 /// Takes a free slot, preferring the longest one whose blocks have already been written.
-fn take_best(free: &mut Vec<FreeSlot>, config: &WalConfig) -> Option<FreeSlot> {
+fn take_best_free_slot(free: &mut Vec<FreeSlot>, config: &WalConfig) -> Option<FreeSlot> {
     let filled = |len: u64| move |slot: &FreeSlot| slot.filled == Some(len);
     let best = free
         .iter()
@@ -145,21 +146,21 @@ fn opening_write(
     segment: Segment,
     live: &[LiveSegment],
     recovered: &Recovered,
-) -> TurnWrite {
+) -> WalWrite {
     let (wal_write, durable) = (recovered.next_write, recovered.last_turn);
     let mut before: Vec<OpenedSegment> =
         live.iter().map(|live| OpenedSegment { sequence: live.sequence, end: live.end }).collect();
     for (at, sequence) in recovered.gaps.iter().rev() {
-        before.insert(*at, OpenedSegment { sequence: *sequence, end: FIRST_TURN });
+        before.insert(*at, OpenedSegment { sequence: *sequence, end: FIRST_WRITE_POSITION });
     }
     let payload = encode_opened(&before);
     let info = FrameInfo::bare(FrameKind::Opened, frame_len(&payload));
     let body_len = FRAME_HEADER + payload.len();
-    TurnWrite {
+    WalWrite {
         path: slot_path(&config.directory, segment.slot),
         slot: segment.slot,
-        position: FIRST_TURN,
-        padded_len: padded_turn_len(body_len),
+        position: FIRST_WRITE_POSITION,
+        padded_len: padded_write_len(body_len),
         turn: wal_write,
         sequence: WalSeq(segment.sequence.0),
         durable,
@@ -170,11 +171,11 @@ fn opening_write(
     }
 }
 
-fn perform_write(disk: &dyn Disk, path: &Path, wal_write: &TurnWrite) -> Result<(), WalError> {
+fn perform_write(disk: &dyn Disk, path: &Path, wal_write: &WalWrite) -> Result<(), WalError> {
     let open = |path: &Path| disk.open(path, OpenMode::ReadWrite).map_err(WalError::io(OPENING, path));
     let file = open(path)?;
     file.write_all_at(&wal_write.encode(), wal_write.position).map_err(WalError::io(WRITE, path))?;
-    let mut written: Vec<(&PlacedFile, Arc<dyn DiskFile>)> = Vec::new();
+    let mut written: Vec<(&DirectWriteFile, Arc<dyn DiskFile>)> = Vec::new();
     for write in &wal_write.placed {
         let path = &write.file.path;
         if written.last().is_none_or(|(last, _)| *last != &*write.file) {
@@ -194,6 +195,6 @@ fn perform_write(disk: &dyn Disk, path: &Path, wal_write: &TurnWrite) -> Result<
 ///
 /// # Errors
 /// If a disk operation fails, which is fatal to the process.
-pub fn write_turn_blocking(disk: &dyn Disk, wal_write: &TurnWrite) -> Result<(), WalError> {
+pub fn perform_write_blocking(disk: &dyn Disk, wal_write: &WalWrite) -> Result<(), WalError> {
     perform_write(disk, &wal_write.path, wal_write)
 }

@@ -31,13 +31,13 @@ pub(super) struct SegmentPreparation {
     /// Released segments whose files are removed once this segment is ready.
     pub(super) retired: Vec<Segment>,
     /// Whether an entry is waiting for this segment.
-    pub(super) is_waited_for: bool,
+    pub(super) has_waiter: bool,
     /// End of the part that is already written, with zeros or by the slot's previous segment.
     filled: u64,
     /// The value of `filled` when preparation began.
-    filled_at_first: u64,
+    filled_at_start: u64,
     /// The value that `filled` will have after the running job.
-    running_to: Option<u64>,
+    filled_after_job: Option<u64>,
     /// Free space in the preceding segments when preparation began, in bytes.
     free_bytes_at_start: u64,
 }
@@ -49,10 +49,10 @@ impl SegmentPreparation {
             segment,
             free,
             retired,
-            is_waited_for: false,
+            has_waiter: false,
             filled,
-            filled_at_first: filled,
-            running_to: None,
+            filled_at_start: filled,
+            filled_after_job: None,
             free_bytes_at_start: free_bytes,
         }
     }
@@ -63,11 +63,11 @@ impl SegmentPreparation {
         let used_percent = 100 - (free_bytes * 100 / self.free_bytes_at_start.max(1)).min(100);
         let filled_percent = self.filled * 100 / self.segment.len;
         // The aim is to be ready when three quarters of the space are used.
-        if self.is_waited_for { 100 } else { 4 * used_percent.saturating_sub(filled_percent * 3 / 4) }
+        if self.has_waiter { 100 } else { 4 * used_percent.saturating_sub(filled_percent * 3 / 4) }
     }
 
     pub(super) fn is_running(&self) -> bool {
-        self.running_to.is_some()
+        self.filled_after_job.is_some()
     }
 
     /// Returns the job that writes the next piece.
@@ -79,7 +79,7 @@ impl SegmentPreparation {
     ) -> WalJob {
         let Segment { sequence, slot, len } = self.segment;
         let to = len.min(self.filled + config.piece_bytes);
-        self.running_to = Some(to);
+        self.filled_after_job = Some(to);
         let info = SegmentInfo { sequence, oldest_live, len, has_places: has_direct_writes };
         let path = |slot| slot_path(&config.directory, slot);
         WalJob {
@@ -87,7 +87,7 @@ impl SegmentPreparation {
             directory: config.directory.clone(),
             len,
             zeros: (self.filled, to),
-            is_first: self.filled == self.filled_at_first,
+            is_first: self.filled == self.filled_at_start,
             is_new: self.free.filled != Some(len),
             is_longer: self.free.filled > Some(len),
             header: (to == len).then(|| SegmentHeader::block(&config.identity, info)),
@@ -97,7 +97,7 @@ impl SegmentPreparation {
 
     /// Records that a piece was written. Returns whether the segment is ready.
     pub(super) fn piece_done(&mut self) -> bool {
-        self.filled = self.running_to.take().expect("a piece was being made");
+        self.filled = self.filled_after_job.take().expect("a piece was being made");
         self.filled == self.segment.len
     }
 }
@@ -208,7 +208,7 @@ mod tests {
                 let segment = Segment { sequence: WalSeq(12), slot, len };
                 let free = FreeSlot { slot, filled: Some(old_len) };
                 let created = WalJob::whole(&config, segment, free, oldest, false).run(&disk);
-                let left = disk.crash(crate::disk::sim::Survival::Random);
+                let left = disk.crash(crate::disk::sim::CrashPolicy::Random);
                 let left = left.contents(&slot_path(&config.directory, slot)).unwrap();
                 let found = SegmentHeader::read(&left[..BLOCK], &IDENTITY).map(|info| info.sequence);
                 assert!(found.is_ok_and(|found| found == WalSeq(11) || found == WalSeq(12)), "{found:?}");

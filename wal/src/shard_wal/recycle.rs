@@ -1,6 +1,6 @@
 //! Recycling: decides when the oldest WAL segment may be overwritten (core/docs/safety.md, rule 4). Pure.
 //!
-//! Whenever [`ShardWal::recycle_wanted`] returns true, the shard does the following, in small steps:
+//! Whenever [`ShardWal::should_recycle`] returns true, the shard does the following, in small steps:
 //! 1. It calls [`ShardWal::oldest_needs`], flushes and syncs the listed partition files, and rewrites the
 //!    listed states and uncommitted entries. It repeats this until nothing is listed.
 //! 2. It adds a checkpoint with the flush points of all Raft groups.
@@ -81,14 +81,14 @@ impl ShardWal {
     /// Whether the oldest segment should be released. That is the case if more full segments are live than
     /// configured, if the write rate is low, if the WAL is at its size limit, or if the disk is low on space.
     #[must_use]
-    pub fn recycle_wanted(&self) -> bool {
+    pub fn should_recycle(&self) -> bool {
         let full = self.segments.live_count() - 1;
-        let is_sparing = !self.demand.is_busy || self.demand.is_disk_low;
+        let should_save_space = !self.load.is_busy || self.load.is_disk_low;
         // The short segments of a growing WAL count by their size, because each release syncs partition files.
         let has_surplus = full > self.config.segments_kept
             && (self.config.busy_bytes == 0
                 || self.segments.full_bytes(self.open_write.sequence) > self.kept_bytes());
-        full > 0 && (has_surplus || is_sparing || self.is_at_bound())
+        full > 0 && (has_surplus || should_save_space || self.is_at_size_limit())
     }
 
     /// Returns the work required to release the oldest segment, limited to about `limit` items so that each
@@ -100,9 +100,9 @@ impl ShardWal {
         if oldest >= self.open_write.sequence {
             return needs;
         }
-        let Some(held) = self.ledger.held(oldest) else { return needs };
-        needs.rewrite_states.extend(held.states.iter().take(limit));
-        for (&group, &(first, last)) in &held.entries {
+        let Some(segment_data) = self.live_data.segment_data(oldest) else { return needs };
+        needs.rewrite_states.extend(segment_data.states.iter().take(limit));
+        for (&group, &(first, last)) in &segment_data.entries {
             if needs.len() >= limit {
                 break;
             }
@@ -138,20 +138,22 @@ impl ShardWal {
         if checkpoint.write_number > self.durable {
             return Err(StillNeeded::NotDurable(checkpoint.write_number));
         }
-        let held = self.ledger.held(oldest).filter(|_| !is_planted(Bug::RecycledEarly));
-        if let Some(held) = held {
-            if held.superseded_by > self.durable {
-                return Err(StillNeeded::NotDurable(held.superseded_by));
+        let segment_data = self.live_data.segment_data(oldest).filter(|_| !is_planted(Bug::RecycledEarly));
+        if let Some(segment_data) = segment_data {
+            if segment_data.superseded_by > self.durable {
+                return Err(StillNeeded::NotDurable(segment_data.superseded_by));
             }
-            if let Some(&group) = held.states.first() {
+            if let Some(&group) = segment_data.states.first() {
                 return Err(StillNeeded::State(group));
             }
             let flushed = |group| checkpoint.flushed.get(group).copied().unwrap_or_default();
-            if let Some((&group, _)) = held.entries.iter().find(|(group, range)| flushed(group) < range.1) {
+            if let Some((&group, _)) =
+                segment_data.entries.iter().find(|(group, range)| flushed(group) < range.1)
+            {
                 return Err(StillNeeded::Entries(group));
             }
         }
-        self.ledger.forget_segment(oldest);
+        self.live_data.forget_segment(oldest);
         Ok(self.segments.release_oldest(&self.config))
     }
 }

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 
-use super::{GroupProgress, ShardWal, WalConfig, WalError, write_turn_blocking};
+use super::{GroupProgress, ShardWal, WalConfig, WalError, perform_write_blocking};
 use crate::disk::SimDisk;
 use crate::entry::{EntryKind, FlushPoint, GroupState, HardState, LogEntry, LogSink, LogStart};
 use crate::frame::WalIdentity;
@@ -117,7 +117,7 @@ impl Rig {
         self.model_at(WalWriteNumber(u64::MAX))
     }
 
-    fn note(&mut self, op: Op) {
+    fn record_op(&mut self, op: Op) {
         self.ops.push((self.wal.filling_turn(), op));
     }
 
@@ -140,7 +140,7 @@ impl Rig {
         let (term, base_offset) = (Term(term), KafkaOffset(offset));
         let entry = LogEntry { index, term, kind: EntryKind::Batch, base_offset, data };
         self.wal.put_entry(group, Self::committed(index), &entry);
-        self.note(Op::Entry(group, entry));
+        self.record_op(Op::Entry(group, entry));
     }
 
     pub(crate) fn append(&mut self, group: RaftGroupId, bytes: usize) {
@@ -156,19 +156,19 @@ impl Rig {
             ..GroupState::default()
         };
         self.wal.put_state(group, &state);
-        self.note(Op::State(group, state));
+        self.record_op(Op::State(group, state));
     }
 
     pub(crate) fn remove(&mut self, group: RaftGroupId) {
         self.wal.put_removed(group);
-        self.note(Op::Removed(group));
+        self.record_op(Op::Removed(group));
     }
 
     /// Performs and syncs one WAL write, if one can start.
     pub(crate) fn step(&mut self) -> Result<Option<WalWriteNumber>, WalError> {
-        let Some(wal_write) = self.wal.start_turn() else { return Ok(None) };
-        write_turn_blocking(&self.disk, &wal_write)?;
-        self.wal.turn_done(wal_write.turn);
+        let Some(wal_write) = self.wal.start_write() else { return Ok(None) };
+        perform_write_blocking(&self.disk, &wal_write)?;
+        self.wal.on_write_done(wal_write.turn);
         Ok(Some(wal_write.turn))
     }
 
@@ -176,11 +176,11 @@ impl Rig {
     pub(crate) fn drain(&mut self) -> Result<(), WalError> {
         loop {
             self.job()?;
-            let turned = self.step()?.is_some();
-            if !turned && !self.wal.has_pending() {
+            let has_written = self.step()?.is_some();
+            if !has_written && !self.wal.has_pending() {
                 return Ok(());
             }
-            if !turned {
+            if !has_written {
                 assert!(self.job()?, "the WAL waits for a segment, but none is being prepared");
             }
         }
@@ -203,7 +203,7 @@ impl Rig {
     /// Releases the oldest segments as the shard does, until no more recycling is wanted.
     pub(crate) fn recycle(&mut self) -> Result<usize, WalError> {
         let mut released = 0;
-        while self.wal.recycle_wanted() && released < 8 {
+        while self.wal.should_recycle() && released < 8 {
             let model = self.now();
             let mut flushed: BTreeMap<RaftGroupId, RaftIndex> = BTreeMap::new();
             let known = |group: &RaftGroupId| model[group].flushed.map_or(RaftIndex(0), |point| point.index);
@@ -223,7 +223,7 @@ impl Rig {
                 for group in needs.rewrite_states {
                     self.wal.put_state(group, model[&group].state.as_ref().unwrap());
                     let state = model[&group].state.clone().unwrap();
-                    self.note(Op::State(group, state));
+                    self.record_op(Op::State(group, state));
                 }
                 for (group, range) in needs.rewrite_entries {
                     let entries: Vec<LogEntry> =
@@ -240,7 +240,7 @@ impl Rig {
                 .filter(|(_, point)| point.index > RaftIndex(0))
                 .collect();
             self.wal.put_checkpoint(&points);
-            self.note(Op::Checkpoint(points));
+            self.record_op(Op::Checkpoint(points));
             self.drain()?;
             self.wal.release_oldest().expect("everything that `oldest_needs` listed was done");
             released += 1;
@@ -296,7 +296,7 @@ impl Rig {
 }
 
 /// Returns the result of recovery as a model, with every entry read back.
-pub(crate) fn found(disk: &SimDisk, config: &WalConfig, recovered: &Recovered) -> Model {
+pub(crate) fn recovered_model(disk: &SimDisk, config: &WalConfig, recovered: &Recovered) -> Model {
     let mut reader = EntryReader::new(disk, config);
     let mut model = Model::new();
     for (&group, found) in &recovered.groups {

@@ -6,7 +6,7 @@ use std::io;
 
 use super::preparation::{SegmentPreparation, WalJob};
 use super::{ShardWal, WalConfig, WalError, slot_path};
-use crate::frame::{BLOCK, FIRST_TURN, FRAME_HEADER, padded_turn_len};
+use crate::frame::{BLOCK, FIRST_WRITE_POSITION, FRAME_HEADER, padded_write_len};
 use crate::types::WalSeq;
 
 /// A segment: one use of a slot.
@@ -30,7 +30,7 @@ pub(crate) struct FreeSlot {
 enum Urgency {
     /// The segment is prepared in advance for future frames.
     Ahead,
-    /// Frames that are exempt from the space check ([`ShardWal::has_room`]) are waiting for the segment. Only
+    /// Frames that are exempt from the space check ([`ShardWal::has_capacity`]) are waiting for the segment. Only
     /// such frames may use the last segment within the size limit.
     FramesWait,
     /// A checkpoint is waiting for the segment, and will release an older segment once it is durable. The new
@@ -55,13 +55,13 @@ pub(crate) struct Segments {
     /// When to retry after the disk was full.
     retry_at_ms: Option<u64>,
     /// Total size of the unreadable slots that are kept for a repair.
-    quarantined: u64,
+    quarantined_bytes: u64,
     /// Whether releasing segments is suspended.
     pinned: bool,
     /// The required length of each upcoming segment that must hold a frame too large for a regular segment.
-    longer: BTreeMap<WalSeq, u64>,
+    oversized_lens: BTreeMap<WalSeq, u64>,
     /// The segment length requested for a frame that is about to be added.
-    wanted: Option<u64>,
+    requested_len: Option<u64>,
     /// The first segment that may refer to directly written batches. This and all later segments have the
     /// newer format version in their header.
     pub(super) direct_writes_from: Option<WalSeq>,
@@ -72,7 +72,7 @@ impl Segments {
         live: VecDeque<Segment>,
         free: Vec<FreeSlot>,
         next_slot: u32,
-        quarantined: u64,
+        quarantined_bytes: u64,
     ) -> Self {
         assert!(!live.is_empty(), "there is always a current segment");
         Self {
@@ -83,10 +83,10 @@ impl Segments {
             next_slot,
             preparing: None,
             retry_at_ms: None,
-            quarantined,
+            quarantined_bytes,
             pinned: false,
-            longer: BTreeMap::new(),
-            wanted: None,
+            oversized_lens: BTreeMap::new(),
+            requested_len: None,
             direct_writes_from: None,
         }
     }
@@ -142,40 +142,40 @@ impl Segments {
     /// Returns the length that the upcoming segment `sequence` will have. `needed` is the length that the
     /// next frame requires. A segment that is prepared or being prepared keeps its length.
     pub(crate) fn plan_len(&mut self, sequence: WalSeq, needed: u64, config: &WalConfig) -> u64 {
-        let in_preparation = self.preparing.iter().map(|making| &making.segment);
+        let in_preparation = self.preparing.iter().map(|in_progress| &in_progress.segment);
         let created = self.prepared.iter().chain(in_preparation).find(|segment| segment.sequence == sequence);
         if let Some(created) = created {
             return created.len;
         }
         if needed > config.segment_bytes {
-            self.longer.insert(sequence, needed);
+            self.oversized_lens.insert(sequence, needed);
         }
         needed.max(config.segment_bytes)
     }
 
     /// Returns whether a segment of at least this length is prepared after `sequence`. If not, requests that
     /// length for the next segment.
-    fn want(&mut self, needed: u64, sequence: WalSeq) -> bool {
+    fn request_len(&mut self, needed: u64, sequence: WalSeq) -> bool {
         let is_long = |segment: &&Segment| segment.sequence > sequence && segment.len >= needed;
         if self.prepared.iter().any(|segment| is_long(&segment)) {
             return true;
         }
-        let in_preparation = self.preparing.as_mut().filter(|making| is_long(&&making.segment));
-        self.wanted = Some(needed).filter(|_| in_preparation.is_none());
-        if let Some(making) = in_preparation {
-            making.is_waited_for = true;
+        let in_preparation = self.preparing.as_mut().filter(|in_progress| is_long(&&in_progress.segment));
+        self.requested_len = Some(needed).filter(|_| in_preparation.is_none());
+        if let Some(in_progress) = in_preparation {
+            in_progress.has_waiter = true;
         }
         false
     }
 
     /// Returns the length of the next segment to prepare: `usual`, unless a frame needs a longer one.
     fn next_len(&self, sequence: WalSeq, usual: u64) -> u64 {
-        self.longer.get(&sequence).copied().or(self.wanted).unwrap_or(0).max(usual)
+        self.oversized_lens.get(&sequence).copied().or(self.requested_len).unwrap_or(0).max(usual)
     }
 
     /// Returns the newest segment that is prepared or being prepared.
     pub(super) fn newest(&self) -> WalSeq {
-        let in_preparation = self.preparing.as_ref().map(|making| &making.segment);
+        let in_preparation = self.preparing.as_ref().map(|in_progress| &in_progress.segment);
         in_preparation.or(self.prepared.back()).unwrap_or(self.current()).sequence
     }
 
@@ -193,41 +193,41 @@ impl Segments {
 
     /// Returns the total size of all slots in bytes.
     fn bytes(&self, config: &WalConfig) -> u64 {
-        let removed = self.preparing.iter().flat_map(|making| &making.retired);
-        let going = self.retired.iter().chain(removed).map(|segment| segment.len).sum::<u64>();
-        self.staying_bytes(config) + going
+        let removed = self.preparing.iter().flat_map(|in_progress| &in_progress.retired);
+        let retired_bytes = self.retired.iter().chain(removed).map(|segment| segment.len).sum::<u64>();
+        self.unretired_bytes(config) + retired_bytes
     }
 
     /// Returns the total size of all slots except the retired ones, which are removed when the next segment
     /// is prepared. If they were counted, they alone could reach the size limit, and would then block the
     /// preparation that removes them.
-    fn staying_bytes(&self, config: &WalConfig) -> u64 {
+    fn unretired_bytes(&self, config: &WalConfig) -> u64 {
         let created = self.live.iter().chain(&self.prepared).map(|segment| segment.len).sum::<u64>();
-        let in_preparation = self.preparing.iter().map(|making| making.segment.len).sum::<u64>();
-        created + in_preparation + self.free.len() as u64 * config.segment_bytes + self.quarantined
+        let in_preparation = self.preparing.iter().map(|in_progress| in_progress.segment.len).sum::<u64>();
+        created + in_preparation + self.free.len() as u64 * config.segment_bytes + self.quarantined_bytes
     }
 
     /// Returns the size limit of all slots, which is doubled while releasing is suspended.
-    fn bound(&self, config: &WalConfig) -> u64 {
+    fn size_limit_bytes(&self, config: &WalConfig) -> u64 {
         config.wal_max_bytes << u32::from(self.pinned)
     }
 
     /// Whether no further segment can be prepared until one is released.
-    fn at_bound(&self, config: &WalConfig, urgency: Urgency) -> bool {
-        let kept_back = match urgency {
+    fn is_at_size_limit(&self, config: &WalConfig, urgency: Urgency) -> bool {
+        let reserved_bytes = match urgency {
             Urgency::Ahead => config.segment_bytes,
             Urgency::FramesWait if self.pinned => return false,
             Urgency::FramesWait => 0,
             Urgency::CheckpointWaits => return false,
         };
-        let next = self.wanted.unwrap_or(0).max(config.segment_bytes);
-        let free_bytes = self.bound(config).saturating_sub(kept_back + next);
-        self.free.is_empty() && self.staying_bytes(config) > free_bytes
+        let next = self.requested_len.unwrap_or(0).max(config.segment_bytes);
+        let free_bytes = self.size_limit_bytes(config).saturating_sub(reserved_bytes + next);
+        self.free.is_empty() && self.unretired_bytes(config) > free_bytes
     }
 
     /// Takes a slot for a new segment. Returns `None` if the WAL is at its size limit.
     fn take_slot(&mut self, config: &WalConfig, urgency: Urgency) -> Option<FreeSlot> {
-        if self.at_bound(config, urgency) {
+        if self.is_at_size_limit(config, urgency) {
             return None;
         }
         if let Some(free) = self.free.pop_front() {
@@ -242,7 +242,7 @@ impl Segments {
 /// Returns the length of a segment that holds `frames_len` bytes of frames: the header block, the WAL write,
 /// and one block for the end frame.
 pub(super) fn segment_len_for(frames_len: usize) -> u64 {
-    FIRST_TURN + padded_turn_len(frames_len) as u64 + BLOCK as u64
+    FIRST_WRITE_POSITION + padded_write_len(frames_len) as u64 + BLOCK as u64
 }
 
 impl ShardWal {
@@ -265,15 +265,16 @@ impl ShardWal {
     /// Whether the WAL is retained after corruption and exceeds twice its size limit. It then accepts no
     /// records, even if its segments have free space.
     #[must_use]
-    pub fn is_overdrawn(&self) -> bool {
-        self.segments.pinned && self.segments.staying_bytes(&self.config) > self.segments.bound(&self.config)
+    pub fn exceeds_size_limit(&self) -> bool {
+        self.segments.pinned
+            && self.segments.unretired_bytes(&self.config) > self.segments.size_limit_bytes(&self.config)
     }
 
     /// Returns a job for a helper thread if a segment should be prepared, which is when less than one segment
     /// is ready beyond the current one. Only one job runs at a time, and a new segment takes several jobs.
     /// Pass each result to [`ShardWal::job_done`].
     pub fn next_job(&mut self, now_ms: u64) -> Option<WalJob> {
-        self.demand.update(&self.config, now_ms, self.is_urgent.get() || self.segments.wanted.is_some());
+        self.load.update(&self.config, now_ms, self.is_urgent.get() || self.segments.requested_len.is_some());
         if self.segments.preparing.is_some() {
             return self.next_piece();
         }
@@ -290,22 +291,22 @@ impl ShardWal {
         };
         let len = self.segments.next_len(sequence, usual);
         // If the disk has no space for this segment, the caller that requested it asks again.
-        let is_waited_for = self.segments.wanted.take().is_some();
+        let has_waiter = self.segments.requested_len.take().is_some();
         let segment = Segment { sequence, slot: free.slot, len };
         let retired = std::mem::take(&mut self.segments.retired);
-        let mut making = SegmentPreparation::new(segment, free, retired, self.free_bytes_ahead());
-        making.is_waited_for = is_waited_for;
-        self.segments.preparing = Some(making);
+        let mut in_progress = SegmentPreparation::new(segment, free, retired, self.free_bytes_ahead());
+        in_progress.has_waiter = has_waiter;
+        self.segments.preparing = Some(in_progress);
         self.next_piece()
     }
 
     /// Returns the job for the next piece of the segment being prepared, unless one is running.
     fn next_piece(&mut self) -> Option<WalJob> {
-        let making = self.segments.preparing.as_mut().filter(|making| !making.is_running())?;
+        let in_progress = self.segments.preparing.as_mut().filter(|in_progress| !in_progress.is_running())?;
         let oldest_live = self.segments.live.front().expect("there is always a current segment").sequence;
         let has_direct_writes =
-            self.segments.direct_writes_from.is_some_and(|from| making.segment.sequence >= from);
-        Some(making.next_job(&self.config, oldest_live, has_direct_writes))
+            self.segments.direct_writes_from.is_some_and(|from| in_progress.segment.sequence >= from);
+        Some(in_progress.next_job(&self.config, oldest_live, has_direct_writes))
     }
 
     /// Returns the number of bytes available to Produce requests in the prepared segments.
@@ -320,20 +321,20 @@ impl ShardWal {
     /// when writes are about to wait for them.
     #[must_use]
     pub fn backlog_percent(&self) -> u64 {
-        let preparation = self.segments.preparing.as_ref().map_or(0, |making| match self.urgency() {
-            Urgency::Ahead if !self.is_urgent.get() => making.backlog_percent(self.free_bytes_ahead()),
+        let preparation = self.segments.preparing.as_ref().map_or(0, |in_progress| match self.urgency() {
+            Urgency::Ahead if !self.is_urgent.get() => in_progress.backlog_percent(self.free_bytes_ahead()),
             _ => 100,
         });
         // From a quarter to half of the size limit.
         let recycling = (self.used_bytes() * 400 / self.config.wal_max_bytes).saturating_sub(100);
-        preparation.max(if self.recycle_wanted() && !self.is_pinned() { recycling } else { 0 }).min(100)
+        preparation.max(if self.should_recycle() && !self.is_pinned() { recycling } else { 0 }).min(100)
     }
 
     /// Kept for existing callers. Returns `Some(0)` if [`ShardWal::next_job`] has another piece, which is due at once.
     #[doc(hidden)]
     #[must_use]
     pub fn next_piece_ms(&self) -> Option<u64> {
-        self.segments.preparing.as_ref().filter(|making| !making.is_running()).map(|_| 0)
+        self.segments.preparing.as_ref().filter(|in_progress| !in_progress.is_running()).map(|_| 0)
     }
 
     /// Whether an entry of `bytes` bytes can be added without waiting for a large enough segment. If not,
@@ -342,13 +343,15 @@ impl ShardWal {
     pub fn is_ready_for(&mut self, bytes: usize) -> bool {
         let needed = segment_len_for(bytes + FRAME_HEADER) + self.config.reserve_bytes;
         let filling = &self.open_write;
-        let taken = filling.position + padded_turn_len(filling.body_len) as u64;
-        let is_at_hand = taken + needed <= filling.segment_len;
-        needed <= self.config.segment_bytes || is_at_hand || self.segments.want(needed, filling.sequence)
+        let taken = filling.position + padded_write_len(filling.body_len) as u64;
+        let is_available = taken + needed <= filling.segment_len;
+        needed <= self.config.segment_bytes
+            || is_available
+            || self.segments.request_len(needed, filling.sequence)
     }
 
     fn wants_segment(&self) -> bool {
-        if self.segments.wanted.is_some() {
+        if self.segments.requested_len.is_some() {
             return true;
         }
         let filling = &self.open_write;
@@ -359,7 +362,7 @@ impl ShardWal {
         let WalConfig { segment_bytes, first_segment_bytes, reserve_bytes, .. } = self.config;
         let beyond = self.segments.prepared.iter().filter(|segment| segment.sequence > filling.sequence);
         let ahead = beyond.map(|segment| segment.len.min(segment_bytes)).sum::<u64>();
-        if !self.demand.is_busy {
+        if !self.load.is_busy {
             // The files of released segments can be removed only after a new segment's header is written.
             return ahead == 0 && (rest < first_segment_bytes / 2 || self.segments.retired.len() > 1);
         }
@@ -369,16 +372,16 @@ impl ShardWal {
     }
 
     /// Whether a segment is needed but none can be prepared until one is released.
-    pub(super) fn is_at_bound(&self) -> bool {
+    pub(super) fn is_at_size_limit(&self) -> bool {
         let idle = self.segments.preparing.is_none();
-        idle && self.wants_segment() && self.segments.at_bound(&self.config, self.urgency())
+        idle && self.wants_segment() && self.segments.is_at_size_limit(&self.config, self.urgency())
     }
 
     /// Whether frames are waiting for a segment that cannot be prepared until one is released, so that only
     /// recycling can make progress.
     #[must_use]
     pub fn waits_for_release(&self) -> bool {
-        matches!(self.urgency(), Urgency::FramesWait) && self.has_pending() && self.is_at_bound()
+        matches!(self.urgency(), Urgency::FramesWait) && self.has_pending() && self.is_at_size_limit()
     }
 
     fn urgency(&self) -> Urgency {
@@ -400,24 +403,24 @@ impl ShardWal {
     /// # Panics
     /// If no job was running.
     pub fn job_done(&mut self, result: io::Result<()>, now_ms: u64) -> Result<(), WalError> {
-        let mut making = self.segments.preparing.take().expect("a job was handed out");
+        let mut in_progress = self.segments.preparing.take().expect("a job was handed out");
         match result {
-            Ok(()) if !making.piece_done() => self.segments.preparing = Some(making),
+            Ok(()) if !in_progress.piece_done() => self.segments.preparing = Some(in_progress),
             Ok(()) => {
-                self.segments.longer.remove(&making.segment.sequence);
-                self.segments.prepared.push_back(making.segment);
+                self.segments.oversized_lens.remove(&in_progress.segment.sequence);
+                self.segments.prepared.push_back(in_progress.segment);
                 self.segments.retry_at_ms = None;
                 self.is_urgent.set(false);
             }
             Err(error) if error.kind() == io::ErrorKind::StorageFull => {
                 // The retry uses the same slot and sequence number, so that no sequence number is skipped. It
                 // fills the slot again, because it is unknown how far the failed attempt got.
-                self.segments.free.push_front(making.free);
-                self.segments.retired.extend(making.retired);
+                self.segments.free.push_front(in_progress.free);
+                self.segments.retired.extend(in_progress.retired);
                 self.segments.retry_at_ms = Some(now_ms + self.config.retry_ms);
             }
             Err(error) => {
-                let path = slot_path(&self.config.directory, making.segment.slot);
+                let path = slot_path(&self.config.directory, in_progress.segment.slot);
                 return Err(WalError::io("preparation of a segment", &path)(error));
             }
         }

@@ -12,7 +12,7 @@ const WINDOW_MS: u64 = 1_000;
 
 /// The write load of a WAL, and whether its disk is low on space.
 #[derive(Debug, Default)]
-pub(super) struct Demand {
+pub(super) struct WriteLoad {
     pub(super) is_busy: bool,
     pub(super) is_disk_low: bool,
     window_start_ms: u64,
@@ -20,14 +20,14 @@ pub(super) struct Demand {
     pub(super) window_bytes: u64,
 }
 
-impl Demand {
+impl WriteLoad {
     /// Creates the initial state. `segment_len` is the length of the WAL's first segment after startup.
     pub(super) fn new(config: &WalConfig, segment_len: u64) -> Self {
         Self { is_busy: config.busy_bytes == 0 || segment_len == config.segment_bytes, ..Self::default() }
     }
 
-    pub(super) fn update(&mut self, config: &WalConfig, now_ms: u64, is_waited_for: bool) {
-        self.is_busy |= is_waited_for || self.window_bytes >= config.busy_bytes;
+    pub(super) fn update(&mut self, config: &WalConfig, now_ms: u64, has_waiter: bool) {
+        self.is_busy |= has_waiter || self.window_bytes >= config.busy_bytes;
         if now_ms >= self.window_start_ms + WINDOW_MS {
             (self.window_start_ms, self.window_bytes) = (now_ms, 0);
         }
@@ -38,26 +38,26 @@ impl ShardWal {
     /// Sets whether the disk is low on space. If so, the WAL recycles segments early. Unless `busy_bytes` is
     /// 0, it also adds only short segments as long as no write is waiting.
     pub fn set_disk_low(&mut self, is_low: bool) {
-        self.demand.is_disk_low = is_low;
+        self.load.is_disk_low = is_low;
     }
 
     /// Whether the WAL still uses short segments because its write rate is low.
     #[must_use]
     pub fn is_quiet(&self) -> bool {
-        !self.demand.is_busy
+        !self.load.is_busy
     }
 
     /// Returns the number of bytes that Produce requests leave free in the prepared segments.
     pub(super) fn reserve_bytes(&self) -> u64 {
         let is_short = self.config.busy_bytes > 0 && self.open_write.segment_len < self.config.segment_bytes;
-        let most = if is_short { self.config.first_segment_bytes / 4 } else { u64::MAX };
-        self.config.reserve_bytes.min(most)
+        let reserve_bytes_max = if is_short { self.config.first_segment_bytes / 4 } else { u64::MAX };
+        self.config.reserve_bytes.min(reserve_bytes_max)
     }
 
     /// Returns the length of a segment that is prepared in advance, following a segment of `previous_len`.
     pub(super) fn len_ahead(&self, previous_len: u64, is_new_slot: bool) -> u64 {
         let WalConfig { segment_bytes, first_segment_bytes, busy_bytes, .. } = self.config;
-        let may_stay_short = !self.demand.is_busy || (self.demand.is_disk_low && !self.is_urgent.get());
+        let may_stay_short = !self.load.is_busy || (self.load.is_disk_low && !self.is_urgent.get());
         match (is_new_slot, busy_bytes) {
             (_, 0) | (false, _) => segment_bytes,
             _ if may_stay_short => first_segment_bytes,
@@ -72,7 +72,7 @@ impl ShardWal {
     pub(super) fn lookahead_bytes(&self) -> u64 {
         match self.config.busy_bytes {
             0 => self.config.segment_bytes,
-            _ if self.demand.is_disk_low && !self.is_urgent.get() => self.config.first_segment_bytes,
+            _ if self.load.is_disk_low && !self.is_urgent.get() => self.config.first_segment_bytes,
             _ => self.config.segment_bytes.min(self.open_write.segment_len),
         }
     }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::rig::{Model, Rig, small_config};
 use super::*;
-use crate::disk::sim::{SimFaults, Survival};
+use crate::disk::sim::{CrashPolicy, SimFaults};
 use crate::disk::{Disk, SimDisk};
 use crate::entry::LogStart;
 use crate::recovery::recover;
@@ -15,10 +15,10 @@ const B: RaftGroupId = RaftGroupId(2);
 #[test]
 fn next_write_starts_only_after_the_previous_one_is_durable() {
     let mut rig = Rig::fresh(1);
-    let durable = rig.wal.durable_turn();
-    assert!(rig.wal.start_turn().is_none(), "no frame is pending");
+    let durable = rig.wal.durable_write();
+    assert!(rig.wal.start_write().is_none(), "no frame is pending");
     rig.append(A, 10);
-    let first = rig.wal.start_turn().unwrap();
+    let first = rig.wal.start_write().unwrap();
     assert_eq!(first.turn, WalWriteNumber(durable.0 + 1));
     rig.append(A, 10);
     assert_eq!(
@@ -26,10 +26,10 @@ fn next_write_starts_only_after_the_previous_one_is_durable() {
         WalWriteNumber(first.turn.0 + 1),
         "the next write fills in the meantime"
     );
-    assert!(rig.wal.start_turn().is_none());
-    assert_eq!((rig.wal.durable_turn(), rig.wal.in_flight()), (durable, Some(first.turn)));
-    rig.wal.turn_done(first.turn);
-    let second = rig.wal.start_turn().unwrap();
+    assert!(rig.wal.start_write().is_none());
+    assert_eq!((rig.wal.durable_write(), rig.wal.in_flight()), (durable, Some(first.turn)));
+    rig.wal.on_write_done(first.turn);
+    let second = rig.wal.start_write().unwrap();
     assert_eq!(second.position, first.position + first.padded_len as u64, "no block is written twice");
     assert_eq!(second.durable, first.turn, "the write carries the durable mark");
 }
@@ -41,7 +41,7 @@ fn writes_are_whole_blocks_and_stay_within_a_segment() {
     for size in 0..40 {
         rig.append(A, size * 137);
         rig.job().unwrap();
-        while let Some(wal_write) = rig.wal.start_turn() {
+        while let Some(wal_write) = rig.wal.start_write() {
             assert_eq!((wal_write.position % 4096, wal_write.padded_len % 4096), (0, 0));
             let expected =
                 position.insert(wal_write.sequence, wal_write.position + wal_write.padded_len as u64);
@@ -50,7 +50,7 @@ fn writes_are_whole_blocks_and_stay_within_a_segment() {
                 expected.unwrap_or(if wal_write.sequence == WalSeq(1) { 8192 } else { 4096 })
             );
             assert!(wal_write.position + wal_write.padded_len as u64 <= rig.wal.segments.current().len);
-            rig.wal.turn_done(wal_write.turn);
+            rig.wal.on_write_done(wal_write.turn);
             rig.job().unwrap();
         }
     }
@@ -67,7 +67,7 @@ fn frame_that_exceeds_the_write_size_goes_to_the_next_write() {
     assert_eq!(rig.wal.filling_turn(), WalWriteNumber(first.0 + 1));
     assert!(rig.wal.pending_bytes() > 18_000);
     rig.drain().unwrap();
-    assert_eq!((rig.wal.durable_turn(), rig.wal.pending_bytes()), (WalWriteNumber(first.0 + 1), 0));
+    assert_eq!((rig.wal.durable_write(), rig.wal.pending_bytes()), (WalWriteNumber(first.0 + 1), 0));
 }
 
 /// Recovery must not find the removal without the state that replaces the Raft log.
@@ -82,11 +82,11 @@ fn removal_and_replacement_state_always_share_one_write() {
         let state = GroupState { snapshot_data: vec![7; length].into(), ..GroupState::default() };
         rig.wal.put_replaced(A, &state);
         let wal_write = rig.wal.filling_turn();
-        let mut written = rig.wal.start_turn().unwrap();
+        let mut written = rig.wal.start_write().unwrap();
         while written.turn < wal_write {
-            rig.wal.turn_done(written.turn);
+            rig.wal.on_write_done(written.turn);
             while rig.job().unwrap() {}
-            written = rig.wal.start_turn().unwrap();
+            written = rig.wal.start_write().unwrap();
         }
         let kinds: Vec<FrameKind> = written.frames.iter().map(|frame| frame.info.kind).collect();
         assert!(
@@ -103,11 +103,11 @@ fn a_batch_of_the_largest_size_fits() {
     // Space for the first large entry is requested in advance, as a leader does. The second is appended
     // without such a request, as on a follower.
     let largest = 3 * config.segment_bytes as usize;
-    assert!(!rig.wal.is_ready_for(largest) && !rig.wal.has_room(largest));
+    assert!(!rig.wal.is_ready_for(largest) && !rig.wal.has_capacity(largest));
     while !rig.wal.is_ready_for(largest) {
         assert!(rig.job().unwrap(), "a segment is prepared for the entry");
     }
-    assert!(rig.wal.has_room(largest));
+    assert!(rig.wal.has_capacity(largest));
     rig.append(A, largest);
     rig.append(A, 10);
     rig.append(A, largest);
@@ -128,7 +128,7 @@ fn full_disk_rejects_appends_and_recovers_automatically() {
     let mut rig = Rig::fresh(5);
     rig.job().unwrap();
     rig.disk.set_faults(SimFaults { capacity: Some(90_000), ..SimFaults::default() });
-    while rig.wal.has_room(9100) {
+    while rig.wal.has_capacity(9100) {
         rig.append(A, 9000);
         rig.job().unwrap();
         rig.step().unwrap();
@@ -139,10 +139,10 @@ fn full_disk_rejects_appends_and_recovers_automatically() {
     rig.state(A, 2, LogStart::default());
     rig.step().unwrap().unwrap();
     rig.disk.set_faults(SimFaults::default());
-    assert!(!rig.wal.has_room(9100));
+    assert!(!rig.wal.has_capacity(9100));
     rig.now_ms += 1000;
     assert!(rig.job().unwrap());
-    assert!(rig.wal.has_room(9100) && !rig.wal.disk_is_full());
+    assert!(rig.wal.has_capacity(9100) && !rig.wal.disk_is_full());
     rig.drain().unwrap();
     assert!(recover(&rig.disk, &small_config()).unwrap().damage.is_empty());
 }
@@ -159,22 +159,22 @@ fn write_that_fails_on_a_full_disk_is_retried_when_there_is_space() {
         SimFaults { capacity: Some(rig.disk.used_bytes()), copy_on_write: true, ..SimFaults::default() };
     rig.disk.set_faults(faults);
     rig.append(A, 9000);
-    let wal_write = rig.wal.start_turn().unwrap();
+    let wal_write = rig.wal.start_write().unwrap();
     for _ in 0..20 {
-        let error = write_turn_blocking(&rig.disk, &wal_write).unwrap_err();
-        assert!(error.is_passing() && error.is_full_disk(), "{error}");
-        rig.wal.turn_refused();
-        assert!(!rig.wal.has_room(1) && rig.wal.disk_is_full(), "producers are rejected");
-        let recovered = recover(&rig.disk.crash(Survival::All), &small_config()).unwrap();
+        let error = perform_write_blocking(&rig.disk, &wal_write).unwrap_err();
+        assert!(error.is_transient() && error.is_full_disk(), "{error}");
+        rig.wal.on_write_rejected();
+        assert!(!rig.wal.has_capacity(1) && rig.wal.disk_is_full(), "producers are rejected");
+        let recovered = recover(&rig.disk.crash(CrashPolicy::All), &small_config()).unwrap();
         assert!(recovered.damage.is_empty(), "a partial write is a torn tail");
         let entries = recovered.groups[&A].entries.len();
         assert!(entries == 1 || entries == 2, "the partial write may hold all its frames");
     }
     rig.disk.set_faults(SimFaults::default());
-    write_turn_blocking(&rig.disk, &wal_write).unwrap();
-    rig.wal.turn_done(wal_write.turn);
-    assert!(rig.wal.has_room(1) && !rig.wal.disk_is_full());
-    let recovered = recover(&rig.disk.crash(Survival::SyncedOnly), &small_config()).unwrap();
+    perform_write_blocking(&rig.disk, &wal_write).unwrap();
+    rig.wal.on_write_done(wal_write.turn);
+    assert!(rig.wal.has_capacity(1) && !rig.wal.disk_is_full());
+    let recovered = recover(&rig.disk.crash(CrashPolicy::SyncedOnly), &small_config()).unwrap();
     assert_eq!(recovered.groups[&A].entries.len(), 2);
 }
 
@@ -207,7 +207,7 @@ fn slot_is_overwritten_only_when_nothing_depends_on_it() {
             }
             rig.wal.job_done(Ok(()), rig.now_ms).unwrap();
         }
-        let recovered = recover(&rig.disk.crash(Survival::Random), &small_config()).unwrap();
+        let recovered = recover(&rig.disk.crash(CrashPolicy::Random), &small_config()).unwrap();
         assert!(recovered.damage.is_empty(), "seed {seed}: {:?}", recovered.damage);
     }
 }
@@ -219,11 +219,11 @@ fn failed_wal_sync_is_fatal_for_any_error() {
         path: "/data/wal/0/0000.wal".into(),
         source: std::io::Error::from_raw_os_error(number),
     };
-    for passing in [error(WRITE, libc::ENOSPC), error(WRITE, libc::EDQUOT), error(OPENING, libc::EMFILE)] {
-        assert!(passing.is_passing(), "{passing}");
+    for transient in [error(WRITE, libc::ENOSPC), error(WRITE, libc::EDQUOT), error(OPENING, libc::EMFILE)] {
+        assert!(transient.is_transient(), "{transient}");
     }
     for fatal in [error("sync", libc::ENOSPC), error(WRITE, libc::EIO), error(OPENING, libc::EIO)] {
-        assert!(!fatal.is_passing(), "{fatal}");
+        assert!(!fatal.is_transient(), "{fatal}");
     }
 }
 
@@ -238,14 +238,14 @@ fn the_backlog_rises_until_a_late_segment_is_ready() {
         rig.append(A, 3_000);
         rig.step().unwrap();
     }
-    assert!(rig.wal.has_room(3_000), "the backlog is reported before a request must wait");
+    assert!(rig.wal.has_capacity(3_000), "the backlog is reported before a request must wait");
     rig.wal.job_done(job.run(&rig.disk), rig.now_ms).unwrap();
     assert!(rig.job().unwrap(), "a segment takes several pieces");
     assert_eq!(rig.wal.backlog_percent(), 0);
 
     let mut rig = Rig::fresh(6);
     assert!(rig.wal.next_job(rig.now_ms).is_some());
-    rig.wal.hurry();
+    rig.wal.mark_urgent();
     assert_eq!(rig.wal.backlog_percent(), 100);
 }
 
@@ -266,13 +266,13 @@ fn the_wal_is_bounded_and_recycled() {
     let mut rig = Rig::fresh(7);
     let mut waited = 0;
     for _ in 0..300 {
-        if !rig.wal.has_room(9100) {
+        if !rig.wal.has_capacity(9100) {
             waited += 1;
-            assert!(rig.wal.recycle_wanted(), "a full WAL requests recycling");
+            assert!(rig.wal.should_recycle(), "a full WAL requests recycling");
             rig.recycle().unwrap();
             rig.job().unwrap();
         }
-        assert!(rig.wal.has_room(9100));
+        assert!(rig.wal.has_capacity(9100));
         rig.append(A, 9000);
         rig.drain().unwrap();
         let names = rig.disk.list_dir(&small_config().directory).unwrap();
@@ -292,7 +292,7 @@ fn the_wal_is_bounded_and_recycled() {
 fn size_limit_is_doubled_while_segments_are_retained() {
     let mut rig = Rig::fresh(7);
     let fill = |rig: &mut Rig| {
-        while rig.wal.has_room(9100) {
+        while rig.wal.has_capacity(9100) {
             rig.append(A, 9000);
             rig.drain().unwrap();
         }
@@ -304,10 +304,10 @@ fn size_limit_is_doubled_while_segments_are_retained() {
     rig.job().unwrap();
     assert!((bound + 1..=2 * bound).contains(&fill(&mut rig)));
     rig.wal.pin(false);
-    while rig.wal.recycle_wanted() {
+    while rig.wal.should_recycle() {
         rig.recycle().unwrap();
     }
-    assert!(rig.wal.has_room(9100), "the released segments are reused");
+    assert!(rig.wal.has_capacity(9100), "the released segments are reused");
 }
 
 /// Removing the corrupt replica takes a metadata entry, which must be written to this same WAL.
@@ -316,16 +316,16 @@ fn exempt_frames_exceed_the_limit_while_segments_are_retained() {
     let mut rig = Rig::fresh(7);
     rig.wal.pin(true);
     while rig.wal.usage().1 <= 3 * small_config().wal_max_bytes {
-        assert!(rig.wal.usage().1 <= 2 * small_config().wal_max_bytes || !rig.wal.has_room(1));
+        assert!(rig.wal.usage().1 <= 2 * small_config().wal_max_bytes || !rig.wal.has_capacity(1));
         rig.append(A, 3000);
         rig.drain().unwrap();
         assert!(!rig.wal.has_pending(), "a frame is waiting for a release that cannot happen");
     }
     rig.wal.pin(false);
-    while rig.wal.recycle_wanted() {
+    while rig.wal.should_recycle() {
         rig.recycle().unwrap();
     }
-    assert!(rig.wal.has_room(9100), "the released segments are reused");
+    assert!(rig.wal.has_capacity(9100), "the released segments are reused");
 }
 
 /// Each startup begins a short segment. When all these segments are released at once, their size must not
@@ -341,15 +341,15 @@ fn many_restarts_do_not_exhaust_the_size_limit() {
         base = rig.model_at(WalWriteNumber(u64::MAX));
     }
     let mut rig = Rig::open(&disk, small_config(), base, 6).unwrap();
-    while rig.wal.recycle_wanted() {
+    while rig.wal.should_recycle() {
         rig.recycle().unwrap();
     }
     for _ in 0..60 {
-        if !rig.wal.has_room(9100) {
+        if !rig.wal.has_capacity(9100) {
             rig.recycle().unwrap();
             rig.job().unwrap();
         }
-        assert!(rig.wal.has_room(9100));
+        assert!(rig.wal.has_capacity(9100));
         rig.append(A, 9000);
         rig.drain().unwrap();
     }
@@ -367,7 +367,7 @@ fn recycling_at_the_size_limit_never_deadlocks() {
         // States are exempt from the space check, so they use up the reserve and all other space.
         rig.state(RaftGroupId(round % 20), 1, LogStart::default());
         for _ in 0..4 {
-            if rig.wal.has_room(9100) {
+            if rig.wal.has_capacity(9100) {
                 rig.append(A, 9000);
             }
         }
@@ -476,17 +476,17 @@ fn shutdown_writes_one_close_frame() {
     rig.append(A, 10);
     assert!(rig.wal.close());
     rig.drain().unwrap();
-    let durable = rig.wal.durable_turn();
+    let durable = rig.wal.durable_write();
     assert!(!rig.wal.close() && !rig.wal.idle_tick(0) && !rig.wal.idle_tick(1000));
     rig.append(A, 10);
     rig.drain().unwrap();
     assert!(!rig.wal.idle_tick(1000) && !rig.wal.idle_tick(1099) && rig.wal.idle_tick(1100));
     rig.drain().unwrap();
-    assert_eq!(rig.wal.durable_turn(), WalWriteNumber(durable.0 + 2));
+    assert_eq!(rig.wal.durable_write(), WalWriteNumber(durable.0 + 2));
 }
 
 #[test]
-fn a_configuration_that_cannot_work_is_refused() {
+fn a_configuration_that_cannot_work_is_rejected() {
     let good = small_config();
     for bad in [
         WalConfig { segment_bytes: 5000, ..good.clone() },
@@ -522,12 +522,12 @@ fn a_segment_ends_only_when_the_next_one_is_prepared() {
     }
     assert!(rig.wal.open_write.sequence > WalSeq(1), "the first segment is full");
     while rig.step().unwrap().is_some() {}
-    let durable = rig.wal.durable_turn();
+    let durable = rig.wal.durable_write();
     let whole = rig.model_at(durable);
     assert!(whole[&A].entries.len() > 5, "frames before the end frame do not wait for the next segment");
 
     let recovered =
-        recover(&rig.disk.crash(crate::disk::sim::Survival::SyncedOnly), &small_config()).unwrap();
+        recover(&rig.disk.crash(crate::disk::sim::CrashPolicy::SyncedOnly), &small_config()).unwrap();
     assert!(recovered.damage.is_empty(), "{:?}", recovered.damage);
     assert_eq!(recovered.groups[&A].entries.len(), whole[&A].entries.len());
 
@@ -551,14 +551,14 @@ fn a_checkpoint_is_written_even_when_the_wal_is_at_its_bound() {
             break;
         }
     }
-    assert!(rig.wal.has_pending() && rig.wal.recycle_wanted(), "the WAL is full and makes no progress");
+    assert!(rig.wal.has_pending() && rig.wal.should_recycle(), "the WAL is full and makes no progress");
 
     // The partition files are finally synced.
     let last = rig.last_index(A);
     rig.wal.put_checkpoint(&[(A, crate::entry::FlushPoint { index: last, ..Default::default() })]);
     rig.drain().unwrap();
     while rig.wal.release_oldest().is_ok() {}
-    assert!(rig.wal.has_room(3_000) || rig.job().unwrap(), "there is room again");
+    assert!(rig.wal.has_capacity(3_000) || rig.job().unwrap(), "there is room again");
 }
 
 #[test]
@@ -574,7 +574,7 @@ fn a_quiet_wal_stays_small_and_a_busy_one_gets_full_segments() {
     let mut rig = Rig::open(&SimDisk::new(1), config.clone(), Model::new(), 1).unwrap();
     assert!(!rig.job().unwrap(), "no segment is prepared for an idle shard");
     let write = |rig: &mut Rig, pause_ms| {
-        assert!(rig.wal.has_room(3_000));
+        assert!(rig.wal.has_capacity(3_000));
         rig.append(A, 3_000);
         rig.drain().unwrap();
         rig.recycle().unwrap();

@@ -9,9 +9,10 @@ use std::task::{Context, Waker};
 use bytes::Bytes;
 use zerocopy::IntoBytes;
 
-use crate::direct_write::PlacedWrite;
+use crate::direct_write::DirectWrite;
 use crate::frame::{
-    FRAME_HEADER, FrameHeader, FrameInfo, TURN_HEADER, TurnHeader, TurnInfo, WalIdentity, padded_turn_len,
+    FRAME_HEADER, FrameHeader, FrameInfo, WAL_WRITE_HEADER, WalIdentity, WalWriteHeader, WalWriteInfo,
+    padded_write_len,
 };
 use crate::types::{WalSeq, WalWriteNumber};
 
@@ -50,7 +51,7 @@ impl Frame {
 
 /// One WAL write (turn), ready to be issued. `position` and `padded_len` are multiples of 4 KiB.
 #[derive(Clone, Debug)]
-pub struct TurnWrite {
+pub struct WalWrite {
     /// The slot's file.
     pub path: PathBuf,
     /// The slot's number, for a writer that keeps files open.
@@ -67,10 +68,10 @@ pub struct TurnWrite {
     pub(crate) frames: Vec<Frame>,
     pub(crate) body_len: usize,
     /// The direct writes to partition files. The WAL write is durable only when these are synced too.
-    pub placed: Vec<PlacedWrite>,
+    pub placed: Vec<DirectWrite>,
 }
 
-impl TurnWrite {
+impl WalWrite {
     /// Encodes the WAL write into the first `padded_len` bytes of `buf`, overwriting them. Calls `pause`
     /// periodically while copying a large frame.
     ///
@@ -79,13 +80,13 @@ impl TurnWrite {
     pub async fn encode_into(&self, buf: &mut [u8], pause: &impl AsyncFn()) {
         assert_eq!(
             self.padded_len,
-            padded_turn_len(self.body_len),
+            padded_write_len(self.body_len),
             "the length was planned for these frames"
         );
         let buf = &mut buf[..self.padded_len];
         let seed = self.identity.seed(self.sequence);
         let mut frames_crc = seed;
-        let mut at = TURN_HEADER;
+        let mut at = WAL_WRITE_HEADER;
         let mut paused_at = 0;
         for frame in &self.frames {
             if at - paused_at >= ENCODE_STEP_BYTES {
@@ -99,17 +100,17 @@ impl TurnWrite {
             copy_in_steps(&mut buf[at..], &frame.payload, pause).await;
             at += frame.payload.len();
         }
-        assert_eq!(at, TURN_HEADER + self.body_len, "all frames were encoded");
+        assert_eq!(at, WAL_WRITE_HEADER + self.body_len, "all frames were encoded");
         buf[at..].fill(0);
-        let info = TurnInfo {
+        let info = WalWriteInfo {
             turn: self.turn,
             durable: self.durable,
             body_len: u32::try_from(self.body_len).expect("a WAL write fits a segment, which fits u32"),
             frames: u32::try_from(self.frames.len()).expect("fewer frames than bytes"),
             frames_crc,
         };
-        let header = TurnHeader::new(seed, self.sequence, &info);
-        buf[..TURN_HEADER].copy_from_slice(header.as_bytes());
+        let header = WalWriteHeader::new(seed, self.sequence, &info);
+        buf[..WAL_WRITE_HEADER].copy_from_slice(header.as_bytes());
     }
 
     /// Returns the encoded WAL write, for callers that need no aligned buffer.
@@ -125,12 +126,12 @@ impl TurnWrite {
     /// Returns the total number of bytes written, including direct writes, in whole blocks.
     #[must_use]
     pub fn written_len(&self) -> usize {
-        self.padded_len + self.placed_len()
+        self.padded_len + self.direct_len()
     }
 
     /// Returns the number of bytes written directly to partition files.
     #[must_use]
-    pub fn placed_len(&self) -> usize {
+    pub fn direct_len(&self) -> usize {
         self.placed.iter().map(|write| write.data.len()).sum()
     }
 

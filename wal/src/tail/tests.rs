@@ -110,13 +110,13 @@ fn released_entries_cannot_be_truncated() {
 
 #[test]
 #[should_panic(expected = "contiguous")]
-fn a_gap_is_refused() {
+fn a_gap_is_rejected() {
     sample().append(batch(7, 2, 6, 1, 0));
 }
 
 #[test]
 #[should_panic(expected = "never go down")]
-fn an_offset_that_goes_back_is_refused() {
+fn an_offset_that_goes_back_is_rejected() {
     sample().append(batch(6, 2, 4, 1, 0));
 }
 

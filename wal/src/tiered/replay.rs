@@ -63,7 +63,7 @@ impl Log {
     fn skip_to(&mut self, offset: KafkaOffset) {
         while self.next < offset {
             let end = offset.min(self.next.plus(i32::MAX.into()));
-            self.batches.push(empty::in_place_of(self.next, end, self.epoch));
+            self.batches.push(empty::replacement_for(self.next, end, self.epoch));
             self.next = end;
         }
     }

@@ -48,7 +48,7 @@ struct Queued {
     /// The WAL write that contains the batch.
     write_number: WalWriteNumber,
     /// The WAL write that must be durable before the batch may be copied.
-    after: WalWriteNumber,
+    required_write: WalWriteNumber,
 }
 
 /// The write cache of one shard.
@@ -64,7 +64,7 @@ pub(crate) struct WriteCache {
     /// The newest WAL write with queued or copied batches, and the number of those batches.
     newest: (WalWriteNumber, usize),
     /// The copy that [`Bug::AcknowledgedBeforeCached`] delays.
-    late: Option<(u64, Record)>,
+    delayed_copy: Option<(u64, Record)>,
 }
 
 impl WriteCache {
@@ -80,7 +80,7 @@ impl WriteCache {
 
     /// Resets a group whose Raft log was replaced by a snapshot.
     pub(crate) fn restart(&mut self, group: RaftGroupId) {
-        if let Some(peer) = self.groups.get(&group).map(|own| own.peer) {
+        if let Some(peer) = self.groups.get(&group).map(|cached_group| cached_group.peer) {
             self.remove(group);
             self.add(group, peer);
         }
@@ -95,26 +95,27 @@ impl WriteCache {
     }
 
     /// Records that WAL write `write_number` contains a state of the group.
-    pub(crate) fn state_put(&mut self, group: RaftGroupId, write_number: WalWriteNumber) {
-        if let Some(own) = self.groups.get_mut(&group) {
-            own.uncached_in = write_number;
+    pub(crate) fn on_state(&mut self, group: RaftGroupId, write_number: WalWriteNumber) {
+        if let Some(cached_group) = self.groups.get_mut(&group) {
+            cached_group.uncached_in = write_number;
         }
     }
 
     /// Records that WAL write `write_number` contains an entry of the group, and queues the entry if it can be
     /// cached.
-    pub(crate) fn entry_put(&mut self, group: RaftGroupId, entry: &LogEntry, write_number: WalWriteNumber) {
-        let Some(own) = self.groups.get_mut(&group) else { return };
-        let last = own.last.replace((entry.index, entry.term));
+    pub(crate) fn on_entry(&mut self, group: RaftGroupId, entry: &LogEntry, write_number: WalWriteNumber) {
+        let Some(cached_group) = self.groups.get_mut(&group) else { return };
+        let last = cached_group.last.replace((entry.index, entry.term));
         let extends = last.is_some_and(|(index, term)| index.next() == entry.index && term == entry.term);
         let fits = self.file.as_ref().is_some_and(|file| file::record_len(entry) <= file.ring_len() / 2);
         if !extends || !fits || entry.kind != EntryKind::Batch {
-            own.uncached_in = write_number;
+            cached_group.uncached_in = write_number;
             return;
         }
-        let after = if is_planted(Bug::CachedBehindGap) { WalWriteNumber(0) } else { own.uncached_in };
-        let record = Record { group, peer: own.peer, entry: entry.clone() };
-        self.queue.push_back(Queued { record, write_number, after });
+        let required_write =
+            if is_planted(Bug::CachedBehindGap) { WalWriteNumber(0) } else { cached_group.uncached_in };
+        let record = Record { group, peer: cached_group.peer, entry: entry.clone() };
+        self.queue.push_back(Queued { record, write_number, required_write });
         self.newest = (write_number, if self.newest.0 == write_number { self.newest.1 + 1 } else { 1 });
     }
 
@@ -125,7 +126,7 @@ impl WriteCache {
         self.in_use.drain(..self.in_use.partition_point(|(write_number, _)| *write_number <= durable));
         self.queue.drain(..self.queue.partition_point(|queued| queued.write_number <= durable));
         let ring_len = file.ring_len();
-        while let Some(queued) = self.queue.front_mut().filter(|queued| queued.after <= durable) {
+        while let Some(queued) = self.queue.front_mut().filter(|queued| queued.required_write <= durable) {
             let Record { group, entry, .. } = &queued.record;
             let len = file::record_len(entry);
             // A copy never wraps around the end of the ring.
@@ -136,19 +137,21 @@ impl WriteCache {
                 return;
             }
             if is_planted(Bug::AcknowledgedBeforeCached) {
-                let late = self.late.replace((start, queued.record.clone()));
-                late.into_iter().for_each(|(start, record)| _ = file.write(start % ring_len, &record));
+                let delayed_copy = self.delayed_copy.replace((start, queued.record.clone()));
+                delayed_copy
+                    .into_iter()
+                    .for_each(|(start, record)| _ = file.write(start % ring_len, &record));
             } else if !file.write(start % ring_len, &queued.record) {
                 // This batch and those behind it wait for its WAL write, as without write caching.
-                queued.after = queued.write_number;
+                queued.required_write = queued.write_number;
                 return;
             }
             self.head = start + len;
             if self.in_use.back().is_none_or(|(write_number, _)| *write_number != queued.write_number) {
                 self.in_use.push_back((queued.write_number, start));
             }
-            if let Some(own) = self.groups.get_mut(group) {
-                own.copied = Some((entry.index, entry.term));
+            if let Some(cached_group) = self.groups.get_mut(group) {
+                cached_group.copied = Some((entry.index, entry.term));
                 advanced.extend([*group]);
             }
             self.queue.pop_front();

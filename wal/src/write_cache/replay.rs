@@ -18,7 +18,7 @@ use crate::shard_wal::{ShardWal, WalConfig, WalError};
 use crate::types::{PeerId, RaftGroupId, RaftIndex, Term};
 
 /// The name of a cache with batches of a corrupt replica. They are restored if the corruption is undone.
-const KEPT: &str = "write-cache.kept";
+const KEPT_FILE_NAME: &str = "write-cache.kept";
 
 type Records = BTreeMap<(RaftGroupId, PeerId, Term, RaftIndex), LogEntry>;
 
@@ -44,7 +44,7 @@ pub fn restore_cache(
     if recovered.incomplete().is_some() || recovered.live.is_empty() {
         return Ok(recovered);
     }
-    let recovered = restore_file(disk, config, recovered, config.directory.join(KEPT))?;
+    let recovered = restore_file(disk, config, recovered, config.directory.join(KEPT_FILE_NAME))?;
     restore_file(disk, config, recovered, cache_path(&config.directory))
 }
 
@@ -80,7 +80,7 @@ fn restore_file(
              write.caching=true may be missing on this node"
         );
     }
-    let kept = config.directory.join(KEPT);
+    let kept = config.directory.join(KEPT_FILE_NAME);
     if !is_needed {
         file::remove(disk, &path).map_err(WalError::io("removal", &path))?;
     } else if path != kept {

@@ -4,13 +4,13 @@ use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 
 use super::*;
-use crate::disk::sim::{SimFaults, Survival};
+use crate::disk::sim::{CrashPolicy, SimFaults};
 use crate::disk::{Disk, SimDisk};
 use crate::entry::{GroupState, HardState, LogSink};
 use crate::frame::BLOCK;
 use crate::recovery::{EntryReader, Recovered};
 use crate::shard_wal::rig::small_config;
-use crate::shard_wal::{ShardWal, WalConfig, write_turn_blocking};
+use crate::shard_wal::{ShardWal, WalConfig, perform_write_blocking};
 use crate::test_batch::batch;
 use crate::types::KafkaOffset;
 
@@ -99,15 +99,15 @@ fn kill_keeps_cached_batches_and_power_cut_keeps_a_prefix() {
             put.push(entry(index, 1, bytes));
             cached = rig.put(index, 1, bytes);
             if rng.random_bool(0.15)
-                && let Some(wal_write) = rig.wal.start_turn()
+                && let Some(wal_write) = rig.wal.start_write()
             {
-                write_turn_blocking(&rig.disk, &wal_write).unwrap();
-                rig.wal.turn_done(wal_write.turn);
+                perform_write_blocking(&rig.disk, &wal_write).unwrap();
+                rig.wal.on_write_done(wal_write.turn);
             }
         }
-        let killed = log_after_start(&rig.disk.crash(Survival::All));
+        let killed = log_after_start(&rig.disk.crash(CrashPolicy::All));
         assert!(put.starts_with(&killed) && killed.len() as u64 >= cached, "seed {seed}");
-        assert!(put.starts_with(&log_after_start(&rig.disk.crash(Survival::Random))), "seed {seed}");
+        assert!(put.starts_with(&log_after_start(&rig.disk.crash(CrashPolicy::Random))), "seed {seed}");
     }
 }
 
@@ -115,10 +115,10 @@ fn kill_keeps_cached_batches_and_power_cut_keeps_a_prefix() {
 fn a_full_ring_delays_batches_until_a_wal_write_frees_space() {
     let mut rig = Rig::new(1);
     assert_eq!([2, 3].map(|index| rig.put(index, 1, 5_000)), [2, 3]);
-    let wal_write = rig.wal.start_turn().unwrap();
+    let wal_write = rig.wal.start_write().unwrap();
     assert_eq!([(4, 5_000), (5, 10)].map(|(index, bytes)| rig.put(index, 1, bytes)), [3, 3]);
     assert!(!rig.wal.can_wait());
-    rig.wal.turn_done(wal_write.turn);
+    rig.wal.on_write_done(wal_write.turn);
     assert_eq!(rig.cached(1), 5);
 }
 
@@ -135,9 +135,9 @@ fn a_batch_waits_for_the_frames_of_its_group_that_are_not_cached() {
     for barrier in barriers {
         let mut rig = Rig::new(2);
         let (index, term) = barrier(&mut rig);
-        let wal_write = rig.wal.start_turn().unwrap();
+        let wal_write = rig.wal.start_write().unwrap();
         assert_eq!(rig.put(index, term, 10), 0);
-        rig.wal.turn_done(wal_write.turn);
+        rig.wal.on_write_done(wal_write.turn);
         assert_eq!(rig.cached(term), index);
         assert!(rig.wal.can_wait());
     }
@@ -148,10 +148,10 @@ fn a_crash_at_any_write_of_the_replay_loses_nothing() {
     let mut rig = Rig::new(3);
     assert_eq!((2..=6).map(|index| rig.put(index, 1, 2_000)).last(), Some(6));
     for step in 1.. {
-        let disk = rig.disk.crash(Survival::All);
+        let disk = rig.disk.crash(CrashPolicy::All);
         disk.crash_after(step);
         let is_whole = recover_with_cache(&disk, &config()).is_ok();
-        assert_eq!(log_after_start(&disk.crash(Survival::Random)).len(), 6, "step {step}");
+        assert_eq!(log_after_start(&disk.crash(CrashPolicy::Random)).len(), 6, "step {step}");
         if is_whole {
             return assert!(step > 5);
         }
@@ -181,7 +181,7 @@ fn corrupt_batch_is_ignored_and_corrupt_header_is_reported() {
     let header_and_record =
         (0..56).chain(BLOCK as u64..BLOCK as u64 + file::record_len(&entry(2, 1, 10)) - 7);
     for position in header_and_record {
-        let disk = rig.disk.crash(Survival::All);
+        let disk = rig.disk.crash(CrashPolicy::All);
         disk.flip_bit(&cache_path(&config().directory), position, 2);
         let recovered = recover_with_cache(&disk, &config()).unwrap();
         assert_eq!((recovered.groups[&GROUP].entries.len(), recovered.has_lost_cache), (1, position < 56));
@@ -189,11 +189,11 @@ fn corrupt_batch_is_ignored_and_corrupt_header_is_reported() {
 }
 
 #[test]
-fn a_cache_of_another_boot_is_reported_and_a_newer_format_is_refused() {
+fn a_cache_of_another_boot_is_reported_and_a_newer_format_is_rejected() {
     let rig = Rig::new(6);
     let is_lost = |boot_id| {
         let config = WalConfig { boot_id, ..config() };
-        recover_with_cache(&rig.disk.crash(Survival::All), &config).unwrap().has_lost_cache
+        recover_with_cache(&rig.disk.crash(CrashPolicy::All), &config).unwrap().has_lost_cache
     };
     assert_eq!([[1; 36], [2; 36]].map(is_lost), [false, true]);
     let mut newer = rig.copy();

@@ -19,7 +19,7 @@ use chronik_wal::records::partition_of_key;
 
 use super::batch::{Batch, record_bytes};
 use super::cluster::Cluster;
-use super::partitioner::Sticky;
+use super::partitioner::StickyPartitioner;
 use super::producer_id::{ProducerId, request_producer_id};
 use super::queue::Queue;
 use super::request::{ACKS_ALL, Sent, acks, produce_request};
@@ -57,7 +57,7 @@ struct Outgoing {
 pub struct Producer {
     completion: Completion,
     /// Sequence numbers of the messages that the consumer has not received yet.
-    to_be_received: BTreeSet<u64>,
+    awaiting_receipt: BTreeSet<u64>,
     options: Options,
     run: Arc<Run>,
     window: Window,
@@ -69,7 +69,7 @@ pub struct Producer {
     pacing: Pacing,
     free_tasks: u32,
     tasks: u32,
-    sticky: Sticky,
+    sticky: StickyPartitioner,
     queues: Vec<Queue>,
     /// Partitions with something to send.
     listed: Vec<usize>,
@@ -139,14 +139,14 @@ impl Producer {
         Self {
             window,
             completion,
-            to_be_received: BTreeSet::new(),
+            awaiting_receipt: BTreeSet::new(),
             recorder: run.recorder(part, window),
             messages: Messages::new(&options, run, client),
             pacing: Pacing::new(&options, window, client, options.clients),
             record_bytes: usize::MAX,
             free_tasks: tasks,
             tasks,
-            sticky: Sticky::new(client, partition_count),
+            sticky: StickyPartitioner::new(client, partition_count),
             queues: (0..partition_count).map(|_| Queue::new(producer_id)).collect(),
             listed: Vec::new(),
             outgoing: Vec::new(),
@@ -226,7 +226,7 @@ impl Producer {
     fn enqueue(&mut self, intended_ns: u64, now: (u64, i64)) {
         let message = self.messages.next(self.run.clock.wall_ns(intended_ns));
         if self.completion == Completion::Receipt {
-            self.to_be_received.insert(message.sequence);
+            self.awaiting_receipt.insert(message.sequence);
         }
         let partition = match message.key {
             Some(key) => partition_of_key(key, self.queues.len()),

@@ -18,7 +18,7 @@ impl Producer {
     /// Records the receipt of one of this client's messages, whose intended time was `intended_ns`. A message
     /// that is received twice counts once.
     pub fn received(&mut self, sequence: u64, intended_ns: u64, now_ns: u64) {
-        if self.to_be_received.remove(&sequence) {
+        if self.awaiting_receipt.remove(&sequence) {
             self.recorder.complete(now_ns, intended_ns, self.options.message_size);
             self.free_tasks += 1;
         }
@@ -27,10 +27,10 @@ impl Producer {
     pub(super) fn handle(&mut self, event: ClusterEvent<Vec<Sent>>) {
         let now_ns = self.run.clock.now_ns();
         match event {
-            ClusterEvent::Finished(Finished { kept, response: None }) => {
+            ClusterEvent::Finished(Finished { context: kept, response: None }) => {
                 kept.into_iter().for_each(|sent| self.acknowledge(sent, now_ns));
             }
-            ClusterEvent::Finished(Finished { kept, response: Some(mut reply) }) => {
+            ClusterEvent::Finished(Finished { context: kept, response: Some(mut reply) }) => {
                 match ProduceResponse::decode(&mut reply, PRODUCE_VERSION) {
                     Ok(response) => self.on_response(kept, &response, now_ns),
                     Err(error) => {
@@ -39,7 +39,7 @@ impl Producer {
                     }
                 }
             }
-            ClusterEvent::Lost { kept, reason } => {
+            ClusterEvent::Lost { context: kept, reason } => {
                 kept.into_iter().flatten().for_each(|sent| self.retry(sent, &reason, now_ns));
             }
         }
@@ -48,11 +48,12 @@ impl Producer {
     fn on_response(&mut self, batches: Vec<Sent>, response: &ProduceResponse, now_ns: u64) {
         let responses: Vec<_> = response.topics.iter().flat_map(|topic| &topic.partitions).collect();
         for (at, sent) in batches.into_iter().enumerate() {
-            let is_its = |reply: &&&ProducePartitionResponse| reply.index as usize == sent.partition;
+            let is_same_partition =
+                |reply: &&&ProducePartitionResponse| reply.index as usize == sent.partition;
             // Brokers normally list partitions in request order. Search the list only if the partition is not
             // at its expected position.
-            let in_order = responses.get(at).filter(is_its);
-            let Some(reply) = in_order.or_else(|| responses.iter().find(is_its)) else {
+            let in_order = responses.get(at).filter(is_same_partition);
+            let Some(reply) = in_order.or_else(|| responses.iter().find(is_same_partition)) else {
                 self.retry(sent, "the Produce response does not include the partition", now_ns);
                 continue;
             };
@@ -67,7 +68,7 @@ impl Producer {
                     let reason =
                         reply.error_message.as_deref().map_or(String::new(), |text| format!(": {text}"));
                     self.finish_in_flight(&sent);
-                    self.queues[sent.partition].stop_numbering();
+                    self.queues[sent.partition].disable_idempotence();
                     self.fail(&sent.batch.stamps, format!("{error}{reason}"), now_ns);
                 }
             }
@@ -102,7 +103,7 @@ impl Producer {
         }
         let queue = &mut self.queues[sent.partition];
         queue.retry_at_ns = now_ns + RETRY_NS;
-        queue.put_back(sent.batch);
+        queue.requeue(sent.batch);
         if !std::mem::replace(&mut queue.is_listed, true) {
             self.listed.push(sent.partition);
         }
@@ -113,7 +114,7 @@ impl Producer {
             Completion::Acknowledgement(_) => stamps.len(),
             // A message that was already received cannot fail.
             Completion::Receipt => {
-                stamps.iter().filter(|stamp| self.to_be_received.remove(&stamp.sequence)).count()
+                stamps.iter().filter(|stamp| self.awaiting_receipt.remove(&stamp.sequence)).count()
             }
         };
         if failed_count > 0 {
@@ -140,11 +141,11 @@ impl Producer {
         for channel in 0..self.cluster.channel_count() {
             let on_the_wire = self.cluster.channel_mut(channel).in_flight_mut().flatten();
             for sent in on_the_wire.filter(|sent| sent.batch.first_ns < oldest_ns) {
-                self.queues[sent.partition].stop_numbering();
+                self.queues[sent.partition].disable_idempotence();
                 expired.append(&mut sent.batch.stamps);
             }
         }
-        let trouble = self.last_retry_reason.as_deref().unwrap_or("no response");
-        self.fail(&expired, format!("not acknowledged within {timeout_ms} ms ({trouble})"), now_ns);
+        let retry_reason = self.last_retry_reason.as_deref().unwrap_or("no response");
+        self.fail(&expired, format!("not acknowledged within {timeout_ms} ms ({retry_reason})"), now_ns);
     }
 }

@@ -36,14 +36,14 @@ const INCIDENTAL: [&str; 9] = [
 ];
 /// The host field with the load averages. It is not compared, because it describes the momentary load and not
 /// the machine.
-const MOMENTARY: &str = "load";
+const LOAD_AVERAGE_FIELD: &str = "load";
 
 /// A report recorded by any version of this tool. Its settings and host may have different fields.
 type Recorded = Report<Map<String, Value>, Map<String, Value>>;
 
 /// An earlier run or scenario, and the file that it was read from.
 #[derive(Debug)]
-pub struct Earlier {
+pub struct Baseline {
     path: PathBuf,
     /// The runs by name. The name is empty for a run outside a scenario.
     runs: BTreeMap<String, Recorded>,
@@ -64,7 +64,7 @@ pub enum Planned<'a> {
     Scenario(&'a [scenario::Planned]),
 }
 
-impl Earlier {
+impl Baseline {
     /// Reads a report written by `--json-output`. The report must match the planned runs: both must be a
     /// single run or both a scenario, and the modes must be equal.
     pub fn read(path: &Path, planned: Planned<'_>) -> Result<Self> {
@@ -83,17 +83,17 @@ impl Earlier {
 }
 
 fn parse(text: &[u8], planned: Planned<'_>) -> Result<BTreeMap<String, Recorded>> {
-    const FOREIGN: &str = "not a report that chronik-bench wrote with --json-output";
-    let value: Value = serde_json::from_slice(text).context(FOREIGN)?;
+    const NOT_A_REPORT: &str = "not a report that chronik-bench wrote with --json-output";
+    let value: Value = serde_json::from_slice(text).context(NOT_A_REPORT)?;
     let is_scenario = value.get("runs").is_some();
     let runs: BTreeMap<String, Recorded> = match is_scenario {
         true => {
-            let found: Runs = serde_json::from_value(value).context(FOREIGN)?;
+            let found: Runs = serde_json::from_value(value).context(NOT_A_REPORT)?;
             found.runs.into_iter().map(|run| (run.name, run.report)).collect()
         }
-        false => BTreeMap::from([(String::new(), serde_json::from_value(value).context(FOREIGN)?)]),
+        false => BTreeMap::from([(String::new(), serde_json::from_value(value).context(NOT_A_REPORT)?)]),
     };
-    ensure!(runs.values().all(|run| mode_of(run).is_some()), "{FOREIGN}: the mode is missing");
+    ensure!(runs.values().all(|run| mode_of(run).is_some()), "{NOT_A_REPORT}: the mode is missing");
     let same_mode = |name: &str, options: &Options| match runs.get(name).and_then(mode_of) {
         Some(then) if then != options.mode.name() => {
             bail!(
@@ -172,7 +172,7 @@ impl Comparison {
         let partitions = ("partitions of the topic", then.partitions.into(), now.partitions.into());
         settings.extend(difference(partitions));
         let mut host = differences(&then.host, &now.host);
-        host.retain(|difference| difference.name != MOMENTARY);
+        host.retain(|difference| difference.name != LOAD_AVERAGE_FIELD);
         host.iter_mut().for_each(|difference| difference.name = host_label(&difference.name));
         let text = |known: &Option<String>| known.clone().unwrap_or("unknown".to_owned()).into();
         let programs = [
@@ -202,7 +202,7 @@ fn differences(then: &Map<String, Value>, now: &Map<String, Value>) -> Vec<Diffe
     names.sort();
     names.dedup();
     let value = |side: &Map<String, Value>, name: &str| match side.get(name) {
-        Some(value) => shown(name, value),
+        Some(value) => format_field(name, value),
         None => "not recorded".to_owned(),
     };
     let all = names.into_iter().map(|name| Difference {
@@ -214,7 +214,7 @@ fn differences(then: &Map<String, Value>, now: &Map<String, Value>) -> Vec<Diffe
 }
 
 fn difference((name, then, now): (&str, Value, Value)) -> Option<Difference> {
-    let (name, then, now) = (name.to_owned(), shown(name, &then), shown(name, &now));
+    let (name, then, now) = (name.to_owned(), format_field(name, &then), format_field(name, &now));
     (then != now).then_some(Difference { name, then, now })
 }
 
@@ -229,11 +229,13 @@ pub fn host_label(field: &str) -> String {
 }
 
 /// Formats a field of the JSON output for display. Durations are shown in seconds and null as `none`.
-pub fn shown(field: &str, value: &Value) -> String {
+pub fn format_field(field: &str, value: &Value) -> String {
     match value {
         Value::Null => "none".to_owned(),
         Value::String(text) => text.clone(),
-        Value::Array(items) => items.iter().map(|item| shown(field, item)).collect::<Vec<_>>().join(", "),
+        Value::Array(items) => {
+            items.iter().map(|item| format_field(field, item)).collect::<Vec<_>>().join(", ")
+        }
         Value::Object(fields) => {
             let part = |name| fields.get(name).and_then(Value::as_f64);
             match (part("secs"), part("nanos"), fields.len()) {

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::{Recorded, mode_of};
 use crate::report::Latency;
-use crate::report::format::{bytes, figure};
+use crate::report::format::{bytes, significant};
 
 /// A ratio that differs from 1 by no more than this counts as noise and is not highlighted.
 const RATIO_NOISE: f64 = 0.05;
@@ -72,7 +72,7 @@ pub fn rows(then: &Recorded, now: &Recorded) -> Vec<Row> {
     };
     let more = |name: &str, of: &dyn Fn(&Recorded) -> Option<f64>| Row {
         more_is_better: true,
-        ..row(name, of, figure)
+        ..row(name, of, significant)
     };
     let (unit, each) = match mode_of(now) {
         Some("topics") => ("topics/s", "broker CPU per million topics (s)"),
@@ -82,15 +82,14 @@ pub fn rows(then: &Recorded, now: &Recorded) -> Vec<Row> {
         more(unit, &|run| Some(run.messages_per_second)),
         more("MB/s", &|run| Some(run.megabytes_per_second)),
     ];
-    rows.extend(
-        PERCENTILES
-            .map(|(name, of)| row(&format!("latency {name} (ms)"), &|run| latency(&run.latency, of), figure)),
-    );
+    rows.extend(PERCENTILES.map(|(name, of)| {
+        row(&format!("latency {name} (ms)"), &|run| latency(&run.latency, of), significant)
+    }));
     // CPU per GB is undefined in a mode that transfers no messages.
     let per_gigabyte = |run: &Recorded| run.broker.filter(|_| run.megabytes_per_second > 0.0);
     rows.extend([
-        row("broker CPU per GB (s)", &|run| Some(per_gigabyte(run)?.cpu_seconds_per_gb), figure),
-        row(each, &|run| Some(run.broker?.cpu_seconds_per_million), figure),
+        row("broker CPU per GB (s)", &|run| Some(per_gigabyte(run)?.cpu_seconds_per_gb), significant),
+        row(each, &|run| Some(run.broker?.cpu_seconds_per_million), significant),
         row("broker memory", &|run| Some(run.broker?.resident_bytes as f64), memory),
         row("broker anonymous memory", &|run| Some(run.broker?.anonymous_bytes as f64), memory),
     ]);
@@ -102,7 +101,7 @@ pub fn rows(then: &Recorded, now: &Recorded) -> Vec<Row> {
         let find = |run: &Recorded| run.beside.iter().find(|secondary| secondary.name == name).cloned();
         rows.push(more(&format!("{name}: {unit}"), &|run| Some(find(run)?.messages_per_second)));
         rows.extend(PERCENTILES.map(|(percentile, of)| {
-            row(&format!("{name}: {percentile} (ms)"), &|run| latency(&find(run)?.latency, of), figure)
+            row(&format!("{name}: {percentile} (ms)"), &|run| latency(&find(run)?.latency, of), significant)
         }));
     }
     rows

@@ -138,7 +138,7 @@ fn foreign_file_is_rejected_with_its_name() {
     let path = directory.path().join("other.json");
     let rejection = |text: &str| {
         std::fs::write(&path, text).unwrap();
-        format!("{:#}", Earlier::read(&path, Planned::Single(&options("produce"))).unwrap_err())
+        format!("{:#}", Baseline::read(&path, Planned::Single(&options("produce"))).unwrap_err())
     };
     let mut without_mode = report();
     without_mode["settings"] = json!({});
@@ -147,10 +147,10 @@ fn foreign_file_is_rejected_with_its_name() {
         assert!(output.contains("other.json: not a report that chronik-bench wrote"), "{output}");
     }
     std::fs::write(&path, report().to_string()).unwrap();
-    Earlier::read(&path, Planned::Single(&options("produce"))).unwrap();
+    Baseline::read(&path, Planned::Single(&options("produce"))).unwrap();
     let missing = format!(
         "{:#}",
-        Earlier::read(&directory.path().join("none"), Planned::Single(&options("produce"))).unwrap_err()
+        Baseline::read(&directory.path().join("none"), Planned::Single(&options("produce"))).unwrap_err()
     );
     assert!(missing.contains("cannot read"), "{missing}");
 }
@@ -188,7 +188,7 @@ fn the_runs_of_a_scenario_are_compared_by_name() {
 }
 
 #[test]
-fn a_run_of_another_mode_is_refused() {
+fn a_run_of_another_mode_is_rejected() {
     let text = report().to_string().into_bytes();
     parse(&text, Planned::Single(&options("produce"))).unwrap();
     let output = parse(&text, Planned::Single(&options("end-to-end"))).unwrap_err().to_string();

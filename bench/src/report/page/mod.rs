@@ -11,8 +11,8 @@ use maud::{DOCTYPE, Markup, PreEscaped, html};
 use serde_json::Value;
 
 use crate::cli::Options;
-use crate::report::compare::{Change, Comparison, age, flag_of, host_label, shown};
-use crate::report::format::{bytes, figure, grouped};
+use crate::report::compare::{Change, Comparison, age, flag_of, format_field, host_label};
+use crate::report::format::{bytes, grouped, significant};
 use crate::report::{Latency, Named, Report, Secondary, charts, table};
 
 const STYLE: &str = include_str!("../assets/page.css");
@@ -100,7 +100,7 @@ fn run(report: &Report, comparison: Option<&Comparison>, title: &str) -> Result<
             (pairs("Settings", entries(&settings, flag_of)))
             div {
                 (pairs("Result", result(report)))
-                @for secondary in &report.beside { (pairs(&secondary.name, of_secondary(secondary, table::unit(mode)))) }
+                @for secondary in &report.beside { (pairs(&secondary.name, secondary_rows(secondary, table::unit(mode)))) }
                 @if let Some(rows) = broker(report) { (pairs("Broker", rows)) }
                 (validation(report))
                 (pairs("Host of chronik-bench", entries(&host, host_label)))
@@ -124,9 +124,10 @@ fn overview(runs: &[&Named]) -> Markup {
     let cells = |report: &Report| {
         let (rates, latency) = ([report.messages_per_second, report.megabytes_per_second], &report.latency);
         let latencies = [latency.p50_ms, latency.p99_ms, latency.p999_ms];
-        let latencies = latencies.map(|value| if latency.count > 0 { figure(value) } else { "–".to_owned() });
-        let cost = report.broker.map_or("–".to_owned(), |cost| figure(cost.cpu_seconds_per_million));
-        rates.map(figure).into_iter().chain(latencies).chain([cost]).collect::<Vec<_>>()
+        let latencies =
+            latencies.map(|value| if latency.count > 0 { significant(value) } else { "–".to_owned() });
+        let cost = report.broker.map_or("–".to_owned(), |cost| significant(cost.cpu_seconds_per_million));
+        rates.map(significant).into_iter().chain(latencies).chain([cost]).collect::<Vec<_>>()
     };
     html! {
         section.card id="overview" {
@@ -182,7 +183,7 @@ fn tile(name: &str, value: &str, unit: &str, remark: &str) -> Markup {
     html! {
         div.tile {
             div.name { (name) }
-            div.value.long[value.len() > TILE_CHARS_MAX] { (value) }
+            div.value.large_frame[value.len() > TILE_CHARS_MAX] { (value) }
             div.unit { (unit) }
             div.remark { (remark) }
         }
@@ -191,13 +192,13 @@ fn tile(name: &str, value: &str, unit: &str, remark: &str) -> Markup {
 
 fn tiles(report: &Report, latency_name: &str) -> Markup {
     let (latency, unit) = (&report.latency, table::unit(report.settings.mode));
-    let measured = format!("{} in {} s", grouped(report.messages), figure(report.elapsed_seconds));
-    let percentile = |name: &str, value: f64| tile(name, &figure(value), "ms", latency_name);
+    let measured = format!("{} in {} s", grouped(report.messages), significant(report.elapsed_seconds));
+    let percentile = |name: &str, value: f64| tile(name, &significant(value), "ms", latency_name);
     html! {
         section.tiles {
-            (tile("throughput", &figure(report.messages_per_second), &format!("{unit}/s"), &measured))
+            (tile("throughput", &significant(report.messages_per_second), &format!("{unit}/s"), &measured))
             @if report.bytes > 0 {
-                (tile("volume", &figure(report.megabytes_per_second), "MB/s", "message values, 1 MB = 10⁶ bytes"))
+                (tile("volume", &significant(report.megabytes_per_second), "MB/s", "message values, 1 MB = 10⁶ bytes"))
             }
             @if latency.count > 0 {
                 (percentile("p50", latency.p50_ms))
@@ -208,9 +209,9 @@ fn tiles(report: &Report, latency_name: &str) -> Markup {
             @if let Some(cost) = &report.broker {
                 @let by_bytes = match report.bytes {
                     0 => String::new(),
-                    _ => format!("{} s per GB", figure(cost.cpu_seconds_per_gb)),
+                    _ => format!("{} s per GB", significant(cost.cpu_seconds_per_gb)),
                 };
-                (tile("broker CPU", &figure(cost.cpu_seconds_per_million), "µs per operation", &by_bytes))
+                (tile("broker CPU", &significant(cost.cpu_seconds_per_million), "µs per operation", &by_bytes))
                 @let [all, own] = [cost.resident_bytes, cost.anonymous_bytes].map(mebibytes);
                 (tile("broker memory", &all, "MiB", &format!("{own} MiB anonymous")))
             }
@@ -219,7 +220,7 @@ fn tiles(report: &Report, latency_name: &str) -> Markup {
 }
 
 fn mebibytes(count: u64) -> String {
-    figure(count as f64 / f64::from(1 << 20))
+    significant(count as f64 / f64::from(1 << 20))
 }
 
 fn compared(comparison: &Comparison) -> Markup {
@@ -283,7 +284,7 @@ fn pairs(title: &str, rows: Vec<(String, String)>) -> Markup {
 /// Returns the fields of an object in the JSON output as labelled rows.
 fn entries(part: &Value, label: impl Fn(&str) -> String) -> Vec<(String, String)> {
     let fields = part.as_object().into_iter().flatten();
-    fields.map(|(field, value)| (label(field), shown(field, value))).collect()
+    fields.map(|(field, value)| (label(field), format_field(field, value))).collect()
 }
 
 fn result(report: &Report) -> Vec<(String, String)> {
@@ -301,12 +302,12 @@ fn result(report: &Report) -> Vec<(String, String)> {
 }
 
 /// Returns the rows of a secondary measurement.
-fn of_secondary(secondary: &Secondary, unit: &str) -> Vec<(String, String)> {
+fn secondary_rows(secondary: &Secondary, unit: &str) -> Vec<(String, String)> {
     let mut rows = vec![
         (unit.to_owned(), grouped(secondary.messages)),
         ("measurement duration".to_owned(), format!("{:.3} s", secondary.elapsed_seconds)),
-        (format!("{unit}/s"), figure(secondary.messages_per_second)),
-        ("MB/s".to_owned(), figure(secondary.megabytes_per_second)),
+        (format!("{unit}/s"), significant(secondary.messages_per_second)),
+        ("MB/s".to_owned(), significant(secondary.megabytes_per_second)),
     ];
     rows.extend(latencies(&secondary.latency));
     rows
@@ -323,7 +324,7 @@ fn latencies(latency: &Latency) -> Vec<(String, String)> {
         ("p99.99", latency.p9999_ms),
         ("max", latency.max_ms),
     ];
-    let row = |(name, value)| (format!("latency, {name}"), format!("{} ms", figure(value)));
+    let row = |(name, value)| (format!("latency, {name}"), format!("{} ms", significant(value)));
     values.into_iter().filter(|_| latency.count > 0).map(row).collect()
 }
 
@@ -338,11 +339,11 @@ fn broker(report: &Report) -> Option<Vec<(String, String)>> {
     if let Some(cost) = &report.broker {
         let unit = table::unit(report.settings.mode);
         if report.bytes > 0 {
-            rows.push(("CPU per GB".to_owned(), format!("{} s", figure(cost.cpu_seconds_per_gb))));
+            rows.push(("CPU per GB".to_owned(), format!("{} s", significant(cost.cpu_seconds_per_gb))));
         }
         rows.extend([
-            ("CPU time during the measurement".to_owned(), format!("{} s", figure(cost.cpu_seconds))),
-            (format!("CPU per million {unit}"), format!("{} s", figure(cost.cpu_seconds_per_million))),
+            ("CPU time during the measurement".to_owned(), format!("{} s", significant(cost.cpu_seconds))),
+            (format!("CPU per million {unit}"), format!("{} s", significant(cost.cpu_seconds_per_million))),
             ("memory at the end".to_owned(), bytes(cost.resident_bytes)),
             ("anonymous memory".to_owned(), bytes(cost.anonymous_bytes)),
             ("peak memory".to_owned(), bytes(cost.resident_peak_bytes)),

@@ -9,7 +9,7 @@ use std::io::{self, Write};
 use std::time::Duration;
 
 use chronik_net_client::client::{Client, Deadline};
-use chronik_net_client::error::{error_name, said};
+use chronik_net_client::error::{error_name, error_text};
 use chronik_net_client::requests::topic_name;
 use chronik_net_codec::{ApiKey, tags};
 use chronik_text::terminal::printable;
@@ -32,7 +32,7 @@ use super::view::{Partition, View};
 use super::{Failure, Outcome};
 
 /// Number of partitions reassigned concurrently: enough to keep the disks busy without starving clients.
-const MOVES_AT_ONCE: usize = 50;
+const MOVE_BATCH_SIZE: usize = 50;
 /// Replication factor of internal topics, once the cluster has that many nodes.
 const INTERNAL_REPLICAS: usize = 3;
 /// Timeout of a single change request, in milliseconds.
@@ -89,7 +89,7 @@ impl Change {
 
     fn drain_plan(&mut self, node: i32, shrink: bool) -> Result<Vec<Move>, Failure> {
         let view = self.view()?;
-        known(&view, node)?;
+        check_node_exists(&view, node)?;
         let drain = plan::drain(&view, node, shrink);
         if !drain.stuck.is_empty() {
             let (count, some) = (drain.stuck.len(), drain.stuck[..drain.stuck.len().min(5)].join(", "));
@@ -119,7 +119,7 @@ impl Change {
         let view = self.view()?;
         let moves = self.rebalance_plan(&view);
         if dry_run {
-            return Ok(shown(&view, &moves));
+            return Ok(plan_outcome(&view, &moves));
         }
         let elected = self.spread(&moves)?;
         let text = format!("balanced: {} partition(s) moved, {elected} leader(s) changed\n", moves.len());
@@ -129,7 +129,7 @@ impl Change {
     /// `cluster move-leader`: the node becomes the preferred leader, and then the leader.
     pub(super) fn move_leader(&mut self, topic: &str, index: i32, node: i32) -> Result<Outcome, Failure> {
         let view = self.view()?;
-        known(&view, node)?;
+        check_node_exists(&view, node)?;
         let Some(partition) = view.partition(topic, index) else {
             return Err(Failure::Refused(format!("there is no partition {topic}-{index}")));
         };
@@ -153,7 +153,7 @@ impl Change {
     pub(super) fn add(&mut self, node: i32, rebalance: bool) -> Result<Outcome, Failure> {
         let view = self.view()?;
         if !view.nodes.get(&node).is_some_and(|node| node.is_up) {
-            how_to_start(&view, node, self.client.is_secured()).lines().for_each(progress);
+            start_instructions(&view, node, self.client.is_secured()).lines().for_each(progress);
         }
         let what = format!(
             "node {node} has not been started or was rejected by the cluster (its server log gives the \
@@ -188,21 +188,22 @@ impl Change {
     /// `cluster remove`: unregisters a node that has no replicas.
     pub(super) fn remove(&mut self, node: i32) -> Result<Outcome, Failure> {
         let view = self.view()?;
-        known(&view, node)?;
-        let holds = view.partitions.iter().filter(|partition| partition.replicas.contains(&node)).count();
-        if holds > 0 {
+        check_node_exists(&view, node)?;
+        let replica_count =
+            view.partitions.iter().filter(|partition| partition.replicas.contains(&node)).count();
+        if replica_count > 0 {
             return Err(Failure::Refused(format!(
-                "node {node} holds replicas of {holds} partition(s): move them away first (cluster drain {node})"
+                "node {node} holds replicas of {replica_count} partition(s): move them away first (cluster drain {node})"
             )));
         }
         let request = UnregisterBrokerRequest::default().with_broker_id(BrokerId(node));
         loop {
-            let response: UnregisterBrokerResponse = self.client.ask(ApiKey::UnregisterBroker, &request)?;
+            let response: UnregisterBrokerResponse = self.client.send(ApiKey::UnregisterBroker, &request)?;
             let gone = response.error_code == ResponseError::BrokerIdNotRegistered.code();
             if response.error_code == 0 || gone {
                 break;
             }
-            self.again(response.error_code, response.error_message.as_ref())?;
+            self.retry_after_pause(response.error_code, response.error_message.as_ref())?;
         }
         let what = format!("node {node} is still a member of the metadata quorum");
         self.wait_until(&what, |view| !view.nodes.contains_key(&node))?;
@@ -217,10 +218,10 @@ impl Change {
         View::read(&mut self.client)
     }
 
-    fn wait_until(&mut self, what: &str, is_so: impl Fn(&View) -> bool) -> Result<View, Failure> {
+    fn wait_until(&mut self, what: &str, condition: impl Fn(&View) -> bool) -> Result<View, Failure> {
         loop {
             let view = self.view()?;
-            if is_so(&view) {
+            if condition(&view) {
                 return Ok(view);
             }
             if !self.deadline.pause() {
@@ -241,12 +242,12 @@ impl Change {
                 .with_timeout_ms(REQUEST_TIMEOUT_MS)
                 .with_voter_id(node);
             loop {
-                let response: AddRaftVoterResponse = self.client.ask(ApiKey::AddRaftVoter, &request)?;
-                let is_one = response.error_code == ResponseError::DuplicateVoter.code();
-                if response.error_code == 0 || is_one {
+                let response: AddRaftVoterResponse = self.client.send(ApiKey::AddRaftVoter, &request)?;
+                let is_already_voter = response.error_code == ResponseError::DuplicateVoter.code();
+                if response.error_code == 0 || is_already_voter {
                     break;
                 }
-                self.again(response.error_code, response.error_message.as_ref())?;
+                self.retry_after_pause(response.error_code, response.error_message.as_ref())?;
             }
         }
         let is_voter = |view: &View| {
@@ -282,26 +283,26 @@ impl Change {
     /// Moves replicas in batches, and waits for each batch to complete.
     fn execute(&mut self, moves: &[Move]) -> Result<(), Failure> {
         let mut done = 0;
-        for some in moves.chunks(MOVES_AT_ONCE) {
+        for some in moves.chunks(MOVE_BATCH_SIZE) {
             self.reassign(some)?;
             let mut printed_count = usize::MAX;
             loop {
                 let view = self.view()?;
-                let arrived = some.iter().filter(|one| has_arrived(&view, one)).count();
-                if arrived != printed_count {
-                    progress(&format!("{} of {} partition(s) moved", done + arrived, moves.len()));
-                    printed_count = arrived;
+                let completed_count = some.iter().filter(|one| is_move_complete(&view, one)).count();
+                if completed_count != printed_count {
+                    progress(&format!("{} of {} partition(s) moved", done + completed_count, moves.len()));
+                    printed_count = completed_count;
                 }
-                if arrived == some.len() {
+                if completed_count == some.len() {
                     break;
                 }
                 if !self.deadline.pause() {
                     return Err(Failure::NotInTime(format!(
                         "{} of {} partition(s) moved, {} in progress; timed out (--timeout), run the \
                          command again to continue",
-                        done + arrived,
+                        done + completed_count,
                         moves.len(),
-                        some.len() - arrived
+                        some.len() - completed_count
                     )));
                 }
             }
@@ -331,9 +332,9 @@ impl Change {
     fn send_reassignment(&mut self, request: &AlterPartitionReassignmentsRequest) -> Result<(), Failure> {
         loop {
             let response: AlterPartitionReassignmentsResponse =
-                self.client.ask(ApiKey::AlterPartitionReassignments, request)?;
+                self.client.send(ApiKey::AlterPartitionReassignments, request)?;
             if response.error_code != 0 {
-                self.again(response.error_code, response.error_message.as_ref())?;
+                self.retry_after_pause(response.error_code, response.error_message.as_ref())?;
                 continue;
             }
             let rows = response.responses.iter().flat_map(|topic| {
@@ -344,7 +345,7 @@ impl Change {
             let failed = rows.filter(|(_, row)| row.error_code != 0 && row.error_code != gone);
             let failed: Vec<String> = failed
                 .map(|(topic, row)| {
-                    let reason = said(row.error_code, row.error_message.as_ref());
+                    let reason = error_text(row.error_code, row.error_message.as_ref());
                     format!("{topic}-{}: {reason}", row.partition_index)
                 })
                 .collect();
@@ -390,11 +391,11 @@ impl Change {
         let request = ElectLeadersRequest::default()
             .with_timeout_ms(REQUEST_TIMEOUT_MS)
             .with_topic_partitions(Some(topics.collect()));
-        let response: ElectLeadersResponse = self.client.ask(ApiKey::ElectLeaders, &request)?;
+        let response: ElectLeadersResponse = self.client.send(ApiKey::ElectLeaders, &request)?;
         if response.error_code == ResponseError::ClusterAuthorizationFailed.code() {
             return Err(Failure::Refused(format!(
                 "no leader was changed: {}",
-                said(response.error_code, None)
+                error_text(response.error_code, None)
             )));
         }
         if response.error_code != 0 {
@@ -403,21 +404,21 @@ impl Change {
         let not_needed = ResponseError::ElectionNotNeeded.code();
         let rows = response.replica_election_results.iter().flat_map(|topic| &topic.partition_result);
         let failed = rows.filter(|row| row.error_code != 0 && row.error_code != not_needed);
-        Ok(failed.map(|row| said(row.error_code, row.error_message.as_ref())).next())
+        Ok(failed.map(|row| error_text(row.error_code, row.error_message.as_ref())).next())
     }
 
     /// Pauses and returns `Ok` if the error is retriable and the deadline has not passed; otherwise returns
     /// the error.
-    fn again(&self, code: i16, message: Option<&StrBytes>) -> Result<(), Failure> {
-        let passes = ResponseError::try_from_code(code).is_some_and(|error| error.is_retriable());
-        match passes && self.deadline.pause() {
+    fn retry_after_pause(&self, code: i16, message: Option<&StrBytes>) -> Result<(), Failure> {
+        let is_retriable = ResponseError::try_from_code(code).is_some_and(|error| error.is_retriable());
+        match is_retriable && self.deadline.pause() {
             true => Ok(()),
-            false => Err(Failure::Refused(said(code, message))),
+            false => Err(Failure::Refused(error_text(code, message))),
         }
     }
 }
 
-fn known(view: &View, node: i32) -> Result<(), Failure> {
+fn check_node_exists(view: &View, node: i32) -> Result<(), Failure> {
     match view.nodes.contains_key(&node) {
         true => Ok(()),
         false => Err(Failure::Refused(format!(
@@ -427,12 +428,12 @@ fn known(view: &View, node: i32) -> Result<(), Failure> {
     }
 }
 
-fn has_arrived(view: &View, wanted: &Move) -> bool {
+fn is_move_complete(view: &View, wanted: &Move) -> bool {
     let partition = view.partition(&wanted.topic, wanted.index);
     partition.is_none_or(|partition| !partition.is_moving() && partition.replicas == wanted.replicas)
 }
 
-fn shown(view: &View, moves: &[Move]) -> Outcome {
+fn plan_outcome(view: &View, moves: &[Move]) -> Outcome {
     let before =
         |one: &Move| view.partition(&one.topic, one.index).map(Partition::target).unwrap_or_default();
     let line = |one: &Move| format!("{}-{}: {:?} -> {:?}\n", one.topic, one.index, before(one), one.replicas);
@@ -449,7 +450,7 @@ fn shown(view: &View, moves: &[Move]) -> Outcome {
     Outcome::done(text, json!({ "moves": rows.collect::<Vec<_>>() }))
 }
 
-fn how_to_start(view: &View, node: i32, is_secured: bool) -> String {
+fn start_instructions(view: &View, node: i32, is_secured: bool) -> String {
     if is_secured {
         return format!(
             "node {node} is not running yet: generate its files in the directory that contains the \

@@ -26,7 +26,7 @@ pub(super) struct Layout {
 
 /// The partitions of one shard.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct ShardUse {
+pub(super) struct ShardUsage {
     pub(super) leaders: usize,
     pub(super) replicas: usize,
     pub(super) bytes: u64,
@@ -51,14 +51,14 @@ impl Layout {
 
     fn add(&mut self, node: i32, response: &DescribeLogDirsResponse) {
         for directory in &response.results {
-            let Some(count) = tagged(&directory.unknown_tagged_fields).map(u16::from_be_bytes) else {
+            let Some(count) = tagged_field(&directory.unknown_tagged_fields).map(u16::from_be_bytes) else {
                 continue;
             };
             self.shard_counts.insert(node, count);
             for topic in &directory.topics {
                 let groups = self.groups.entry(topic.name.to_string()).or_default();
                 for row in &topic.partitions {
-                    let Some(group) = tagged(&row.unknown_tagged_fields).map(u64::from_be_bytes) else {
+                    let Some(group) = tagged_field(&row.unknown_tagged_fields).map(u64::from_be_bytes) else {
                         continue;
                     };
                     groups.insert(row.partition_index, group);
@@ -84,10 +84,10 @@ impl Layout {
     }
 
     /// Returns the usage of each shard of a node.
-    pub(super) fn shards_of(&self, view: &View, node: i32) -> Vec<ShardUse> {
+    pub(super) fn shards_of(&self, view: &View, node: i32) -> Vec<ShardUsage> {
         let bytes = |shard| self.bytes.get(&(node, shard)).copied().unwrap_or(0);
         let mut shards: Vec<_> = (0..self.shard_count(node))
-            .map(|shard| ShardUse { bytes: bytes(shard), ..ShardUse::default() })
+            .map(|shard| ShardUsage { bytes: bytes(shard), ..ShardUsage::default() })
             .collect();
         for partition in view.partitions.iter().filter(|partition| partition.replicas.contains(&node)) {
             let shard = self.group(partition).and_then(|group| self.shard(node, group));
@@ -100,6 +100,6 @@ impl Layout {
     }
 }
 
-fn tagged<const N: usize>(fields: &BTreeMap<i32, Bytes>) -> Option<[u8; N]> {
+fn tagged_field<const N: usize>(fields: &BTreeMap<i32, Bytes>) -> Option<[u8; N]> {
     fields.get(&tags::SHARDS)?[..].try_into().ok()
 }

@@ -120,12 +120,12 @@ pub fn run(
         ClusterCommand::Restore(arguments) => restore(args, arguments),
         _ => execute(args),
     };
-    tell(args.client.json, outcome)
+    print_outcome(args.client.json, outcome)
 }
 
 /// Prints a command's outcome or error, and returns the exit code.
 #[must_use]
-pub fn tell(as_json: bool, result: Result<Outcome, Failure>) -> ExitCode {
+pub fn print_outcome(as_json: bool, result: Result<Outcome, Failure>) -> ExitCode {
     let result = result.and_then(|outcome| {
         let mut out = io::stdout().lock();
         let written = match as_json {
@@ -133,7 +133,7 @@ pub fn tell(as_json: bool, result: Result<Outcome, Failure>) -> ExitCode {
             false => write!(out, "{}", printable_lines(&outcome.text)),
         };
         // It is not an error if the reader closes standard output early, as `head` does.
-        written.and_then(|()| out.flush()).or_else(unless_closed)?;
+        written.and_then(|()| out.flush()).or_else(ignore_broken_pipe)?;
         Ok(u8::from(!outcome.is_ok))
     });
     match result {
@@ -155,7 +155,7 @@ pub fn tell(as_json: bool, result: Result<Outcome, Failure>) -> ExitCode {
 }
 
 /// Ignores a broken pipe and returns any other error.
-pub(crate) fn unless_closed(error: io::Error) -> io::Result<()> {
+pub(crate) fn ignore_broken_pipe(error: io::Error) -> io::Result<()> {
     match error.kind() {
         io::ErrorKind::BrokenPipe => Ok(()),
         _ => Err(error),
@@ -166,7 +166,7 @@ fn execute(args: &ClusterArgs) -> Result<Outcome, Failure> {
     let access = access::of(&args.client)?;
     let mut client = Client::new(&access);
     let view = match View::read(&mut client) {
-        Err(Failure::Unreachable(last)) => return not_open(args, &access, last),
+        Err(Failure::Unreachable(last)) => return handle_unreachable(args, &access, last),
         view => view?,
     };
     let mut change = change::Change::new(client, args.timeout);
@@ -175,7 +175,7 @@ fn execute(args: &ClusterArgs) -> Result<Outcome, Failure> {
         ClusterCommand::Health => {
             let (view, responses) = status::query_until_agreed(view, &access);
             let conditions = status::conditions::read(&view, &responses, &access);
-            let certificates = status::certificates::ending(&view, &responses, &access);
+            let certificates = status::certificates::expiry_warnings(&view, &responses, &access);
             let mut warnings = status::policy::warnings(&view, &status::policy::read(&view, &access));
             let responding = responses.iter().filter(|(_, response)| response.is_ok()).map(|(node, _)| *node);
             let stores = StoreView::read_from(&mut Brokers::new(access.clone()), Some(&[]), |node| {
@@ -197,7 +197,7 @@ fn execute(args: &ClusterArgs) -> Result<Outcome, Failure> {
 }
 
 /// Handles the case that no node accepts clients: reports the reasons given by the nodes on this machine.
-fn not_open(args: &ClusterArgs, access: &Access, last: String) -> Result<Outcome, Failure> {
+fn handle_unreachable(args: &ClusterArgs, access: &Access, last: String) -> Result<Outcome, Failure> {
     let reasons = waiting::reasons(access);
     match &args.command {
         _ if reasons.is_empty() => Err(Failure::Unreachable(last)),
@@ -231,3 +231,6 @@ pub fn table(head: &[&str], rows: &[Vec<String>]) -> String {
     }
     text
 }
+
+#[doc(hidden)]
+pub use crate::former::cluster::*;

@@ -85,13 +85,13 @@ impl Partition {
     /// Returns the replicas that remain once any reassignment is complete.
     #[must_use]
     pub fn target(&self) -> Vec<i32> {
-        let goes = |node: &i32| self.removing.contains(node) && !self.is_renewed(*node);
-        self.replicas.iter().copied().filter(|node| !goes(node)).collect()
+        let is_leaving = |node: &i32| self.removing.contains(node) && !self.has_new_incarnation(*node);
+        self.replicas.iter().copied().filter(|node| !is_leaving(node)).collect()
     }
 
     /// Whether a node that returned with an empty disk is replacing its own lost replica. Such a node is in
     /// both `adding` and `removing`, and remains a replica.
-    fn is_renewed(&self, node: i32) -> bool {
+    fn has_new_incarnation(&self, node: i32) -> bool {
         self.adding.contains(&node) && self.removing.contains(&node)
     }
 
@@ -105,7 +105,7 @@ impl Partition {
     /// lost replica may still count towards the quorum.
     #[must_use]
     pub fn is_under_replicated(&self) -> bool {
-        self.target().iter().any(|node| !self.in_sync.contains(node) || self.is_renewed(*node))
+        self.target().iter().any(|node| !self.in_sync.contains(node) || self.has_new_incarnation(*node))
     }
 }
 
@@ -134,16 +134,16 @@ impl View {
     /// If no node responds.
     pub fn read(client: &mut Client) -> Result<Self, Failure> {
         let request = DescribeClusterRequest::default().with_include_fenced_brokers(true);
-        let cluster: DescribeClusterResponse = client.ask(ApiKey::DescribeCluster, &request)?;
+        let cluster: DescribeClusterResponse = client.send(ApiKey::DescribeCluster, &request)?;
         // A node whose disk hangs responds to nothing else.
         for broker in cluster.brokers.iter().filter(|broker| !broker.is_fenced) {
-            client.learn(&format!("{}:{}", broker.host.as_str(), broker.port));
+            client.add_address(&format!("{}:{}", broker.host.as_str(), broker.port));
         }
-        let metadata: MetadataResponse = client.ask(ApiKey::Metadata, &all_topics())?;
+        let metadata: MetadataResponse = client.send(ApiKey::Metadata, &all_topics())?;
         let request = ListPartitionReassignmentsRequest::default().with_topics(None).with_timeout_ms(10_000);
         let moving: ListPartitionReassignmentsResponse =
-            client.ask(ApiKey::ListPartitionReassignments, &request)?;
-        let quorum: DescribeQuorumResponse = client.ask(ApiKey::DescribeQuorum, &quorum_request())?;
+            client.send(ApiKey::ListPartitionReassignments, &request)?;
+        let quorum: DescribeQuorumResponse = client.send(ApiKey::DescribeQuorum, &quorum_request())?;
         Ok(Self::from(&cluster, &metadata, &moving, &quorum))
     }
 
@@ -224,7 +224,7 @@ impl View {
             return;
         }
         self.controller = Some(row.leader_id.0);
-        let raft_of = |id: i32| {
+        let raft_address_of = |id: i32| {
             let node = quorum.nodes.iter().find(|node| node.node_id.0 == id)?;
             node.listeners.first().map(|listener| format!("{}:{}", listener.host.as_str(), listener.port))
         };
@@ -235,7 +235,7 @@ impl View {
             let id = state.replica_id.0;
             let lag = (end - state.log_end_offset).max(0);
             let is_heard = state.last_fetch_timestamp >= 0;
-            let member = Member { is_voter, is_heard, lag, raft: raft_of(id) };
+            let member = Member { is_voter, is_heard, lag, raft: raft_address_of(id) };
             let known = &mut self.nodes.entry(id).or_default().member;
             *known = Some(match known.take() {
                 // The quorum contains two incarnations of this node. The node counts as a voter only after
@@ -291,9 +291,10 @@ impl View {
     /// Returns the number of partitions that a node leads, and the number for which it is a target replica.
     #[must_use]
     pub fn counts(&self, node: i32) -> (usize, usize) {
-        let leads = self.partitions.iter().filter(|partition| partition.leader == Some(node)).count();
-        let holds = self.partitions.iter().filter(|partition| partition.target().contains(&node)).count();
-        (leads, holds)
+        let leader_count = self.partitions.iter().filter(|partition| partition.leader == Some(node)).count();
+        let replica_count =
+            self.partitions.iter().filter(|partition| partition.target().contains(&node)).count();
+        (leader_count, replica_count)
     }
 }
 

@@ -17,7 +17,7 @@ use chronik_net_client::brokers::Brokers;
 use chronik_net_client::consumer::{Position, Reader};
 use chronik_net_client::member::Member;
 use chronik_net_client::offsets::{extents, resolve};
-use chronik_net_client::position::Place;
+use chronik_net_client::position::OffsetSpec;
 use chronik_wal_format::records::Record;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use signal_hook::consts::{SIGINT, SIGTERM};
@@ -25,12 +25,12 @@ use signal_hook::consts::{SIGINT, SIGTERM};
 pub(crate) use self::format::Format;
 use crate::args::ConsumeArgs;
 use crate::cluster::change::progress;
-use crate::cluster::{Failure, Outcome, access, tell, unless_closed};
+use crate::cluster::{Failure, Outcome, access, ignore_broken_pipe, print_outcome};
 
 /// Maximum wait of a fetch. After each wait the command checks whether the output still has a reader.
-const WAIT: Duration = Duration::from_millis(200);
+const FETCH_WAIT: Duration = Duration::from_millis(200);
 /// Interval between offset commits.
-const COMMIT: Duration = Duration::from_secs(1);
+const COMMIT_INTERVAL: Duration = Duration::from_secs(1);
 /// Size of the output buffer, in bytes.
 const OUTPUT_BYTES: usize = 64 << 10;
 
@@ -38,13 +38,13 @@ const OUTPUT_BYTES: usize = 64 << 10;
 #[must_use]
 pub fn run(args: &ConsumeArgs) -> ExitCode {
     let outcome = access::of(&args.client).map(Brokers::new).and_then(|mut brokers| match &args.group {
-        None => alone(&mut brokers, args),
+        None => without_group(&mut brokers, args),
         Some(group) => with_group(&mut brokers, args, group),
     });
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
         // Standard output is reserved for records, so errors go to standard error even with --json.
-        Err(failure) => tell(false, Err::<Outcome, _>(failure)),
+        Err(failure) => print_outcome(false, Err::<Outcome, _>(failure)),
     }
 }
 
@@ -53,7 +53,7 @@ fn warn_deleted(topic: &str, partition: i32, offsets: std::ops::Range<i64>) {
     progress(&format!("{topic}-{partition}: offsets {first} to {last} were deleted before they were read"));
 }
 
-fn alone(brokers: &mut Brokers, args: &ConsumeArgs) -> Result<(), Failure> {
+fn without_group(brokers: &mut Brokers, args: &ConsumeArgs) -> Result<(), Failure> {
     let count = i32::try_from(brokers.leaders(&args.topic)?.len()).unwrap_or(i32::MAX);
     if let Some(wrong) = args.partition.iter().find(|partition| **partition >= count) {
         return Err(Failure::Refused(format!(
@@ -66,14 +66,15 @@ fn alone(brokers: &mut Brokers, args: &ConsumeArgs) -> Result<(), Failure> {
         true => (0..count).collect(),
         false => args.partition.clone(),
     };
-    let start_position = args.from.unwrap_or(if args.until_end { Place::Beginning } else { Place::End });
+    let start_position =
+        args.from.unwrap_or(if args.until_end { OffsetSpec::Beginning } else { OffsetSpec::End });
     let mut reader = Reader::new(
         &args.topic,
         positions(brokers, args, &partitions, start_position)?,
         Box::new(warn_deleted),
     );
     let mut printer = Printer::new(args);
-    while !reader.is_done() && printer.round(brokers, &mut reader)? {}
+    while !reader.is_done() && printer.poll_and_print(brokers, &mut reader)? {}
     Ok(())
 }
 
@@ -99,18 +100,18 @@ fn with_group(brokers: &mut Brokers, args: &ConsumeArgs, group: &str) -> Result<
         if args.until_end && reader.is_done() {
             break;
         }
-        outcome = printer.round(brokers, &mut reader);
+        outcome = printer.poll_and_print(brokers, &mut reader);
         if !matches!(outcome, Ok(true)) {
             break;
         }
         written.clone_from(&reader.positions);
-        if last_commit.elapsed() >= COMMIT {
+        if last_commit.elapsed() >= COMMIT_INTERVAL {
             // Commits identify the topic by name, so first check that it has not been re-created.
             brokers.leaders(&args.topic)?;
             is_member = member.commit(brokers, &written)?;
             last_commit = Instant::now();
         }
-        is_member = is_member && member.beat(brokers)?;
+        is_member = is_member && member.heartbeat(brokers)?;
     }
     // Commit the records of the last fetch only if all of them have been written to the output.
     if outcome.is_ok() && printer.is_flushed {
@@ -144,7 +145,7 @@ fn shared_positions(
     before: &[Position],
 ) -> Result<Vec<Position>, Failure> {
     let committed = member.committed(brokers)?;
-    let mut positions = positions(brokers, args, partitions, args.from.unwrap_or(Place::Beginning))?;
+    let mut positions = positions(brokers, args, partitions, args.from.unwrap_or(OffsetSpec::Beginning))?;
     for position in &mut positions {
         if let Some(offset) = committed.get(&position.partition) {
             (position.next, position.least) = (*offset, 0);
@@ -163,14 +164,14 @@ fn positions(
     brokers: &mut Brokers,
     args: &ConsumeArgs,
     partitions: &[i32],
-    start_position: Place,
+    start_position: OffsetSpec,
 ) -> Result<Vec<Position>, Failure> {
     let extents = extents(brokers, &args.topic, partitions)?;
     let starts = resolve(brokers, &args.topic, &extents, start_position)?;
     let position = |(index, start): (&i32, &i64)| Position {
         partition: *index,
         next: *start,
-        least: if let Place::Offset(offset) = start_position { offset } else { 0 },
+        least: if let OffsetSpec::Offset(offset) = start_position { offset } else { 0 },
         end: extents.get(index).map(|extent| extent.end).filter(|_| args.until_end),
     };
     Ok(starts.iter().map(position).collect())
@@ -190,7 +191,7 @@ struct Printer<'a> {
     topic: &'a str,
     format: Format,
     delimiter: &'a [u8],
-    left: Option<u64>,
+    remaining_count: Option<u64>,
     /// Whether every record taken from the reader has been written.
     is_flushed: bool,
 }
@@ -201,25 +202,26 @@ impl<'a> Printer<'a> {
         let delimiter = args.delimiter.as_deref().unwrap_or(b"\n");
         let delimiter = if format.ends_with(delimiter) { b"" } else { delimiter };
         let out = BufWriter::with_capacity(OUTPUT_BYTES, io::stdout());
-        Self { out, topic: &args.topic, format, delimiter, left: args.count, is_flushed: true }
+        Self { out, topic: &args.topic, format, delimiter, remaining_count: args.count, is_flushed: true }
     }
 
     /// Prints the available records, or waits briefly for some. Returns `false` when the command should stop.
-    fn round(&mut self, brokers: &mut Brokers, reader: &mut Reader) -> Result<bool, Failure> {
-        if self.left == Some(0) {
+    fn poll_and_print(&mut self, brokers: &mut Brokers, reader: &mut Reader) -> Result<bool, Failure> {
+        if self.remaining_count == Some(0) {
             return Ok(false);
         }
         self.is_flushed = false;
-        let printed = reader.fetch(brokers, WAIT, &mut |partition, record| self.print(partition, record));
+        let printed =
+            reader.fetch(brokers, FETCH_WAIT, &mut |partition, record| self.print(partition, record));
         let flushed = printed.map_err(Failure::from).and_then(|has_records| {
             self.out.flush()?;
             self.is_flushed = true;
             Ok(has_records)
         });
         match flushed {
-            Ok(has_records) => Ok(self.left != Some(0) && (has_records || !is_closed())),
+            Ok(has_records) => Ok(self.remaining_count != Some(0) && (has_records || !is_closed())),
             Err(Failure::Output(error)) => {
-                unless_closed(error)?;
+                ignore_broken_pipe(error)?;
                 Ok(false)
             }
             Err(failure) => Err(failure),
@@ -230,7 +232,7 @@ impl<'a> Printer<'a> {
     fn print(&mut self, partition: i32, record: &Record<'_>) -> io::Result<ControlFlow<()>> {
         self.format.write(&mut self.out, self.topic, partition, record)?;
         self.out.write_all(self.delimiter)?;
-        self.left = self.left.map(|left| left - 1);
-        Ok(if self.left == Some(0) { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
+        self.remaining_count = self.remaining_count.map(|left| left - 1);
+        Ok(if self.remaining_count == Some(0) { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
     }
 }

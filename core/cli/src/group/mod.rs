@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use chronik_net_client::brokers::Brokers;
 use chronik_net_client::coordinator::{Coordinator, TopicPartition};
-use chronik_net_client::error::said;
+use chronik_net_client::error::error_text;
 use chronik_net_client::offsets::{extents_within, resolve_topics};
-use chronik_net_client::position::Place;
+use chronik_net_client::position::OffsetSpec;
 use chronik_net_codec::ApiKey;
 use chronik_text::terminal::printable;
 use kafka_protocol::error::ResponseError;
@@ -20,12 +20,12 @@ use serde_json::{Value, json};
 use self::view::{described, listed};
 use crate::args::{GroupArgs, GroupCommand};
 use crate::cluster::change::progress;
-use crate::cluster::{Failure, Outcome, access, table, tell};
+use crate::cluster::{Failure, Outcome, access, print_outcome, table};
 
 /// Runs one command.
 #[must_use]
 pub fn run(args: &GroupArgs) -> ExitCode {
-    tell(args.client.json, execute(args))
+    print_outcome(args.client.json, execute(args))
 }
 
 fn execute(args: &GroupArgs) -> Result<Outcome, Failure> {
@@ -41,24 +41,26 @@ fn execute(args: &GroupArgs) -> Result<Outcome, Failure> {
 /// Lists the groups. Each node reports the groups that it coordinates.
 fn list(brokers: &mut Brokers) -> Result<Outcome, Failure> {
     let mut groups = BTreeMap::new();
-    let mut silent = Vec::new();
+    let mut node_errors = Vec::new();
     for node in brokers.nodes()? {
         let response =
-            brokers.ask::<_, ListGroupsResponse>(node, ApiKey::ListGroups, &ListGroupsRequest::default());
+            brokers.send::<_, ListGroupsResponse>(node, ApiKey::ListGroups, &ListGroupsRequest::default());
         match response {
             Ok(response) if response.error_code == 0 => {
                 groups.extend(response.groups.into_iter().map(|group| (group.group_id.to_string(), group)));
             }
-            Ok(response) => silent.push(format!("node {node}: {}", said(response.error_code, None))),
-            Err(error) => silent.push(format!("node {node}: {error}")),
+            Ok(response) => {
+                node_errors.push(format!("node {node}: {}", error_text(response.error_code, None)))
+            }
+            Err(error) => node_errors.push(format!("node {node}: {error}")),
         }
     }
-    silent.iter().for_each(|reason| progress(&format!("groups may be missing; {reason}")));
+    node_errors.iter().for_each(|reason| progress(&format!("groups may be missing; {reason}")));
     let groups: Vec<_> = groups.into_values().collect();
-    if groups.is_empty() && silent.is_empty() {
+    if groups.is_empty() && node_errors.is_empty() {
         progress("there is no group yet; consumers create them");
     }
-    Ok(Outcome { is_ok: silent.is_empty(), ..listed(&groups) })
+    Ok(Outcome { is_ok: node_errors.is_empty(), ..listed(&groups) })
 }
 
 fn describe(brokers: &mut Brokers, groups: &[String]) -> Result<Outcome, Failure> {
@@ -67,7 +69,7 @@ fn describe(brokers: &mut Brokers, groups: &[String]) -> Result<Outcome, Failure
     for name in groups {
         let group = Coordinator::new(name).describe(brokers)?;
         if !group.exists() {
-            return Err(unknown(name));
+            return Err(unknown_group(name));
         }
         let mut ends = BTreeMap::new();
         for (topic, partitions) in by_topic(&group.offsets) {
@@ -89,7 +91,7 @@ fn describe(brokers: &mut Brokers, groups: &[String]) -> Result<Outcome, Failure
     Ok(Outcome::done(text, json!({ "groups": json })))
 }
 
-fn unknown(group: &str) -> Failure {
+fn unknown_group(group: &str) -> Failure {
     Failure::Refused(format!("there is no group '{group}'; list the groups with: chronik-server group list"))
 }
 
@@ -105,7 +107,7 @@ fn reset(
     brokers: &mut Brokers,
     name: &str,
     topics: &[String],
-    to: Place,
+    to: OffsetSpec,
     dry_run: bool,
 ) -> Result<Outcome, Failure> {
     let mut coordinator = Coordinator::new(name);
@@ -121,7 +123,7 @@ fn reset(
         if topics.is_empty() { known.keys().collect() } else { topics.iter().collect() };
     if topics.is_empty() {
         return Err(match group.exists() {
-            false => unknown(name),
+            false => unknown_group(name),
             true => Failure::Refused(format!(
                 "group '{name}' has no committed offsets: specify a topic with --topic"
             )),
@@ -159,7 +161,7 @@ fn delete(brokers: &mut Brokers, groups: &[String]) -> Result<Outcome, Failure> 
             }
             Some(ResponseError::GroupIdNotFound) => "there is no such group".to_owned(),
             Some(ResponseError::NonEmptyGroup) => "it has members: stop them first".to_owned(),
-            Some(error) => said(error.code(), None),
+            Some(error) => error_text(error.code(), None),
         };
         progress(&format!("cannot delete group '{name}': {reason}"));
         rejected.push(json!({ "group": name, "reason": reason }));

@@ -39,7 +39,7 @@ pub(crate) fn described(name: &str, group: &Group, ends: &BTreeMap<TopicPartitio
         let lag = end.zip(offset).map(|(end, offset)| (end - offset).max(0));
         let reader = readers.get(partition);
         let (topic, index) = partition;
-        let who =
+        let consumer_name =
             reader.map(|member| format!("{}{}", member.client_id.as_str(), member.client_host.as_str()));
         rows.push(vec![
             topic.clone(),
@@ -47,7 +47,7 @@ pub(crate) fn described(name: &str, group: &Group, ends: &BTreeMap<TopicPartitio
             formatted(offset),
             formatted(end),
             formatted(lag),
-            who.unwrap_or_else(|| "-".to_owned()),
+            consumer_name.unwrap_or_else(|| "-".to_owned()),
         ]);
         json.push(json!({
             "topic": topic, "partition": index, "committed": offset, "end": end, "lag": lag,

@@ -21,9 +21,9 @@ use crate::args::ProduceArgs;
 /// Maximum record size. A larger record would not fit in any request.
 const RECORD_BYTES_MAX: usize = FRAME_BYTES_MAX_DEFAULT;
 /// Lines are passed on in chunks of up to this size, so that one request carries many.
-const PIECE_BYTES: usize = 512 << 10;
+const CHUNK_BYTES: usize = 512 << 10;
 /// Maximum number of chunks read ahead.
-const PIECES_MAX: usize = 2;
+const CHUNKS_MAX: usize = 2;
 
 /// A piece of the input between two delimiters.
 pub(super) struct Line {
@@ -38,15 +38,15 @@ pub(super) fn read_ahead(
     input: Box<dyn Read + Send>,
     delimiter: Option<Bytes>,
 ) -> Receiver<io::Result<Vec<Line>>> {
-    let (sender, receiver) = sync_channel(PIECES_MAX);
+    let (sender, receiver) = sync_channel(CHUNKS_MAX);
     thread::spawn(move || {
-        let mut cutter = LineSplitter::new(input, delimiter);
+        let mut splitter = LineSplitter::new(input, delimiter);
         loop {
-            let piece = cutter.piece();
-            let is_last = !piece.as_ref().is_ok_and(|piece| !piece.is_empty());
-            let is_empty = piece.as_ref().is_ok_and(Vec::is_empty);
+            let chunk = splitter.next_chunk();
+            let is_last = !chunk.as_ref().is_ok_and(|chunk| !chunk.is_empty());
+            let is_empty = chunk.as_ref().is_ok_and(Vec::is_empty);
             // If the receiver is gone, the command has finished.
-            if is_empty || sender.send(piece).is_err() || is_last {
+            if is_empty || sender.send(chunk).is_err() || is_last {
                 return;
             }
         }
@@ -67,7 +67,7 @@ impl<R: Read> LineSplitter<R> {
     fn new(input: R, delimiter: Option<Bytes>) -> Self {
         let (is_text, delimiter) = (delimiter.is_none(), delimiter.unwrap_or(Bytes::from_static(b"\n")));
         Self {
-            input: BufReader::with_capacity(PIECE_BYTES, input),
+            input: BufReader::with_capacity(CHUNK_BYTES, input),
             delimiter,
             is_text,
             is_after_cr: false,
@@ -76,10 +76,10 @@ impl<R: Read> LineSplitter<R> {
     }
 
     /// Returns the next line and any further lines already buffered. Empty at the end of the input.
-    fn piece(&mut self) -> io::Result<Vec<Line>> {
+    fn next_chunk(&mut self) -> io::Result<Vec<Line>> {
         let mut lines = Vec::new();
         let mut bytes = 0;
-        while bytes < PIECE_BYTES && (lines.is_empty() || self.has_whole_line()) {
+        while bytes < CHUNK_BYTES && (lines.is_empty() || self.has_whole_line()) {
             let Some(line) = self.line()? else { break };
             bytes += line.bytes.as_ref().map_or(0, Bytes::len);
             lines.push(line);
@@ -227,35 +227,35 @@ mod tests {
 
     #[test]
     fn accepts_any_line_ending_and_a_byte_order_mark() {
-        for mark in ["", "\u{feff}"] {
+        for byte_order_mark in ["", "\u{feff}"] {
             for ending in ["\n", "\r\n", "\r"] {
-                let text = format!("{mark}k:v{ending}{ending}k:NULL{ending}");
+                let text = format!("{byte_order_mark}k:v{ending}{ending}k:NULL{ending}");
                 assert_eq!(cut(text.as_bytes(), None), ["k:v", "", "k:NULL"], "{text:?}");
                 // A pipe may split CRLF and the byte order mark across reads.
                 let (first, second) = text.as_bytes().split_at(text.len() - 1);
                 let (start, first) = first.split_at(1);
                 assert_eq!(cut(start.chain(first).chain(second), None), ["k:v", "", "k:NULL"], "{text:?}");
             }
-            assert_eq!(cut(mark.as_bytes(), None), Vec::<Bytes>::new());
+            assert_eq!(cut(byte_order_mark.as_bytes(), None), Vec::<Bytes>::new());
         }
         assert_eq!(
             lines("\u{feff}a\r\n".as_bytes(), b"\n"),
             ["\u{feff}a\r"],
             "with --delimiter every byte stays"
         );
-        let error = LineSplitter::new(&b"\xff\xfea\0\r\0\n\0"[..], None).piece().err().unwrap();
+        let error = LineSplitter::new(&b"\xff\xfea\0\r\0\n\0"[..], None).next_chunk().err().unwrap();
         assert!(error.to_string().starts_with("it is UTF-16"), "{error}");
     }
 
     fn cut(input: impl Read, delimiter: Option<Bytes>) -> Vec<Bytes> {
-        let mut cutter = LineSplitter::new(input, delimiter);
+        let mut splitter = LineSplitter::new(input, delimiter);
         let mut lines = Vec::new();
         loop {
-            let piece = cutter.piece().unwrap();
-            if piece.is_empty() {
+            let chunk = splitter.next_chunk().unwrap();
+            if chunk.is_empty() {
                 return lines;
             }
-            for line in piece {
+            for line in chunk {
                 assert_eq!(line.number, lines.len() as u64 + 1);
                 lines.push(line.bytes.unwrap());
             }
@@ -269,7 +269,7 @@ mod tests {
         assert_eq!(lines(b"a\nb\0", b"\0"), [&b"a\nb"[..]]);
         assert_eq!(lines(b"a-b--c", b"--"), [&b"a-b"[..], b"c"]);
         assert_eq!(lines(b"all\nof it\n", b""), [&b"all\nof it\n"[..]]);
-        let long = vec![b'x'; 2 * PIECE_BYTES];
+        let long = vec![b'x'; 2 * CHUNK_BYTES];
         assert_eq!(lines(&[&long[..], b"\ny"].concat(), b"\n"), [&long[..], b"y"]);
     }
 

@@ -12,7 +12,7 @@ use serde::{Deserialize, Deserializer};
 use serde_json::value::RawValue;
 
 /// Fields that `consume --json` prints and that are ignored for a new record.
-const ORIGIN: [&str; 3] = ["topic", "partition", "offset"];
+const IGNORED_FIELDS: [&str; 3] = ["topic", "partition", "offset"];
 
 /// The members of an object, in order and with their duplicates.
 struct Members<'a>(Vec<(String, &'a RawValue)>);
@@ -34,7 +34,7 @@ pub(super) fn from_json(line: &[u8], now_ms: i64) -> Result<Record, String> {
             "value" => record.value = bytes(raw)?,
             "headers" => record.headers = headers(raw)?,
             "timestamp" => record.timestamp = timestamp(raw)?.unwrap_or(now_ms),
-            name if ORIGIN.contains(&name) => {}
+            name if IGNORED_FIELDS.contains(&name) => {}
             _ => {
                 return Err(format!(
                     "unknown field {name:?}: a record has key, value, headers and timestamp"

@@ -19,7 +19,7 @@ use serde_json::{Value, json};
 use self::input::{Layout, Line, read_ahead};
 use crate::args::{Codec, ProduceArgs};
 use crate::cluster::change::progress;
-use crate::cluster::{Failure, Outcome, access, tell};
+use crate::cluster::{Failure, Outcome, access, print_outcome};
 
 /// Maximum number of failed line ranges listed in the JSON output. Further ones are only counted.
 const REPORTED_MAX: usize = 1000;
@@ -27,7 +27,7 @@ const REPORTED_MAX: usize = 1000;
 /// Runs the command.
 #[must_use]
 pub fn run(args: &ProduceArgs) -> ExitCode {
-    tell(args.client.json, execute(args))
+    print_outcome(args.client.json, execute(args))
 }
 
 fn execute(args: &ProduceArgs) -> Result<Outcome, Failure> {

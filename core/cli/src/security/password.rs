@@ -66,7 +66,7 @@ impl Terminal {
 
     fn prompt(&self, request: &str) -> Result<String, String> {
         let failed = |error: io::Error| format!("cannot prompt on the terminal: {error}");
-        let _quiet = Quiet::begin(&self.0).map_err(failed)?;
+        let _quiet = EchoGuard::begin(&self.0).map_err(failed)?;
         (&self.0).write_all(request.as_bytes()).map_err(failed)?;
         let line = first_line(BufReader::new(&self.0), "the terminal");
         // Echo is off, so the newline that the user typed was not shown.
@@ -76,26 +76,26 @@ impl Terminal {
 }
 
 /// Guard that turns off terminal echo until it is dropped.
-struct Quiet<'a> {
+struct EchoGuard<'a> {
     terminal: &'a File,
-    before: Termios,
+    saved_termios: Termios,
 }
 
-impl<'a> Quiet<'a> {
+impl<'a> EchoGuard<'a> {
     fn begin(terminal: &'a File) -> io::Result<Self> {
         let before = tcgetattr(terminal)?;
         let mut quiet = before.clone();
         quiet.local_modes.remove(LocalModes::ECHO);
         // Discard type-ahead input: it was echoed, and was meant for something else.
         tcsetattr(terminal, OptionalActions::Flush, &quiet)?;
-        Ok(Self { terminal, before })
+        Ok(Self { terminal, saved_termios: before })
     }
 }
 
-impl Drop for Quiet<'_> {
+impl Drop for EchoGuard<'_> {
     fn drop(&mut self) {
         // If the terminal is gone, there is nothing to restore.
-        let _ = tcsetattr(self.terminal, OptionalActions::Now, &self.before);
+        let _ = tcsetattr(self.terminal, OptionalActions::Now, &self.saved_termios);
     }
 }
 

@@ -63,7 +63,7 @@ fn respond(api: ApiKey, version: i16, body: &mut Bytes) -> BytesMut {
                 let salt = new.salt.to_vec();
                 let stored =
                     Credential::of_salted_password(mechanism, salt, iterations, &new.salted_password);
-                assert!(stored.unwrap().is_password(mechanism, b"pencil"));
+                assert!(stored.unwrap().verify_password(mechanism, b"pencil"));
             }
             let changed = request.upsertions.iter().map(|new| &new.name);
             let changed = changed.chain(request.deletions.iter().map(|gone| &gone.name));
@@ -95,8 +95,8 @@ fn respond(api: ApiKey, version: i16, body: &mut Bytes) -> BytesMut {
                 .with_resource_name(StrBytes::from_static_str("orders"))
                 .with_pattern_type(3)
                 .with_acls(vec![rule]);
-            let is_hers = request.principal_filter.is_none_or(|principal| principal.ends_with("alice"));
-            let found = if is_hers { vec![resource] } else { Vec::new() };
+            let matches_alice = request.principal_filter.is_none_or(|principal| principal.ends_with("alice"));
+            let found = if matches_alice { vec![resource] } else { Vec::new() };
             encoded(&DescribeAclsResponse::default().with_resources(found), version)
         }
         ApiKey::DeleteAcls => {
@@ -185,8 +185,11 @@ fn users_are_created_changed_and_deleted() {
         other => panic!("{other:?}"),
     };
     assert_eq!((login(&carol), &carol.trusted), (["carol", "pencil"].map(str::to_owned), &admin.trusted));
-    let there = directory.rejection("user add dave --generate --write-config @carol.properties");
-    assert!(there.ends_with("carol.properties already exists and was not overwritten"), "{there}");
+    let exists_error = directory.rejection("user add dave --generate --write-config @carol.properties");
+    assert!(
+        exists_error.ends_with("carol.properties already exists and was not overwritten"),
+        "{exists_error}"
+    );
     let taken = directory.rejection("user add alice --password-file @password --mechanism SCRAM-SHA-256");
     assert!(taken.contains("already has a password for SCRAM-SHA-256"), "{taken}");
     assert_eq!(

@@ -6,7 +6,7 @@ use std::process::ExitCode;
 
 use chronik_net_client::access::Access;
 use chronik_net_client::client::Client;
-use chronik_net_client::error::said;
+use chronik_net_client::error::error_text;
 use chronik_net_codec::ApiKey;
 use chronik_security::client::PemSource;
 use chronik_security::sasl::{Mechanism, random_text, salted_password};
@@ -28,7 +28,7 @@ use super::args::{PasswordArgs, UserArgs, UserCommand};
 use super::properties::ClientProperties;
 use super::{acl, files, password};
 use crate::cluster::change::progress;
-use crate::cluster::{Failure, Outcome, access, table, tell};
+use crate::cluster::{Failure, Outcome, access, print_outcome, table};
 
 /// SCRAM iteration count: twice that of Kafka's tools, and still fast enough for authentication.
 pub(super) const ITERATIONS: u32 = 8192;
@@ -42,7 +42,7 @@ type Mechanisms = BTreeMap<Mechanism, i32>;
 /// Runs one command.
 #[must_use]
 pub fn run(args: &UserArgs) -> ExitCode {
-    tell(args.client.json, execute(args))
+    print_outcome(args.client.json, execute(args))
 }
 
 pub(super) fn execute(args: &UserArgs) -> Result<Outcome, Failure> {
@@ -101,9 +101,9 @@ fn describe(client: &mut Client, only: Option<&str>) -> Result<BTreeMap<String, 
     let named = only.map(|name| vec![UserName::default().with_name(text(name))]);
     let request = DescribeUserScramCredentialsRequest::default().with_users(named);
     let response: DescribeUserScramCredentialsResponse =
-        client.ask(ApiKey::DescribeUserScramCredentials, &request)?;
+        client.send(ApiKey::DescribeUserScramCredentials, &request)?;
     let rejected = |code, message: &Option<StrBytes>| {
-        Err(Failure::Refused(format!("cannot list users: {}", said(code, message.as_ref()))))
+        Err(Failure::Refused(format!("cannot list users: {}", error_text(code, message.as_ref()))))
     };
     if response.error_code != 0 {
         return rejected(response.error_code, &response.error_message);
@@ -189,7 +189,7 @@ fn write_config(
     };
     // The strongest mechanism sorts last.
     let mechanism = mechanisms.iter().max().copied().unwrap_or(Mechanism::ScramSha512);
-    let way_in = ClientProperties {
+    let client_properties = ClientProperties {
         bootstrap: &access.bootstrap,
         protocol: security.protocol,
         mechanism,
@@ -198,16 +198,16 @@ fn write_config(
         trusted: trusted.as_deref(),
         verify_host: security.verify_host,
     };
-    files::write(Path::new(""), &[(path.to_owned(), way_in.to_string())])
+    files::write(Path::new(""), &[(path.to_owned(), client_properties.to_string())])
 }
 
 fn alter(client: &mut Client, name: &str, request: &AlterUserScramCredentialsRequest) -> Result<(), Failure> {
     let response: AlterUserScramCredentialsResponse =
-        client.ask(ApiKey::AlterUserScramCredentials, request)?;
+        client.send(ApiKey::AlterUserScramCredentials, request)?;
     match response.results.iter().find(|row| row.error_code != 0) {
         None => Ok(()),
         Some(row) => {
-            let reason = said(row.error_code, row.error_message.as_ref());
+            let reason = error_text(row.error_code, row.error_message.as_ref());
             Err(Failure::Refused(format!("cannot alter user '{name}': {reason}")))
         }
     }
@@ -230,9 +230,9 @@ fn delete(client: &mut Client, name: &str, only: &[Mechanism], flags: &str) -> R
     let request =
         AlterUserScramCredentialsRequest::default().with_deletions(gone.iter().map(deletion).collect());
     alter(client, name, &request)?;
-    let is_whole = gone.len() == known.len();
+    let deletes_all_mechanisms = gone.len() == known.len();
     // A future user with the same name would inherit these ACLs.
-    let left = if is_whole { acl::count_of(client, &format!("User:{name}")) } else { 0 };
+    let left = if deletes_all_mechanisms { acl::count_of(client, &format!("User:{name}")) } else { 0 };
     if left > 0 {
         progress(&format!(
             "{left} ACL(s) for User:{name} remain; delete them with: chronik-server acl delete --principal \
@@ -240,7 +240,7 @@ fn delete(client: &mut Client, name: &str, only: &[Mechanism], flags: &str) -> R
         ));
     }
     let names: Vec<&str> = gone.iter().map(|mechanism| mechanism.name()).collect();
-    let output = match is_whole {
+    let output = match deletes_all_mechanisms {
         true => format!("user {} is deleted\n", printable(name)),
         false => format!("user {} has no password for {} any more\n", printable(name), names.join(", ")),
     };

@@ -8,7 +8,7 @@ use std::process::ExitCode;
 use chronik_net_client::access::Access;
 use chronik_net_client::brokers::{Brokers, PAUSE};
 use chronik_net_client::client::Client;
-use chronik_net_client::error::said;
+use chronik_net_client::error::error_text;
 use chronik_net_client::requests::topic_name;
 use chronik_net_codec::ApiKey;
 use kafka_protocol::error::ResponseError;
@@ -27,7 +27,7 @@ use serde_json::{Value, json};
 use self::view::{TOPIC_RESOURCE, describe, list};
 use crate::args::{TopicArgs, TopicCommand};
 use crate::cluster::change::{Change, progress};
-use crate::cluster::{Failure, Outcome, access, tell};
+use crate::cluster::{Failure, Outcome, access, print_outcome};
 
 /// Timeout of a single change request, in milliseconds.
 const REQUEST_TIMEOUT_MS: i32 = 30_000;
@@ -42,7 +42,7 @@ const DELETE: i8 = 1;
 /// Runs one command.
 #[must_use]
 pub fn run(args: &TopicArgs) -> ExitCode {
-    tell(args.client.json, execute(args))
+    print_outcome(args.client.json, execute(args))
 }
 
 fn execute(args: &TopicArgs) -> Result<Outcome, Failure> {
@@ -95,17 +95,17 @@ fn create(
     if_not_exists: bool,
 ) -> Result<Outcome, Failure> {
     let request = CreateTopicsRequest::default().with_topics(vec![new]).with_timeout_ms(REQUEST_TIMEOUT_MS);
-    let response: CreateTopicsResponse = brokers.client.ask(ApiKey::CreateTopics, &request)?;
+    let response: CreateTopicsResponse = brokers.client.send(ApiKey::CreateTopics, &request)?;
     let Some(row) = response.topics.first() else { return Err(missing_from_response(topic)) };
-    let is_there = row.error_code == ResponseError::TopicAlreadyExists.code();
-    if row.error_code != 0 && !(is_there && if_not_exists) {
-        let reason = said(row.error_code, row.error_message.as_ref());
+    let already_exists = row.error_code == ResponseError::TopicAlreadyExists.code();
+    if row.error_code != 0 && !(already_exists && if_not_exists) {
+        let reason = error_text(row.error_code, row.error_message.as_ref());
         return Err(Failure::Refused(format!("cannot create topic '{topic}': {reason}")));
     }
     let partitions = wait_for_leaders(brokers, topic, 1)?;
-    let verb = if is_there { "already exists" } else { "was created" };
+    let verb = if already_exists { "already exists" } else { "was created" };
     let text = format!("topic {topic} {verb}: {partitions} partition(s)\n");
-    Ok(Outcome::done(text, json!({ "topic": topic, "partitions": partitions, "made": !is_there })))
+    Ok(Outcome::done(text, json!({ "topic": topic, "partitions": partitions, "made": !already_exists })))
 }
 
 /// Waits, for a bounded time, until a topic has at least `least` partitions and all have leaders. Returns the
@@ -144,7 +144,7 @@ fn alter_configs(
         .with_configs(set.chain(reset).collect());
     let request = IncrementalAlterConfigsRequest::default().with_resources(vec![resource]);
     let response: IncrementalAlterConfigsResponse =
-        brokers.client.ask(ApiKey::IncrementalAlterConfigs, &request)?;
+        brokers.client.send(ApiKey::IncrementalAlterConfigs, &request)?;
     let Some(row) = response.responses.first() else { return Err(missing_from_response(topic)) };
     check_error(topic, row.error_code, row.error_message.as_ref())
 }
@@ -156,7 +156,7 @@ fn add_partitions(brokers: &mut Brokers, topic: &str, count: i32) -> Result<(), 
         .with_assignments(None);
     let request =
         CreatePartitionsRequest::default().with_topics(vec![wanted]).with_timeout_ms(REQUEST_TIMEOUT_MS);
-    let response: CreatePartitionsResponse = brokers.client.ask(ApiKey::CreatePartitions, &request)?;
+    let response: CreatePartitionsResponse = brokers.client.send(ApiKey::CreatePartitions, &request)?;
     let Some(row) = response.results.first() else { return Err(missing_from_response(topic)) };
     check_error(topic, row.error_code, row.error_message.as_ref())?;
     wait_for_leaders(brokers, topic, usize::try_from(count).unwrap_or(0))?;
@@ -171,7 +171,7 @@ fn replicate(access: &Access, topic: &str, count: u16, timeout_secs: u64) -> Res
 fn check_error(topic: &str, code: i16, message: Option<&StrBytes>) -> Result<(), Failure> {
     match code {
         0 => Ok(()),
-        _ => Err(Failure::Refused(format!("cannot alter topic '{topic}': {}", said(code, message)))),
+        _ => Err(Failure::Refused(format!("cannot alter topic '{topic}': {}", error_text(code, message)))),
     }
 }
 
@@ -184,7 +184,7 @@ fn delete(brokers: &mut Brokers, topics: &[String], if_exists: bool) -> Result<O
     let request = DeleteTopicsRequest::default()
         .with_topics(topics.iter().map(named).collect())
         .with_timeout_ms(REQUEST_TIMEOUT_MS);
-    let response: DeleteTopicsResponse = brokers.client.ask(ApiKey::DeleteTopics, &request)?;
+    let response: DeleteTopicsResponse = brokers.client.send(ApiKey::DeleteTopics, &request)?;
     let (mut deleted, mut rejected) = (Vec::new(), Vec::<Value>::new());
     for row in &response.responses {
         let name = row.name.as_ref().map(|name| name.to_string()).unwrap_or_default();
@@ -194,7 +194,7 @@ fn delete(brokers: &mut Brokers, topics: &[String], if_exists: bool) -> Result<O
         } else if !(is_gone && if_exists) {
             let reason = match is_gone {
                 true => "there is no such topic".to_owned(),
-                false => said(row.error_code, row.error_message.as_ref()),
+                false => error_text(row.error_code, row.error_message.as_ref()),
             };
             progress(&format!("cannot delete topic '{name}': {reason}"));
             rejected.push(json!({ "topic": name, "reason": reason }));

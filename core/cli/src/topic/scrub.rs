@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use chronik_core_health::scrub::ScrubProgress;
 use chronik_net_client::brokers::Brokers;
-use chronik_net_client::error::said;
+use chronik_net_client::error::error_text;
 use chronik_net_client::requests::{all_topics, topic_name};
 use chronik_net_codec::{ApiKey, tags};
 use chronik_text::size::human_size;
@@ -35,7 +35,7 @@ pub(crate) fn run(brokers: &mut Brokers, topic: &str) -> Result<Outcome, Failure
     brokers.leaders(topic)?;
     let request = all_topics()
         .with_topics(Some(vec![MetadataRequestTopic::default().with_name(Some(topic_name(topic)))]));
-    let metadata: MetadataResponse = brokers.client.ask(ApiKey::Metadata, &request)?;
+    let metadata: MetadataResponse = brokers.client.send(ApiKey::Metadata, &request)?;
     let mut by_node = BTreeMap::<i32, Vec<i32>>::new();
     for row in metadata.topics.iter().flat_map(|topic| &topic.partitions) {
         row.replica_nodes
@@ -96,12 +96,12 @@ impl Scrub<'_> {
         }
         let mut query = |request: DescribeLogDirsRequest| {
             let response: DescribeLogDirsResponse = brokers
-                .ask(node, ApiKey::DescribeLogDirs, &request)
+                .send(node, ApiKey::DescribeLogDirs, &request)
                 .map_err(|error| Failure::Refused(error.to_string()))?;
             if response.error_code == 0 {
                 Ok(response)
             } else {
-                Err(Failure::Refused(said(response.error_code, None)))
+                Err(Failure::Refused(error_text(response.error_code, None)))
             }
         };
         let selected = DescribableLogDirTopic::default()

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use chronik_net_client::brokers::Brokers;
-use chronik_net_client::error::said;
+use chronik_net_client::error::error_text;
 use chronik_net_client::offsets::{Extent, extents_within};
 use chronik_net_codec::ApiKey;
 use chronik_text::size::human_size;
@@ -103,10 +103,10 @@ fn configs(brokers: &mut Brokers, topic: &str) -> Result<BTreeMap<String, String
         .with_resource_name(StrBytes::from_string(topic.to_owned()))
         .with_configuration_keys(None);
     let request = DescribeConfigsRequest::default().with_resources(vec![resource]);
-    let response: DescribeConfigsResponse = brokers.client.ask(ApiKey::DescribeConfigs, &request)?;
+    let response: DescribeConfigsResponse = brokers.client.send(ApiKey::DescribeConfigs, &request)?;
     let rows = response.results.iter();
     if let Some(row) = rows.clone().find(|row| row.error_code != 0) {
-        let reason = said(row.error_code, row.error_message.as_ref());
+        let reason = error_text(row.error_code, row.error_message.as_ref());
         return Err(Failure::Refused(format!("topic '{topic}': {reason}")));
     }
     let own = rows.flat_map(|row| &row.configs).filter(|config| config.config_source == SET_ON_TOPIC);

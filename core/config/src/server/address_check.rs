@@ -9,16 +9,16 @@ use crate::endpoint::Endpoint;
 
 impl Settings {
     /// Rejects addresses that contradict each other.
-    pub(super) fn check_agreement(&self, config: &ServerConfig) -> Result<(), ServerConfigError> {
+    pub(super) fn check_address_consistency(&self, config: &ServerConfig) -> Result<(), ServerConfigError> {
         self.check_peer_addresses(config)?;
         if let Some(own) = config.peers.get(&config.node_id) {
             let node = config.node_id;
             // If the node has secured listeners, its peer entry may refer to one of them. That case was
             // already checked when the listeners were built.
             if config.security.listeners.is_empty() && config.listeners.contains_key(DEFAULT_LISTENER) {
-                self.check_own("advertise.kafka", &own.kafka, &format!("peers.{node}.kafka"))?;
+                self.check_own_address("advertise.kafka", &own.kafka, &format!("peers.{node}.kafka"))?;
             }
-            self.check_own("advertise.raft", &own.raft, &format!("peers.{node}.raft"))?;
+            self.check_own_address("advertise.raft", &own.raft, &format!("peers.{node}.raft"))?;
         }
         self.check_binds(config)
     }
@@ -49,7 +49,12 @@ impl Settings {
     }
 
     /// Checks that this node's advertised address matches its entry in the peer list.
-    fn check_own(&self, key: &str, listed: &Endpoint, listed_key: &str) -> Result<(), ServerConfigError> {
+    fn check_own_address(
+        &self,
+        key: &str,
+        listed: &Endpoint,
+        listed_key: &str,
+    ) -> Result<(), ServerConfigError> {
         match self.endpoint(key)? {
             Some(own) if own != *listed => {
                 let problem = format!(
@@ -70,8 +75,8 @@ impl Settings {
         let Some(raft) = &config.raft else { return Ok(()) };
         let same = |other: &Endpoint| {
             let hosts = [&other.host, &raft.bind.host];
-            let meet = hosts[0] == hosts[1] || hosts.into_iter().any(|host| is_wildcard(host));
-            raft.bind.port != 0 && other.port == raft.bind.port && meet
+            let hosts_overlap = hosts[0] == hosts[1] || hosts.into_iter().any(|host| is_wildcard(host));
+            raft.bind.port != 0 && other.port == raft.bind.port && hosts_overlap
         };
         match taken.into_iter().find(|(_, other)| same(other)) {
             Some((name, _)) => {

@@ -25,14 +25,14 @@ const INDEPENDENT: [&str; 12] = [
 ];
 
 /// Parts of the names of Kafka's configs that the security settings are built from.
-const OF_SECURITY: [&str; 6] =
+const SECURITY_KEY_PARTS: [&str; 6] =
     ["ssl.", "sasl.", "listener.name.", "authoriz", "super.users", "allow.everyone"];
 
 /// Returns whether other keys may be wrong only because this one is invalid.
 fn has_dependents(key: &str) -> bool {
     match key.split_once('.') {
         _ if INDEPENDENT.contains(&key) => false,
-        Some(("kafka", name)) => OF_SECURITY.iter().any(|part| name.contains(part)),
+        Some(("kafka", name)) => SECURITY_KEY_PARTS.iter().any(|part| name.contains(part)),
         Some(("mirrors" | "store", _)) => false,
         // An unknown key outside any table is a typo of a key such as `node_id`.
         _ => true,
@@ -42,8 +42,11 @@ fn has_dependents(key: &str) -> bool {
 impl Settings {
     /// Builds the configuration, or returns all its errors in the order of their lines.
     pub(super) fn build_or_list(mut self) -> Result<ServerConfig, Vec<ServerConfigError>> {
-        let invalid: Vec<(String, ServerConfigError)> =
-            self.values.keys().filter_map(|key| Some((key.clone(), self.check_alone(key).err()?))).collect();
+        let invalid: Vec<(String, ServerConfigError)> = self
+            .values
+            .keys()
+            .filter_map(|key| Some((key.clone(), self.check_single_key(key).err()?)))
+            .collect();
         let (keys, mut errors): (Vec<String>, Vec<ServerConfigError>) = invalid.into_iter().unzip();
         for table in ["store.", "mirrors."] {
             let checked = if table == "store." {

@@ -3,7 +3,7 @@
 use chronik_security::tls::ClientAuth;
 
 use super::security::ListenerSecurity;
-use super::security::values::SWITCH;
+use super::security::values::BOOLEANS;
 use super::security::warnings::is_loopback;
 use super::settings::Settings;
 use super::{ServerConfig, ServerConfigError};
@@ -38,8 +38,8 @@ pub(super) fn is_off(value: &str) -> bool {
 impl Settings {
     /// Builds the console's settings. `config` has all other settings of the node.
     pub(super) fn console(&self, config: &ServerConfig) -> Result<Option<ConsoleConfig>, ServerConfigError> {
-        let is_read_only = self.word("console.read_only", SWITCH)?.unwrap_or(false);
-        let allows_insecure = self.word("console.allow_insecure", SWITCH)?.unwrap_or(false);
+        let is_read_only = self.keyword("console.read_only", BOOLEANS)?.unwrap_or(false);
+        let allows_insecure = self.keyword("console.allow_insecure", BOOLEANS)?.unwrap_or(false);
         let mut hosts = self.list("console.hosts").unwrap_or_default();
         let is_name =
             |host: &&String| host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-_".contains(&byte));

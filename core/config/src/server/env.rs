@@ -14,7 +14,7 @@ use crate::suggest::nearest;
 const PREFIX: &str = "CHRONIK_";
 /// Variables that the project's tests and tools use. They are accepted because a server started by a test or
 /// tool inherits them.
-const OF_TESTS: &[&str] = &[
+const TEST_VARIABLES: &[&str] = &[
     "CHRONIK_CHAOS_SECONDS",
     "CHRONIK_CHAOS_SEED",
     "CHRONIK_CLIENTS_DIR",
@@ -35,7 +35,7 @@ const OF_TESTS: &[&str] = &[
     "CHRONIK_STRIDE",
 ];
 /// Prefix of further test variables.
-const OF_TESTS_PREFIX: &str = "CHRONIK_TEST_";
+const TEST_VARIABLE_PREFIX: &str = "CHRONIK_TEST_";
 
 /// Rejects unknown variables, suggesting the most similar known variable.
 pub(super) fn check(variables: &BTreeMap<String, String>) -> Result<(), ServerConfigError> {
@@ -44,8 +44,9 @@ pub(super) fn check(variables: &BTreeMap<String, String>) -> Result<(), ServerCo
     let known = || SETTINGS.iter().map(|setting| setting.variable).chain(lists);
     for (name, value) in variables.range(PREFIX.to_owned()..) {
         let Some(rest) = name.strip_prefix(PREFIX) else { break };
-        let is_of_tests = OF_TESTS.contains(&name.as_str()) || name.starts_with(OF_TESTS_PREFIX);
-        if is_of_tests || is_service_link(rest, value) || known().any(|variable| variable == name) {
+        let is_test_variable =
+            TEST_VARIABLES.contains(&name.as_str()) || name.starts_with(TEST_VARIABLE_PREFIX);
+        if is_test_variable || is_service_link(rest, value) || known().any(|variable| variable == name) {
             continue;
         }
         // Compare without the common prefix, which would make all names look similar.
@@ -183,8 +184,8 @@ mod tests {
             let name = rest[..end.unwrap_or(rest.len())].trim_end_matches('_');
             // Skip names that are incomplete: `CHRONIK_*` in a comment, and the test prefix, to which code
             // appends a suffix.
-            let is_beginning = OF_TESTS_PREFIX.strip_prefix(PREFIX) == Some(&format!("{name}_"));
-            if !name.is_empty() && !is_beginning {
+            let is_test_prefix = TEST_VARIABLE_PREFIX.strip_prefix(PREFIX) == Some(&format!("{name}_"));
+            if !name.is_empty() && !is_test_prefix {
                 named.insert(format!("{PREFIX}{name}"));
             }
         }

@@ -7,7 +7,7 @@ use crate::cli::SETTINGS;
 use crate::suggest::nearest;
 
 /// The valid keys of `[listeners.NAME]`.
-const OF_LISTENERS: [&str; 11] = [
+const LISTENER_KEYS: [&str; 11] = [
     "bind",
     "advertise",
     "security_protocol",
@@ -27,8 +27,8 @@ impl Settings {
         let (value, origin) = &self.values[key];
         let is_known = match key.split('.').collect::<Vec<_>>()[..] {
             ["kafka", ..] => true,
-            ["listeners", _, of_listener] => OF_LISTENERS.contains(&of_listener),
-            ["mirrors", _, of_source] => mirrors::KEYS.contains(&of_source),
+            ["listeners", _, listener_key] => LISTENER_KEYS.contains(&listener_key),
+            ["mirrors", _, source_key] => mirrors::KEYS.contains(&source_key),
             ["peers", _, "kafka" | "raft"] => true,
             // This key records that the `[authorization]` table exists. The table enables ACLs even when
             // it is empty.
@@ -56,17 +56,17 @@ fn hint(key: &str) -> String {
         Some((name, word)) => (format!("listeners.{name}"), word),
         None => key.split_once('.').map_or((String::new(), key), |(table, word)| (table.to_owned(), word)),
     };
-    let of_table: Vec<&str> = match listener {
-        Some(_) => OF_LISTENERS.to_vec(),
+    let table_keys: Vec<&str> = match listener {
+        Some(_) => LISTENER_KEYS.to_vec(),
         None => SETTINGS
             .iter()
             .filter_map(|setting| setting.key.strip_prefix(&table)?.strip_prefix('.'))
             .collect(),
     };
-    if !of_table.is_empty() {
-        return match nearest(word, of_table.iter().copied()) {
+    if !table_keys.is_empty() {
+        return match nearest(word, table_keys.iter().copied()) {
             Some(suggestion) => format!("; did you mean {table}.{suggestion}?"),
-            None => format!("; valid keys of [{table}] are {}", of_table.join(", ")),
+            None => format!("; valid keys of [{table}] are {}", table_keys.join(", ")),
         };
     }
     let others = [

@@ -61,14 +61,14 @@ impl Settings {
                 None => self.find_listed(&mut drafts, node, &own.kafka)?,
             }
         }
-        let settled = drafts.into_iter().map(|draft| {
+        let resolved = drafts.into_iter().map(|draft| {
             let Draft { name, bind_key, advertise_key, bind, advertise } = draft;
             let listener = advertised(&bind_key, &advertise_key, bind, advertise);
             let listener =
                 listener.map_err(|problem| self.error(self.set_of(&advertise_key, &bind_key), problem))?;
             Ok((name, listener))
         });
-        settled.collect()
+        resolved.collect()
     }
 
     /// Returns the plaintext listener of `[bind] kafka`, if there is one.
@@ -130,17 +130,16 @@ impl Settings {
         if drafts.iter().any(|draft| draft.advertise.as_ref().unwrap_or(&draft.bind) == listed) {
             return Ok(());
         }
-        let is_alone = drafts.len() == 1;
-        let mut silent: Vec<&mut Draft> =
+        let is_only_listener = drafts.len() == 1;
+        let mut unadvertised: Vec<&mut Draft> =
             drafts.iter_mut().filter(|draft| draft.advertise.is_none()).collect();
         // The advertised port usually equals the bound port. If no listener has that port, the entry can
         // refer only to the node's sole listener or to the default listener.
-        let suggestion = silent
-            .iter()
-            .position(|draft| draft.bind.port == listed.port)
-            .or_else(|| silent.iter().position(|draft| is_alone || draft.name == DEFAULT_LISTENER));
+        let suggestion = unadvertised.iter().position(|draft| draft.bind.port == listed.port).or_else(|| {
+            unadvertised.iter().position(|draft| is_only_listener || draft.name == DEFAULT_LISTENER)
+        });
         if let Some(suggestion) = suggestion {
-            silent[suggestion].advertise = Some(listed.clone());
+            unadvertised[suggestion].advertise = Some(listed.clone());
             return Ok(());
         }
         let known: Vec<String> = drafts
@@ -167,14 +166,14 @@ pub(super) fn advertised(
     bind: Endpoint,
     advertise: Option<Endpoint>,
 ) -> Result<Listener, String> {
-    let everywhere = |endpoint: &Endpoint| is_wildcard(&endpoint.host);
+    let is_wildcard_endpoint = |endpoint: &Endpoint| is_wildcard(&endpoint.host);
     match advertise {
-        Some(advertise) if everywhere(&advertise) => Err(format!(
+        Some(advertise) if is_wildcard_endpoint(&advertise) => Err(format!(
             "{advertise_key} = {}: a wildcard address cannot be connected to; specify a host",
             advertise.host
         )),
         Some(advertise) => Ok(Listener { bind, advertise }),
-        None if everywhere(&bind) => Err(format!(
+        None if is_wildcard_endpoint(&bind) => Err(format!(
             "{bind_key} listens on all interfaces, so an advertised address is required: set \
              {advertise_key} = HOST:PORT"
         )),

@@ -95,7 +95,7 @@ impl Settings {
     }
 
     /// Runs the checks that concern only one key.
-    pub(super) fn check_alone(&self, key: &str) -> Result<(), ServerConfigError> {
+    pub(super) fn check_single_key(&self, key: &str) -> Result<(), ServerConfigError> {
         self.check_key(key)?;
         let (value, origin) = &self.values[key];
         match key.split('.').collect::<Vec<_>>()[..] {
@@ -114,7 +114,7 @@ impl Settings {
             {
                 self.endpoint(key).map(drop)
             }
-            ["kafka", _, ..] => security::kafka::check(shown(key), value, &self.names_in("listeners"))
+            ["kafka", _, ..] => security::kafka::check(display_key(key), value, &self.names_in("listeners"))
                 .map(drop)
                 .or_else(|problem| reject(origin.clone(), problem)),
             _ => Ok(()),
@@ -158,7 +158,7 @@ impl Settings {
             node_file: None,
             kafka: ConfigMap::new(),
         };
-        self.check_agreement(&config)?;
+        self.check_address_consistency(&config)?;
         config.console = self.console(&config)?;
         config.kafka = self.kafka(&config, given)?;
         config.security.warnings = warnings(&config);
@@ -194,7 +194,7 @@ impl Settings {
             Ok(number) if number >= least && number <= most => Ok(Some(number)),
             _ => reject(
                 self.origin(key),
-                format!("{} = {text}: must be a whole number from {least} to {most}", shown(key)),
+                format!("{} = {text}: must be a whole number from {least} to {most}", display_key(key)),
             ),
         }
     }
@@ -344,8 +344,8 @@ impl Settings {
             kafka.entry("default.replication.factor".into()).or_insert(factor.to_string());
         }
         let factor = kafka.get("default.replication.factor").and_then(|factor| factor.parse().ok());
-        let factor_now = factor.unwrap_or(i32::from(nodes.min(REPLICATION_FACTOR_DEFAULT)));
-        if let Some(in_sync) = self.number("min_insync_replicas", 1, factor_now)? {
+        let effective_factor = factor.unwrap_or(i32::from(nodes.min(REPLICATION_FACTOR_DEFAULT)));
+        if let Some(in_sync) = self.number("min_insync_replicas", 1, effective_factor)? {
             kafka.entry("min.insync.replicas".into()).or_insert(in_sync.to_string());
         }
         for (name, value) in node_configs(config) {
@@ -370,7 +370,7 @@ impl Settings {
 }
 
 /// Returns a key as the user writes it, without the `kafka.` prefix.
-pub(super) fn shown(key: &str) -> &str {
+pub(super) fn display_key(key: &str) -> &str {
     key.strip_prefix("kafka.").unwrap_or(key)
 }
 

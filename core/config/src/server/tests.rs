@@ -192,7 +192,7 @@ fn each_mistake_gets_one_line_with_location_problem_and_fix() {
 }
 
 #[test]
-fn addresses_that_contradict_one_another_are_refused_in_one_line() {
+fn addresses_that_contradict_one_another_are_rejected_in_one_line() {
     let lines = [
         (
             "[advertise]\nraft = \"host1:5009\"",

@@ -70,7 +70,7 @@ pub(crate) struct InFlight {
     /// The records of this append that belong to modern groups.
     pub(crate) modern: Vec<Record>,
     /// Responses held back until this append completes.
-    pub(crate) held: Vec<(Waiter, GroupResponse)>,
+    pub(crate) deferred_responses: Vec<(Waiter, GroupResponse)>,
 }
 
 impl GroupCoordinator {
@@ -98,7 +98,7 @@ impl GroupCoordinator {
         let result = append.failed.map_or(result, Err);
         self.complete(append.completion, result);
         append.modern.into_iter().for_each(|record| self.modern.store(record.key, record.value));
-        self.respond_to_held(append.held, Ok(()));
+        self.send_deferred_responses(append.deferred_responses, Ok(()));
         if result.is_err() {
             self.remove_uncommitted_groups(&keys);
         }
@@ -166,17 +166,22 @@ impl GroupCoordinator {
         let timeout_ms = u64::try_from(self.config.offsets_commit_timeout_ms).unwrap_or(0);
         self.timers.schedule(TimerKey::Append(token), self.deadline_in(timeout_ms));
         self.actions.push(Action::Append { token, records, producer });
-        let append =
-            InFlight { completion, failed: None, fetches: Vec::new(), modern: Vec::new(), held: Vec::new() };
+        let append = InFlight {
+            completion,
+            failed: None,
+            fetches: Vec::new(),
+            modern: Vec::new(),
+            deferred_responses: Vec::new(),
+        };
         self.in_flight.entry(token).or_insert(append)
     }
 
-    pub(crate) fn respond_to_held(
+    pub(crate) fn send_deferred_responses(
         &mut self,
-        held: Vec<(Waiter, GroupResponse)>,
+        deferred: Vec<(Waiter, GroupResponse)>,
         result: Result<(), ResponseError>,
     ) {
-        for (waiter, response) in held {
+        for (waiter, response) in deferred {
             self.reply(waiter, if let Err(error) = result { response.failed(error) } else { response });
         }
     }
@@ -210,7 +215,7 @@ impl GroupCoordinator {
     pub(crate) fn time_out_append(&mut self, token: AppendToken) {
         let Some(append) = self.in_flight.get_mut(&token) else { return };
         let fetches = std::mem::take(&mut append.fetches);
-        let held = std::mem::take(&mut append.held);
+        let deferred = std::mem::take(&mut append.deferred_responses);
         let follow_up = match &append.completion {
             // No client is waiting. Keep the completion so that it runs when the result arrives.
             Completion::Nothing | Completion::Part { .. } | Completion::GroupCreated { .. } => {
@@ -222,7 +227,7 @@ impl GroupCoordinator {
             }
             _ => std::mem::replace(&mut append.completion, Completion::Nothing),
         };
-        self.respond_to_held(held, Err(ResponseError::CoordinatorNotAvailable));
+        self.send_deferred_responses(deferred, Err(ResponseError::CoordinatorNotAvailable));
         match follow_up {
             Completion::GroupsDeleted { reply, .. } => {
                 let result = Completion::GroupsDeleted { reply, groups: Vec::new() };
@@ -232,7 +237,7 @@ impl GroupCoordinator {
         }
         for (call, request) in fetches {
             // Old consumers retry a fetch on NOT_COORDINATOR only (Kafka's `handleOffsetFetchException`).
-            let response = request.refused(ResponseError::NotCoordinator);
+            let response = request.rejected(ResponseError::NotCoordinator);
             self.reply(Waiter { call, version: request.version }, response);
         }
     }
@@ -254,13 +259,13 @@ impl GroupCoordinator {
             }
             Completion::GroupCreated { group } => {
                 if let Err(error) = result {
-                    self.group_was_not_created(&group, error.client_error());
+                    self.on_group_creation_failed(&group, error.client_error());
                 }
             }
             Completion::Assignment { group, generation, assignments } => {
-                self.assignment_decided(&group, generation, &assignments, result);
+                self.on_assignment_appended(&group, generation, &assignments, result);
             }
-            Completion::StaticMember(rejoin) => self.static_member_decided(*rejoin, result),
+            Completion::StaticMember(rejoin) => self.on_static_member_appended(*rejoin, result),
             Completion::GroupsDeleted { reply, groups } => self.groups_deleted(reply, &groups, result),
         }
     }

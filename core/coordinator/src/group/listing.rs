@@ -14,7 +14,7 @@ use kafka_protocol::messages::{
 use kafka_protocol::protocol::StrBytes;
 
 use super::appends::Completion;
-use super::classic::member::{Waiter, wire};
+use super::classic::member::{Waiter, to_str_bytes};
 use super::classic::{Group, State};
 use super::offsets::offset_tombstone;
 use super::service::GroupCoordinator;
@@ -39,8 +39,8 @@ impl GroupCoordinator {
         let groups =
             all.filter(|group| fits(&states, group.state) && fits(&types, group.kind)).map(|group| {
                 ListedGroup::default()
-                    .with_group_id(GroupId(wire(&group.id)))
-                    .with_protocol_type(group.protocol_type.as_deref().map(wire).unwrap_or_default())
+                    .with_group_id(GroupId(to_str_bytes(&group.id)))
+                    .with_protocol_type(group.protocol_type.as_deref().map(to_str_bytes).unwrap_or_default())
                     .with_group_state(StrBytes::from_static_str(group.state))
                     .with_group_type(StrBytes::from_static_str(group.kind))
             });
@@ -156,10 +156,10 @@ impl GroupCoordinator {
 fn described(group: &Group) -> DescribedGroup {
     let protocol = group.protocol.as_deref().filter(|_| group.state == State::Stable);
     DescribedGroup::default()
-        .with_group_id(GroupId(wire(&group.id)))
+        .with_group_id(GroupId(to_str_bytes(&group.id)))
         .with_group_state(StrBytes::from_static_str(group.state.name()))
-        .with_protocol_type(group.protocol_type.as_deref().map(wire).unwrap_or_default())
-        .with_protocol_data(protocol.map(wire).unwrap_or_default())
+        .with_protocol_type(group.protocol_type.as_deref().map(to_str_bytes).unwrap_or_default())
+        .with_protocol_data(protocol.map(to_str_bytes).unwrap_or_default())
         .with_members(group.members.values().map(|member| member.described(protocol)).collect())
 }
 

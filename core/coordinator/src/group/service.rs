@@ -151,7 +151,7 @@ impl GroupCoordinator {
 
     /// Starts serving requests, once all records are loaded and this node leads the partition. Restarts the
     /// sessions of loaded members and deletes offsets of topics that do not exist (see
-    /// [`GroupCoordinator::has_strays`]).
+    /// [`GroupCoordinator::has_orphaned_offsets`]).
     pub fn activate(&mut self, now_ms: u64, wall_ms: i64) {
         self.clock = Clock { now_ms, wall_ms };
         self.phase = Phase::Active;
@@ -201,9 +201,9 @@ impl GroupCoordinator {
         }
         for (_, append) in std::mem::take(&mut self.in_flight) {
             self.reject_completion(append.completion, error);
-            self.respond_to_held(append.held, Err(error));
+            self.send_deferred_responses(append.deferred_responses, Err(error));
             for (call, request) in append.fetches {
-                let response = request.refused(error);
+                let response = request.rejected(error);
                 self.reply(Waiter { call, version: request.version }, response);
             }
         }
@@ -247,8 +247,13 @@ impl GroupCoordinator {
             RequestKind::ListGroups(request) => self.list_groups(waiter, &request),
             RequestKind::DescribeGroups(request) => self.describe_groups(waiter, &request),
             RequestKind::DeleteGroups(request) => self.delete_groups(waiter, &request),
-            RequestKind::Modern(request, sight) => self.handle_modern(
-                &Sender { waiter, client_id: &client_id, client_host: &client_host, visible_topics: sight },
+            RequestKind::Modern(request, visibility) => self.handle_modern(
+                &Sender {
+                    waiter,
+                    client_id: &client_id,
+                    client_host: &client_host,
+                    visible_topics: visibility,
+                },
                 &request,
             ),
         }
@@ -265,10 +270,10 @@ impl GroupCoordinator {
                 TimerKey::Session { group, member_id } => self.on_session_timeout(&group, &member_id),
                 TimerKey::Expiry => self.expire_offsets(),
                 TimerKey::ModernExpiry => self.expire_modern(),
-                TimerKey::Member { group, member_id } => self.member_is_due(&group, &member_id),
+                TimerKey::Member { group, member_id } => self.on_member_timer(&group, &member_id),
                 TimerKey::ShareCoordinatorRequest(number) => self.on_share_request_timer(number),
                 TimerKey::Call(call) => self.reject_call(call, ResponseError::CoordinatorNotAvailable),
-                TimerKey::Positions(group) => self.positions_are_due(&group),
+                TimerKey::Positions(group) => self.on_positions_timer(&group),
             }
         }
     }
@@ -346,8 +351,8 @@ impl GroupCoordinator {
                 // coordinator is loading.
                 return Some(GroupResponse::Heartbeat(Default::default()));
             }
-            Phase::Loading => return Some(request.refused(ResponseError::CoordinatorLoadInProgress)),
-            Phase::Inactive => return Some(request.refused(ResponseError::NotCoordinator)),
+            Phase::Loading => return Some(request.rejected(ResponseError::CoordinatorLoadInProgress)),
+            Phase::Inactive => return Some(request.rejected(ResponseError::NotCoordinator)),
             Phase::Active => {}
         }
         let needs_group = match &request.kind {
@@ -360,10 +365,10 @@ impl GroupCoordinator {
             _ => false,
         };
         if needs_group {
-            return Some(request.refused(ResponseError::InvalidGroupId));
+            return Some(request.rejected(ResponseError::InvalidGroupId));
         }
         if !request.fits_limits() {
-            return Some(request.refused(ResponseError::InvalidRequest));
+            return Some(request.rejected(ResponseError::InvalidRequest));
         }
         let writes = matches!(
             request.kind,
@@ -376,7 +381,7 @@ impl GroupCoordinator {
                 | RequestKind::Modern(..)
         );
         if writes && self.store.in_flight_count() >= APPENDS_IN_FLIGHT_MAX {
-            return Some(request.refused(ResponseError::CoordinatorNotAvailable));
+            return Some(request.rejected(ResponseError::CoordinatorNotAvailable));
         }
         None
     }
@@ -413,7 +418,7 @@ impl GroupCoordinator {
         if let Some(waiter) = member.awaiting_join {
             let member_id = match error {
                 ResponseError::UnknownMemberId => Default::default(),
-                _ => super::classic::member::wire(&member.id),
+                _ => super::classic::member::to_str_bytes(&member.id),
             };
             self.reply_join(waiter, join_error(member_id, error));
         }

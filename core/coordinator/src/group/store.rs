@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use smallvec::SmallVec;
 
-use super::offsets::transactional::{Numbered, OpenOffsets};
+use super::offsets::transactional::{OpenOffsets, SequencedOffset};
 use crate::Name;
 use crate::api::AppendToken;
 use crate::records::{GroupValue, OffsetAndMetadata, Record, RecordError, RecordKey};
@@ -127,7 +127,7 @@ impl Store {
         let order = self.order;
         if let (Some(producer), Some(value), RecordKey::Offset { .. }) = (producer, value, &key) {
             let value = OffsetAndMetadata::decode(value)?;
-            self.open.insert(producer, key, Numbered { order, value });
+            self.open.insert(producer, key, SequencedOffset { order, value });
             return Ok(());
         }
         match &key {

@@ -133,7 +133,7 @@ fn unknown_types_and_versions_are_reported() {
 }
 
 #[test]
-fn lengths_beyond_the_record_are_refused() {
+fn lengths_beyond_the_record_are_rejected() {
     // A member count of two billion, and a string length of 32767 without the string's bytes.
     let huge_count = bytes("00030000000000000000ffff0000018bcfe568007fffffff");
     assert_eq!(GroupValue::decode(&huge_count), Err(RecordError::BadLength));

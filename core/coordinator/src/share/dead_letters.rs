@@ -19,7 +19,7 @@ const RECORD_BYTES_MAX: usize = 300;
 
 /// Consecutive records that wait for the dead-letter topic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct DeadRun {
+pub struct DeadLetterRange {
     /// The first offset.
     pub first: i64,
     /// The offset after the last.
@@ -32,13 +32,13 @@ pub struct DeadRun {
 
 /// The input for one batch of a dead-letter topic.
 #[derive(Debug)]
-pub struct LetterJob {
+pub struct DeadLetterJob {
     /// The share group.
     pub group: Name,
     /// The topic and partition that the records are from.
     pub source: (Name, i32),
     /// The records in the order of their offsets. Not empty.
-    pub runs: Vec<DeadRun>,
+    pub runs: Vec<DeadLetterRange>,
     /// The batches to copy keys and values from.
     pub originals: Vec<Bytes>,
     /// `max.message.bytes` of the dead-letter topic.
@@ -49,17 +49,17 @@ pub struct LetterJob {
 
 /// A batch for a dead-letter topic.
 #[derive(Clone, Debug)]
-pub struct Letters {
+pub struct DeadLetterBatch {
     /// The batch.
     pub batch: Bytes,
     /// It covers those records of the job that are below this offset.
     pub end: i64,
 }
 
-impl LetterJob {
+impl DeadLetterJob {
     /// Builds a batch of the first records. It has at least one.
     #[must_use]
-    pub fn run(self) -> Letters {
+    pub fn run(self) -> DeadLetterBatch {
         let (mut builder, mut end) = (BatchBuilder::new(), 0);
         let mut wanted =
             self.runs.iter().flat_map(|run| (run.first..run.end).map(move |at| (at, run))).peekable();
@@ -70,8 +70,8 @@ impl LetterJob {
             while originals.next_if(is_before).is_some() {}
             let original = originals.peek().filter(|(info, _)| info.base_offset.0 <= first);
             let below = original.map_or(first + 1, |(info, _)| info.next_offset().0);
-            let opened = original.and_then(|(_, data)| Records::open(data, &caps).ok());
-            let mut records = opened.iter().flat_map(|records| records.iter().flatten()).peekable();
+            let decompressed = original.and_then(|(_, data)| Records::open(data, &caps).ok());
+            let mut records = decompressed.iter().flat_map(|records| records.iter().flatten()).peekable();
             while let Some((offset, run)) = wanted.next_if(|(offset, _)| *offset < below) {
                 while records.next_if(|record| record.offset.0 < offset).is_some() {}
                 let record = records.next_if(|record| record.offset.0 == offset);
@@ -82,7 +82,7 @@ impl LetterJob {
                 end = offset + 1;
             }
         }
-        Letters { batch: builder.build().map(Bytes::from).unwrap_or_default(), end }
+        DeadLetterBatch { batch: builder.build().map(Bytes::from).unwrap_or_default(), end }
     }
 
     /// Adds a record, unless the batch is full.
@@ -90,7 +90,7 @@ impl LetterJob {
         &self,
         builder: &mut BatchBuilder,
         offset: i64,
-        run: &DeadRun,
+        run: &DeadLetterRange,
         (key, value): (Option<&[u8]>, Option<&[u8]>),
     ) -> bool {
         let content_bytes = key.map_or(0, <[u8]>::len) + value.map_or(0, <[u8]>::len);
@@ -119,3 +119,6 @@ impl LetterJob {
         true
     }
 }
+
+#[doc(hidden)]
+pub use crate::former::share_dead_letters::*;

@@ -141,7 +141,7 @@ impl ShareState {
 impl ShareMessage {
     /// Creates the reply to this request with the given error code.
     #[must_use]
-    pub fn answer(&self, error: ErrorCode) -> Self {
+    pub fn reply(&self, error: ErrorCode) -> Self {
         Self {
             is_answer: true,
             error: error.code(),

@@ -83,7 +83,7 @@ impl ShareCoordinator {
     pub fn deactivate(&mut self) {
         let mut waiting = std::mem::take(&mut self.waiting);
         for (append, _, response) in &mut waiting {
-            (*append, *response) = (0, response.answer(ErrorCode::NotCoordinator));
+            (*append, *response) = (0, response.reply(ErrorCode::NotCoordinator));
         }
         *self = Self {
             waiting,
@@ -102,14 +102,14 @@ impl ShareCoordinator {
     /// Handles a request.
     pub fn handle(&mut self, call: CallId, requested: &ShareMessage, wall_ms: i64) {
         if !self.is_active || self.waiting.len() >= WAITING_MAX {
-            return self.waiting.push_front((0, call, requested.answer(ErrorCode::CoordinatorNotAvailable)));
+            return self.waiting.push_front((0, call, requested.reply(ErrorCode::CoordinatorNotAvailable)));
         }
         self.wall_ms = wall_ms;
         let outcome = self.decide(requested);
         if outcome.is_ok() && requested.operation != Operation::Summary {
             self.changed.insert(requested.key.clone());
         }
-        let mut response = requested.answer(outcome.err().unwrap_or(ErrorCode::None));
+        let mut response = requested.reply(outcome.err().unwrap_or(ErrorCode::None));
         if let Some(state) = self.states.get(&requested.key) {
             response.state =
                 if requested.operation == Operation::Read { state.clone() } else { state.summary() };

@@ -7,7 +7,7 @@ use chronik_net_codec::modern::Acknowledgement;
 use chronik_wal_format::compress::Compression;
 use chronik_wal_format::records::{BatchBuilder, Records};
 
-use super::dead_letters::{DeadRun, LetterJob};
+use super::dead_letters::{DeadLetterJob, DeadLetterRange};
 use super::window::{Acquisition, Holder, RENEW, Window};
 use super::*;
 use crate::group::modern::Settings;
@@ -26,7 +26,7 @@ fn window() -> Window {
 /// offset, last offset, delivery count).
 fn take(window: &mut Window, member: &str, end: i64, (left, is_exact): (i64, bool)) -> Vec<(i64, i64, i16)> {
     let holder = &Holder { member: member.into(), session: 1 };
-    let mut taking = Acquisition {
+    let mut acquisition = Acquisition {
         holder,
         until_ms: 30_000,
         left,
@@ -35,9 +35,9 @@ fn take(window: &mut Window, member: &str, end: i64, (left, is_exact): (i64, boo
         acquired: Vec::new(),
     };
     for first in (0..end).step_by(500) {
-        window.acquire(first, end.min(first + 500), &mut taking);
+        window.acquire(first, end.min(first + 500), &mut acquisition);
     }
-    taking
+    acquisition
         .acquired
         .iter()
         .map(|range| (range.first_offset, range.last_offset, range.delivery_count))
@@ -192,7 +192,7 @@ fn records_wait_for_the_dead_letter_topic_through_a_reload_and_a_new_log_start()
     let version = window.version();
     window.follow_log_start(8);
     assert_eq!(window.version(), version, "an unchanged log start causes no write");
-    assert!(window.dead_runs().eq([DeadRun { first: 2, end: 4, count: 1, is_rejected: true }]));
+    assert!(window.dead_runs().eq([DeadLetterRange { first: 2, end: 4, count: 1, is_rejected: true }]));
     assert_eq!(take(&mut window, "other", 10, (10, true)), [(8, 9, 2)]);
     window.archive(2, 3);
     assert_eq!(window.stored(&stored, 0).start_offset, 3);
@@ -209,9 +209,9 @@ fn dead_letters_copy_what_fits_and_never_exceed_the_topic_s_limit() {
     }
     let (originals, mut first, mut found) = (vec![original.build().unwrap().freeze()], 0, Vec::new());
     while first < 7 {
-        let runs = vec![DeadRun { first, end: 7, count: 1, is_rejected: true }];
+        let runs = vec![DeadLetterRange { first, end: 7, count: 1, is_rejected: true }];
         let (group, source, originals) = ("g".into(), ("t".into(), 0), originals.clone());
-        let letters = LetterJob { group, source, runs, originals, bytes_max: 2_000, wall_ms: 1 }.run();
+        let letters = DeadLetterJob { group, source, runs, originals, bytes_max: 2_000, wall_ms: 1 }.run();
         assert!(letters.batch.len() <= 2_000);
         let records = Records::open(&letters.batch, &Default::default()).unwrap();
         found.extend(records.iter().map(|record| record.unwrap().value.map(<[u8]>::len)));

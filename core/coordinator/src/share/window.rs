@@ -17,13 +17,13 @@ use chronik_net_codec::modern::{Acknowledgement, Acquired};
 use chronik_net_codec::{ErrorCode, Fault};
 use chronik_wal_format::planted::{Bug, is_planted};
 
-use super::dead_letters::DeadRun;
+use super::dead_letters::DeadLetterRange;
 use super::{ShareState, StoredRun};
 use crate::Name;
 use crate::group::modern::ShareSettings;
 
 /// Number of records by which a fetch may exceed the record lock limit in order to acquire a whole batch.
-const OVERHANG_MAX: i64 = 10_000;
+const LOCK_LIMIT_OVERSHOOT_MAX: i64 = 10_000;
 
 /// Kafka's acknowledgement types. 0 (gap) archives the record.
 const ACCEPT: i8 = 1;
@@ -116,7 +116,7 @@ impl Window {
                 (new.state, new.count) = (state.clone(), run.delivery_count)
             });
         }
-        window.tidy();
+        window.normalize();
         window
     }
 
@@ -175,54 +175,56 @@ impl Window {
     }
 
     /// Acquires the available records of one batch of the partition log. Returns whether any were acquired.
-    pub fn acquire(&mut self, first: i64, end: i64, taking: &mut Acquisition<'_>) -> bool {
+    pub fn acquire(&mut self, first: i64, end: i64, acquisition: &mut Acquisition<'_>) -> bool {
         let (before, mut from) = (self.version, first);
-        while taking.left > 0
+        while acquisition.left > 0
             && let Some(run) = self.available_from(from).filter(|run| run.first < end)
         {
-            let length = self.portion(&run, run.end.min(end) - run.first, taking);
+            let length = self.acquirable_count(&run, run.end.min(end) - run.first, acquisition);
             if length <= 0 {
                 break;
             }
-            let (state, delivery_count) =
-                (State::Acquired { holder: taking.holder.clone(), until_ms: taking.until_ms }, run.count + 1);
+            let (state, delivery_count) = (
+                State::Acquired { holder: acquisition.holder.clone(), until_ms: acquisition.until_ms },
+                run.count + 1,
+            );
             from = run.first + length;
             self.change(run.first, from, |run| (run.state, run.count) = (state.clone(), delivery_count));
-            (taking.left, self.version) = (taking.left - length, self.version + 1);
-            let goes_on = |last: &&mut Acquired| {
+            (acquisition.left, self.version) = (acquisition.left - length, self.version + 1);
+            let is_contiguous = |last: &&mut Acquired| {
                 (last.last_offset + 1, last.delivery_count) == (run.first, delivery_count)
-                    && run.first - last.first_offset < taking.range_records
+                    && run.first - last.first_offset < acquisition.range_records
             };
-            match taking.acquired.last_mut().filter(goes_on) {
+            match acquisition.acquired.last_mut().filter(is_contiguous) {
                 Some(last) => last.last_offset = from - 1,
-                None => taking.acquired.push(Acquired {
+                None => acquisition.acquired.push(Acquired {
                     first_offset: run.first,
                     last_offset: from - 1,
                     delivery_count,
                 }),
             }
         }
-        self.tidy();
+        self.normalize();
         self.version != before
     }
 
     /// Returns how many of the first `length` records of a run a fetch may acquire.
-    fn portion(&self, run: &Run, length: i64, taking: &mut Acquisition<'_>) -> i64 {
+    fn acquirable_count(&self, run: &Run, length: i64, acquisition: &mut Acquisition<'_>) -> i64 {
         let limit = self.settings.deliveries_max;
         if run.count < ((limit + 1) / 2).max(2) {
             let is_new = run.first >= self.end();
             let capacity = if is_new { self.settings.locks_max - (run.first - self.start) } else { length };
-            return length.min(if taking.is_exact {
-                capacity.min(taking.left)
+            return length.min(if acquisition.is_exact {
+                capacity.min(acquisition.left)
             } else {
-                capacity + OVERHANG_MAX
+                capacity + LOCK_LIMIT_OVERSHOOT_MAX
             });
         }
         // One of these records may be causing members to fail. Deliver them separately from other records.
         // Deliver fewer at a time on each attempt, and one at a time on the last attempt, so that the
         // neighbouring records are not archived together with the bad one.
-        let wanted = std::mem::take(&mut taking.left);
-        match taking.acquired.is_empty() {
+        let wanted = std::mem::take(&mut acquisition.left);
+        match acquisition.acquired.is_empty() {
             false => 0,
             true if run.count + 1 >= limit => 1,
             true => (length / 2).clamp(1, wanted),
@@ -239,7 +241,7 @@ impl Window {
                 }
             });
             self.version += 1;
-            self.tidy();
+            self.normalize();
         }
     }
 
@@ -254,14 +256,14 @@ impl Window {
                 }
             });
             self.version += 1;
-            self.tidy();
+            self.normalize();
         }
     }
 
     /// Returns the records that wait for the dead-letter topic.
-    pub fn dead_runs(&self) -> impl Iterator<Item = DeadRun> {
+    pub fn dead_runs(&self) -> impl Iterator<Item = DeadLetterRange> {
         self.runs.iter().filter_map(|&Run { first, end, count, ref state }| match *state {
-            State::Archiving { is_rejected } => Some(DeadRun { first, end, count, is_rejected }),
+            State::Archiving { is_rejected } => Some(DeadLetterRange { first, end, count, is_rejected }),
             _ => None,
         })
     }
@@ -270,7 +272,7 @@ impl Window {
     pub fn archive(&mut self, first: i64, end: i64) {
         self.change(first, end, |run| run.state = State::Archived);
         self.version += 1;
-        self.tidy();
+        self.normalize();
     }
 
     /// Applies a member's acknowledgements, either all or none. The batches must be ordered and well-formed.
@@ -287,21 +289,24 @@ impl Window {
         let renewed_ms = now_ms + self.settings.lock_ms;
         for batch in batches {
             let mut first = batch.first_offset;
-            for alike in batch.types.chunk_by(PartialEq::eq) {
-                let end =
-                    if batch.types.len() == 1 { batch.last_offset + 1 } else { first + alike.len() as i64 };
-                self.change(first, end, |run| match (alike[0], &mut run.state) {
+            for same_type in batch.types.chunk_by(PartialEq::eq) {
+                let end = if batch.types.len() == 1 {
+                    batch.last_offset + 1
+                } else {
+                    first + same_type.len() as i64
+                };
+                self.change(first, end, |run| match (same_type[0], &mut run.state) {
                     (RENEW, State::Acquired { until_ms, .. }) => *until_ms = renewed_ms,
                     (ACCEPT, state) => *state = State::Acknowledged,
                     (RELEASE, state) => *state = State::Available,
                     (REJECT, state) => *state = State::Archiving { is_rejected: true },
                     (_, state) => *state = State::Archived,
                 });
-                self.version += u64::from(alike[0] != RENEW);
+                self.version += u64::from(same_type[0] != RENEW);
                 first = end;
             }
         }
-        self.tidy();
+        self.normalize();
         Ok(())
     }
 
@@ -334,12 +339,12 @@ impl Window {
                 run.state = State::Available;
             }
         }
-        self.tidy();
+        self.normalize();
     }
 
     /// Releases records that were acquired for a member but never reached it, and decrements their delivery
     /// count.
-    pub fn take_back(&mut self, from: &Holder, ranges: &[Acquired]) {
+    pub fn release_undelivered(&mut self, from: &Holder, ranges: &[Acquired]) {
         for range in ranges {
             self.change(range.first_offset, range.last_offset + 1, |run| {
                 if run.count == range.delivery_count
@@ -350,7 +355,7 @@ impl Window {
             });
             self.version += 1;
         }
-        self.tidy();
+        self.normalize();
     }
 
     /// Returns the record count and expiry time of each lock.
@@ -374,12 +379,12 @@ impl Window {
         if end > self.end() {
             self.runs.push(Run { first: self.end(), end, state: State::Available, count: 0 });
         }
-        let (from, to) = (self.cut(first), self.cut(end));
+        let (from, to) = (self.split_at(first), self.split_at(end));
         self.runs[from..to].iter_mut().for_each(change);
     }
 
     /// Splits the runs so that one starts at `offset`, and returns its index.
-    fn cut(&mut self, offset: i64) -> usize {
+    fn split_at(&mut self, offset: i64) -> usize {
         let index = self.runs.partition_point(|run| run.end <= offset);
         let Some(run) = self.runs.get_mut(index).filter(|run| run.first < offset) else { return index };
         let rest = Run { first: offset, ..run.clone() };
@@ -390,7 +395,7 @@ impl Window {
 
     /// Archives records at the delivery limit, advances the start past finished records, and merges equal
     /// adjacent runs.
-    fn tidy(&mut self) {
+    fn normalize(&mut self) {
         let limit = self.settings.deliveries_max;
         for run in self.runs.iter_mut().filter(|run| run.state == State::Available && run.count >= limit) {
             run.state = State::Archiving { is_rejected: false };
@@ -406,11 +411,11 @@ impl Window {
         let done = self.runs.iter().take_while(|run| run.is_done()).count();
         self.start = self.runs.drain(..done).next_back().map_or(self.start, |run| run.end);
         self.runs.dedup_by(|later, run| {
-            let is_alike = (&later.state, later.count) == (&run.state, run.count);
-            if is_alike {
+            let can_merge = (&later.state, later.count) == (&run.state, run.count);
+            if can_merge {
                 run.end = later.end;
             }
-            is_alike
+            can_merge
         });
     }
 }

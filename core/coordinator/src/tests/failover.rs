@@ -44,7 +44,7 @@ fn code(response: &GroupResponse) -> Option<i16> {
 
 #[test]
 fn nothing_is_served_before_the_log_is_read_and_after_leadership_is_lost() {
-    let mut bench = Bench::new();
+    let mut bench = Harness::new();
     bench.coordinator = coordinator(&GroupConfig::default(), 0);
     for (version, request) in every_request() {
         // The oldest transactional clients treat COORDINATOR_LOAD_IN_PROGRESS as fatal.
@@ -64,11 +64,11 @@ fn nothing_is_served_before_the_log_is_read_and_after_leadership_is_lost() {
 
 #[test]
 fn waiting_requests_fail_when_leadership_is_lost() {
-    let mut bench = Bench::new();
+    let mut bench = Harness::new();
     bench.stable_group("s", 2);
     let (joining, member) = bench.join("g", "");
     bench.advance(3_000);
-    assert_eq!(joined(bench.response_to(joining)).error_code, 0);
+    assert_eq!(join_response(bench.response_to(joining)).error_code, 0);
     let (joining, _) = bench.join("j", "");
     bench.is_stalled = true;
     let waiting = [
@@ -89,8 +89,8 @@ fn waiting_requests_fail_when_leadership_is_lost() {
 }
 
 #[test]
-fn a_late_result_for_a_deposed_coordinator_does_nothing() {
-    let mut bench = Bench::new();
+fn a_late_result_for_a_former_coordinator_does_nothing() {
+    let mut bench = Harness::new();
     bench.is_stalled = true;
     let call = bench.send(9, commit_request("g", 1));
     bench.coordinator.deactivate();
@@ -103,7 +103,7 @@ fn a_late_result_for_a_deposed_coordinator_does_nothing() {
 
 #[test]
 fn members_keep_their_generation_after_a_failover() {
-    let mut bench = Bench::new();
+    let mut bench = Harness::new();
     let members = bench.stable_group("g", 3);
     bench.call(9, member_commit("g", &members[0], 1, 42));
     bench.advance(5_000);
@@ -111,7 +111,7 @@ fn members_keep_their_generation_after_a_failover() {
     assert_eq!((bench.state_of("g"), bench.generation_of("g")), ("Stable", 1));
     for member in &members {
         assert_eq!(bench.heartbeat("g", member, 1), 0);
-        let sync = synced(Some(bench.call(5, sync_request("g", member, 1, &[]))));
+        let sync = sync_response(Some(bench.call(5, sync_request("g", member, 1, &[]))));
         assert_eq!(&sync.assignment[..], member.as_bytes());
     }
     assert_eq!(bench.coordinator.groups["g"].leader.as_deref(), Some(members[0].as_str()));
@@ -125,7 +125,7 @@ fn members_keep_their_generation_after_a_failover() {
 
 #[test]
 fn a_group_that_is_too_large_for_a_lowered_limit_rebalances_when_loaded() {
-    let mut bench = Bench::new();
+    let mut bench = Harness::new();
     let members = bench.stable_group("g", 2);
     bench.config.max_size = 1;
     bench.fail_over();
@@ -135,13 +135,13 @@ fn a_group_that_is_too_large_for_a_lowered_limit_rebalances_when_loaded() {
 
 #[test]
 fn a_static_member_keeps_its_new_id_over_a_failover() {
-    let mut bench = Bench::new();
+    let mut bench = Harness::new();
     let body = join_body("g", "").with_group_instance_id(Some(text("i")));
     let call = bench.send(9, RequestKind::JoinGroup(body.clone()));
     bench.advance(3_000);
-    let first = joined(bench.response_to(call)).member_id;
+    let first = join_response(bench.response_to(call)).member_id;
     bench.call(5, sync_request("g", &first, 1, &[(&first, b"x")]));
-    let second = joined(Some(bench.call(9, RequestKind::JoinGroup(body)))).member_id;
+    let second = join_response(Some(bench.call(9, RequestKind::JoinGroup(body)))).member_id;
     bench.fail_over();
     assert_eq!(bench.heartbeat("g", &second, 1), 0);
     assert_eq!(bench.heartbeat("g", &first, 1), 25);
@@ -149,7 +149,7 @@ fn a_static_member_keeps_its_new_id_over_a_failover() {
 
 #[test]
 fn a_corrupt_record_is_skipped_and_counted() {
-    let mut bench = Bench::new();
+    let mut bench = Harness::new();
     bench.stable_group("g", 1);
     bench.call(9, commit_request("h", 7));
     let mut fresh = coordinator(&GroupConfig::default(), 1 << 64);
@@ -164,7 +164,7 @@ fn a_corrupt_record_is_skipped_and_counted() {
 
 #[test]
 fn live_records_contain_the_whole_state_including_appends_in_flight() {
-    let mut bench = Bench::new();
+    let mut bench = Harness::new();
     bench.stable_group("g", 2);
     for offset in 0..100 {
         bench.call(9, commit_request("h", offset));
@@ -182,11 +182,11 @@ fn live_records_contain_the_whole_state_including_appends_in_flight() {
 
 #[test]
 fn a_group_whose_first_record_fails_is_discarded() {
-    let mut bench = Bench::new();
+    let mut bench = Harness::new();
     bench.is_stalled = true;
     let call = bench.send(3, join_request("g", ""));
     bench.fail_one(AppendError::NotEnoughReplicas);
-    assert_eq!(joined(bench.response_to(call)).error_code, 15);
+    assert_eq!(join_response(bench.response_to(call)).error_code, 15);
     assert_eq!(bench.state_of("g"), "none");
     assert_eq!(bench.coordinator.next_deadline_ms(), Some(600_000), "only the expiry timer is left");
 }

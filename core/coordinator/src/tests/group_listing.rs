@@ -8,7 +8,7 @@ use super::*;
 
 /// Lists the groups that match these filters and maps each with `row`.
 pub(super) fn listed_as<T>(
-    bench: &mut Bench,
+    bench: &mut Harness,
     states: &[&str],
     types: &[&str],
     row: impl Fn(&ListedGroup) -> T,
@@ -22,14 +22,14 @@ pub(super) fn listed_as<T>(
     }
 }
 
-fn listed(bench: &mut Bench, states: &[&str], types: &[&str]) -> Vec<(String, String, String)> {
+fn listed(bench: &mut Harness, states: &[&str], types: &[&str]) -> Vec<(String, String, String)> {
     listed_as(bench, states, types, |group| {
         assert_eq!(group.group_type.as_str(), "classic");
         (group.group_id.to_string(), group.protocol_type.to_string(), group.group_state.to_string())
     })
 }
 
-pub(super) fn described(bench: &mut Bench, version: i16, group: &str) -> DescribedGroup {
+pub(super) fn described(bench: &mut Harness, version: i16, group: &str) -> DescribedGroup {
     let request = DescribeGroupsRequest::default().with_groups(vec![GroupId(text(group))]);
     match bench.call(version, RequestKind::DescribeGroups(request)) {
         GroupResponse::DescribeGroups(mut response) => response.groups.remove(0),
@@ -53,7 +53,7 @@ pub(super) fn delete_codes(response: Option<GroupResponse>) -> Vec<i16> {
 
 #[test]
 fn groups_are_listed_by_state_and_type() {
-    let mut bench = Bench::new();
+    let mut bench = Harness::new();
     bench.stable_group("live", 1);
     bench.call(9, commit_request("simple", 1));
     let live = ("live".to_owned(), "consumer".to_owned(), "Stable".to_owned());
@@ -67,7 +67,7 @@ fn groups_are_listed_by_state_and_type() {
 
 #[test]
 fn a_group_that_is_not_yet_committed_is_not_shown() {
-    let mut bench = Bench::new();
+    let mut bench = Harness::new();
     bench.is_stalled = true;
     bench.send(9, commit_request("g", 1));
     assert_eq!(listed(&mut bench, &[], &[]), []);
@@ -78,7 +78,7 @@ fn a_group_that_is_not_yet_committed_is_not_shown() {
 
 #[test]
 fn a_missing_group_is_dead_and_an_error_from_version_6_on() {
-    let mut bench = Bench::new();
+    let mut bench = Harness::new();
     for version in 0..=6 {
         let group = described(&mut bench, version, "nowhere");
         let code = if version == 6 { 69 } else { 0 };
@@ -89,7 +89,7 @@ fn a_missing_group_is_dead_and_an_error_from_version_6_on() {
 
 #[test]
 fn a_group_requested_twice_is_described_once() {
-    let mut bench = Bench::new();
+    let mut bench = Harness::new();
     let request = DescribeGroupsRequest::default().with_groups(vec![GroupId(text("g")); 3]);
     let GroupResponse::DescribeGroups(response) = bench.call(5, RequestKind::DescribeGroups(request)) else {
         panic!("not a DescribeGroups response")
@@ -99,7 +99,7 @@ fn a_group_requested_twice_is_described_once() {
 
 #[test]
 fn members_are_described_with_metadata_in_a_stable_group_only() {
-    let mut bench = Bench::new();
+    let mut bench = Harness::new();
     let members = bench.stable_group("g", 2);
     let group = described(&mut bench, 5, "g");
     assert_eq!((group.group_state.as_str(), group.protocol_type.as_str()), ("Stable", "consumer"));
@@ -117,7 +117,7 @@ fn members_are_described_with_metadata_in_a_stable_group_only() {
 
 #[test]
 fn only_empty_groups_are_deleted() {
-    let mut bench = Bench::new();
+    let mut bench = Harness::new();
     bench.stable_group("live", 1);
     bench.call(9, commit_request("simple", 1));
     let codes = delete_codes(Some(bench.call(2, delete_request(&["live", "simple", "nowhere", "simple"]))));
@@ -130,13 +130,13 @@ fn only_empty_groups_are_deleted() {
 
 #[test]
 fn a_group_rejects_writes_until_its_deletion_is_committed() {
-    let mut bench = Bench::new();
+    let mut bench = Harness::new();
     bench.call(9, commit_request("g", 1));
     bench.is_stalled = true;
     let call = bench.send(2, delete_request(&["g"]));
     assert!(bench.response_to(call).is_none());
     assert_eq!(bench.fetched("g"), 1, "the group's offsets can still be read");
-    assert_eq!(joined(Some(bench.call(9, join_request("g", "")))).error_code, 15);
+    assert_eq!(join_response(Some(bench.call(9, join_request("g", "")))).error_code, 15);
     assert_eq!(commit_code(Some(bench.call(9, commit_request("g", 2)))), 15);
     assert_eq!(delete_codes(Some(bench.call(2, delete_request(&["g"])))), [69]);
     bench.commit_all();
@@ -146,7 +146,7 @@ fn a_group_rejects_writes_until_its_deletion_is_committed() {
 
 #[test]
 fn a_deletion_that_fails_leaves_the_group() {
-    let mut bench = Bench::new();
+    let mut bench = Harness::new();
     bench.call(9, commit_request("g", 1));
     bench.is_stalled = true;
     let call = bench.send(2, delete_request(&["g"]));

@@ -47,9 +47,9 @@ pub(super) const PARTITION_COUNT: usize = 20_000;
 
 /// The existing topics by name, and the settings of all groups.
 #[derive(Clone)]
-pub(super) struct Table(BTreeMap<String, KnownTopic>, Arc<super::group::modern::Settings>);
+pub(super) struct TopicTable(BTreeMap<String, KnownTopic>, Arc<super::group::modern::Settings>);
 
-impl Topics for Table {
+impl Topics for TopicTable {
     fn names(&self) -> Vec<&Name> {
         self.0.values().map(|topic| &topic.name).collect()
     }
@@ -68,8 +68,8 @@ impl Topics for Table {
 }
 
 /// Returns a table with the topics `t` (id 1) and `old`.
-pub(super) fn table() -> Table {
-    Table(
+pub(super) fn table() -> TopicTable {
+    TopicTable(
         BTreeMap::from([("t", 1), ("old", 2)].map(|(name, id)| (name.to_owned(), topic(name, id)))),
         Arc::default(),
     )
@@ -80,7 +80,7 @@ pub(super) fn topic(name: &str, id: u128) -> KnownTopic {
 }
 
 /// A coordinator with its partition log. Appends are committed immediately unless `is_stalled` is set.
-pub(super) struct Bench {
+pub(super) struct Harness {
     pub(super) coordinator: GroupCoordinator,
     pub(super) log: Vec<Record>,
     pub(super) in_flight: VecDeque<(AppendToken, Vec<Record>)>,
@@ -89,14 +89,14 @@ pub(super) struct Bench {
     pub(super) is_stalled: bool,
     pub(super) now_ms: u64,
     pub(super) config: GroupConfig,
-    pub(super) topics: Table,
+    pub(super) topics: TopicTable,
     /// The requests sent to share coordinators.
     pub(super) share_requests: Vec<share::ShareMessage>,
     next_call: u64,
     next_id: u128,
 }
 
-impl Bench {
+impl Harness {
     pub(super) fn new() -> Self {
         Self::with(GroupConfig::default())
     }
@@ -233,7 +233,7 @@ impl Bench {
         if !member_id.is_empty() {
             return (call, member_id);
         }
-        let requested = joined(self.response_to(call));
+        let requested = join_response(self.response_to(call));
         assert_eq!(requested.error_code, 79);
         member_id = requested.member_id.to_string();
         (self.send(9, join_request(group, &member_id)), member_id)
@@ -247,7 +247,7 @@ impl Bench {
         let mut members: Vec<String> = Vec::new();
         let mut leader = String::new();
         for (call, member_id) in joins {
-            let response = joined(self.response_to(call));
+            let response = join_response(self.response_to(call));
             assert_eq!(response.error_code, 0);
             leader = response.leader.to_string();
             members.push(member_id);
@@ -262,7 +262,7 @@ impl Bench {
             })
             .collect();
         for (call, member_id) in calls.into_iter().zip(&members) {
-            let response = synced(self.response_to(call));
+            let response = sync_response(self.response_to(call));
             assert_eq!((response.error_code, &response.assignment[..]), (0, member_id.as_bytes()));
         }
         members.sort_by_key(|id| *id != leader);
@@ -449,21 +449,21 @@ pub(super) fn fetch_request(group: &str, partitions: &[(&str, i32)], require_sta
     )
 }
 
-pub(super) fn joined(response: Option<GroupResponse>) -> JoinGroupResponse {
+pub(super) fn join_response(response: Option<GroupResponse>) -> JoinGroupResponse {
     match response {
         Some(GroupResponse::JoinGroup(response)) => response,
         other => panic!("not a JoinGroup response: {other:?}"),
     }
 }
 
-pub(super) fn synced(response: Option<GroupResponse>) -> SyncGroupResponse {
+pub(super) fn sync_response(response: Option<GroupResponse>) -> SyncGroupResponse {
     match response {
         Some(GroupResponse::SyncGroup(response)) => response,
         other => panic!("not a SyncGroup response: {other:?}"),
     }
 }
 
-pub(super) fn left(response: Option<GroupResponse>) -> LeaveGroupResponse {
+pub(super) fn leave_response(response: Option<GroupResponse>) -> LeaveGroupResponse {
     match response {
         Some(GroupResponse::LeaveGroup(response)) => response,
         other => panic!("not a LeaveGroup response: {other:?}"),

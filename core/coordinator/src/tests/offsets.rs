@@ -12,7 +12,7 @@ use super::*;
 
 const DAY_MS: u64 = 24 * 3_600_000;
 
-fn delete_offset(bench: &mut Bench, group: &str) -> OffsetDeleteResponse {
+fn delete_offset(bench: &mut Harness, group: &str) -> OffsetDeleteResponse {
     let partition = OffsetDeleteRequestPartition::default().with_partition_index(0);
     let topic =
         OffsetDeleteRequestTopic::default().with_name(TopicName(text("t"))).with_partitions(vec![partition]);
@@ -25,7 +25,7 @@ fn delete_offset(bench: &mut Bench, group: &str) -> OffsetDeleteResponse {
 
 #[test]
 fn an_offset_is_acknowledged_and_visible_once_its_record_is_committed() {
-    let mut bench = Bench::new();
+    let mut bench = Harness::new();
     bench.is_stalled = true;
     let first = bench.send(9, commit_request("g", 10));
     let second = bench.send(9, commit_request("g", 20));
@@ -49,7 +49,7 @@ fn a_failed_commit_returns_an_error_and_is_never_visible() {
         (AppendError::TooLarge, -1),
     ];
     for (error, code) in rows {
-        let mut bench = Bench::new();
+        let mut bench = Harness::new();
         bench.is_stalled = true;
         let call = bench.send(9, commit_request("g", 10));
         bench.fail_one(error);
@@ -62,7 +62,7 @@ fn a_failed_commit_returns_an_error_and_is_never_visible() {
 
 #[test]
 fn a_commit_that_times_out_may_still_take_effect() {
-    let mut bench = Bench::new();
+    let mut bench = Harness::new();
     bench.is_stalled = true;
     let call = bench.send(9, commit_request("g", 10));
     bench.advance(5_000);
@@ -74,7 +74,7 @@ fn a_commit_that_times_out_may_still_take_effect() {
 
 #[test]
 fn members_that_may_commit() {
-    let mut bench = Bench::new();
+    let mut bench = Harness::new();
     let members = bench.stable_group("g", 1);
     let member = members[0].as_str();
     bench.call(9, commit_request("simple", 1));
@@ -99,7 +99,7 @@ fn members_that_may_commit() {
 
 #[test]
 fn commits_during_a_rebalance() {
-    let mut bench = Bench::new();
+    let mut bench = Harness::new();
     let members = bench.stable_group("g", 2);
     let (call, newcomer) = bench.join("g", "");
     assert_eq!(bench.state_of("g"), "PreparingRebalance");
@@ -107,7 +107,7 @@ fn commits_during_a_rebalance() {
     for member in &members {
         bench.join("g", member);
     }
-    assert_eq!(joined(bench.response_to(call)).generation_id, 2);
+    assert_eq!(join_response(bench.response_to(call)).generation_id, 2);
     assert_eq!(bench.state_of("g"), "CompletingRebalance");
     assert_eq!(commit_code(Some(bench.call(9, member_commit("g", &newcomer, 2, 8)))), 27);
     assert_eq!(bench.fetched("g"), 7);
@@ -115,7 +115,7 @@ fn commits_during_a_rebalance() {
 
 #[test]
 fn the_metadata_size_limit_applies_per_partition() {
-    let mut bench = Bench::new();
+    let mut bench = Harness::new();
     let mut body = commit_body("g", 5);
     let mut second = body.topics[0].partitions[0].clone();
     second.partition_index = 1;
@@ -136,7 +136,7 @@ fn the_metadata_size_limit_applies_per_partition() {
 
 #[test]
 fn fetch_by_version() {
-    let mut bench = Bench::new();
+    let mut bench = Harness::new();
     bench.call(9, commit_request("g", 5));
     for version in 1..8 {
         let topic = OffsetFetchRequestTopic::default()
@@ -175,7 +175,7 @@ fn fetch_by_version() {
 
 #[test]
 fn a_fetch_of_stable_offsets_waits_for_the_commits_before_it() {
-    let mut bench = Bench::new();
+    let mut bench = Harness::new();
     bench.is_stalled = true;
     bench.send(9, commit_request("g", 10));
     let fetch = bench.send(9, fetch_request("g", &[("t", 0)], true));
@@ -202,7 +202,7 @@ fn a_fetch_of_stable_offsets_waits_for_the_commits_before_it() {
 
 #[test]
 fn offsets_of_a_topic_in_use_are_not_deleted() {
-    let mut bench = Bench::new();
+    let mut bench = Harness::new();
     let members = bench.stable_group("g", 1);
     bench.call(9, member_commit("g", &members[0], 1, 5));
     assert_eq!(delete_offset(&mut bench, "g").topics[0].partitions[0].error_code, 86);
@@ -217,16 +217,16 @@ fn offsets_of_a_topic_in_use_are_not_deleted() {
 
 #[test]
 fn offsets_of_other_protocols_are_not_deleted_while_members_live() {
-    let mut bench = Bench::new();
+    let mut bench = Harness::new();
     let call = bench.send(3, RequestKind::JoinGroup(join_body("g", "").with_protocol_type(text("connect"))));
     bench.advance(3_000);
-    assert_eq!(joined(bench.response_to(call)).error_code, 0);
+    assert_eq!(join_response(bench.response_to(call)).error_code, 0);
     assert_eq!(delete_offset(&mut bench, "g").error_code, 68);
 }
 
 #[test]
 fn a_simple_groups_offsets_expire_seven_days_after_the_commit_and_the_group_with_them() {
-    let mut bench = Bench::new();
+    let mut bench = Harness::new();
     bench.call(9, commit_request("g", 5));
     bench.advance(7 * DAY_MS - 1);
     assert_eq!(bench.fetched("g"), 5);
@@ -238,7 +238,7 @@ fn a_simple_groups_offsets_expire_seven_days_after_the_commit_and_the_group_with
 
 #[test]
 fn an_empty_groups_offsets_expire_seven_days_after_it_became_empty() {
-    let mut bench = Bench::new();
+    let mut bench = Harness::new();
     let members = bench.stable_group("g", 1);
     bench.call(9, member_commit("g", &members[0], 1, 5));
     for _ in 0..8 * 24 * 3600 / 9 {
@@ -256,7 +256,7 @@ fn an_empty_groups_offsets_expire_seven_days_after_it_became_empty() {
 #[test]
 fn a_stable_groups_offsets_expire_for_topics_that_it_does_not_read_any_more() {
     let config = GroupConfig { offsets_retention_ms: 60_000, ..GroupConfig::default() };
-    let mut bench = Bench::with(GroupConfig { offsets_retention_check_interval_ms: 10_000, ..config });
+    let mut bench = Harness::with(GroupConfig { offsets_retention_check_interval_ms: 10_000, ..config });
     let members = bench.stable_group("g", 1);
     let mut old = commit_body("g", 9).with_member_id(text(&members[0])).with_generation_id_or_member_epoch(1);
     old.topics[0].name = TopicName(text("old"));
@@ -273,7 +273,7 @@ fn a_stable_groups_offsets_expire_for_topics_that_it_does_not_read_any_more() {
 #[test]
 fn the_expiry_scan_is_split_across_ticks_and_finds_all_offsets() {
     let config = GroupConfig { offsets_retention_ms: 1_000, ..GroupConfig::default() };
-    let mut bench = Bench::with(config);
+    let mut bench = Harness::with(config);
     for index in 0..1_200 {
         bench.call(9, commit_request(&format!("g{index}"), 5));
     }
@@ -293,7 +293,7 @@ fn the_expiry_scan_is_split_across_ticks_and_finds_all_offsets() {
 #[test]
 fn a_retention_time_from_the_client_is_honoured() {
     let mut bench =
-        Bench::with(GroupConfig { offsets_retention_check_interval_ms: 1_000, ..GroupConfig::default() });
+        Harness::with(GroupConfig { offsets_retention_check_interval_ms: 1_000, ..GroupConfig::default() });
     bench.call(4, RequestKind::OffsetCommit(commit_body("g", 5).with_retention_time_ms(30_000)));
     bench.fail_over();
     bench.advance(29_000);
@@ -306,7 +306,7 @@ fn a_retention_time_from_the_client_is_honoured() {
 /// only a request-level NOT_COORDINATOR, the consumer keeps its assignment but never gets its offsets.
 #[test]
 fn a_former_coordinator_returns_partition_errors_that_trigger_a_retry() {
-    let mut bench = Bench::new();
+    let mut bench = Harness::new();
     bench.coordinator.deactivate();
     let mut rejected = |version| {
         let RequestKind::OffsetFetch(mut request) = fetch_request("g", &[("t", 0), ("t", 3)], true) else {
@@ -344,7 +344,7 @@ fn a_former_coordinator_returns_partition_errors_that_trigger_a_retry() {
 
 #[test]
 fn a_large_append_is_split_into_batches_with_one_response() {
-    let mut bench = Bench::new();
+    let mut bench = Harness::new();
     let mut body = commit_body("g", 5);
     let partition = body.topics[0].partitions[0].clone();
     body.topics[0].partitions =
@@ -368,7 +368,7 @@ fn a_large_append_is_split_into_batches_with_one_response() {
 fn error_responses_match_the_request_version() {
     let rejected = |version, kind| {
         let request = GroupRequest { version, kind, client_id: text(""), client_host: text("") };
-        request.refused(ResponseError::CoordinatorLoadInProgress)
+        request.rejected(ResponseError::CoordinatorLoadInProgress)
     };
     for (version, name) in [(5, Some("")), (6, Some("")), (7, None)] {
         let response = rejected(version, RequestKind::JoinGroup(Default::default()));

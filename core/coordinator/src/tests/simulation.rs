@@ -36,7 +36,7 @@ struct Client {
 }
 
 struct Simulation {
-    bench: Bench,
+    bench: Harness,
     random: SmallRng,
     clients: Vec<Client>,
     /// The calls of outstanding commits, by offset. Each commit uses a higher offset.
@@ -50,8 +50,8 @@ struct Simulation {
     leaders: BTreeMap<(u64, i32), BTreeSet<String>>,
     /// A counter that separates the periods in which generation numbers are unique. It is incremented on a
     /// coordinator failover, and when the group is removed and its generations restart.
-    life: u64,
-    moves: u64,
+    incarnation: u64,
+    failover_count: u64,
 }
 
 impl Simulation {
@@ -60,7 +60,7 @@ impl Simulation {
             instance_id: (index < 2).then(|| format!("instance{index}")),
             ..Client::default()
         };
-        let mut bench = Bench::new();
+        let mut bench = Harness::new();
         bench.is_stalled = true;
         Self {
             bench,
@@ -71,8 +71,8 @@ impl Simulation {
             acknowledged_offset: -1,
             assigned: BTreeSet::new(),
             leaders: BTreeMap::new(),
-            life: 0,
-            moves: 0,
+            incarnation: 0,
+            failover_count: 0,
         }
     }
 
@@ -93,7 +93,7 @@ impl Simulation {
                 let by_ms = self.random.random_range(0..3_000);
                 self.bench.advance(by_ms);
             }
-            97 => self.move_coordinator(),
+            97 => self.fail_over(),
             _ => {
                 let index = self.random.random_range(0..CLIENT_COUNT);
                 self.crash(index);
@@ -101,7 +101,7 @@ impl Simulation {
         }
         self.collect();
         if !self.bench.coordinator.groups.contains_key(GROUP) {
-            self.life += 1;
+            self.incarnation += 1;
         }
         check(&self.bench.coordinator);
         let fetched = self.bench.fetched(GROUP);
@@ -118,14 +118,14 @@ impl Simulation {
 
     /// Fails over to a new coordinator. The first few appends in flight reach the partition log, but the
     /// waiting clients do not learn that.
-    fn move_coordinator(&mut self) {
+    fn fail_over(&mut self) {
         let kept = self.random.random_range(0..=self.bench.in_flight.len());
         for (_, records) in self.bench.in_flight.drain(..kept) {
             self.bench.log.extend(records);
         }
         self.bench.fail_over();
-        self.life += 1;
-        self.moves += 1;
+        self.incarnation += 1;
+        self.failover_count += 1;
     }
 
     /// Resets a client's state. A static client keeps its instance id.
@@ -189,12 +189,12 @@ impl Simulation {
             match self.clients[index].stage {
                 Stage::Joining(call) => {
                     if let Some(response) = self.bench.response_to(call) {
-                        self.take_join(index, joined(Some(response)));
+                        self.on_join_response(index, join_response(Some(response)));
                     }
                 }
                 Stage::Syncing(call, generation) => {
                     if let Some(response) = self.bench.response_to(call) {
-                        self.take_sync(index, generation, &synced(Some(response)));
+                        self.on_sync_response(index, generation, &sync_response(Some(response)));
                     }
                 }
                 _ => {}
@@ -214,11 +214,11 @@ impl Simulation {
         }
     }
 
-    fn take_join(&mut self, index: usize, response: JoinGroupResponse) {
+    fn on_join_response(&mut self, index: usize, response: JoinGroupResponse) {
         match response.error_code {
             0 => {
                 self.clients[index].member_id = response.member_id.to_string();
-                let reported = self.leaders.entry((self.life, response.generation_id)).or_default();
+                let reported = self.leaders.entry((self.incarnation, response.generation_id)).or_default();
                 reported.insert(response.leader.to_string());
                 // A static leader may rejoin with a different id, but no other member takes over within a
                 // generation.
@@ -243,7 +243,7 @@ impl Simulation {
         }
     }
 
-    fn take_sync(&mut self, index: usize, generation: i32, response: &SyncGroupResponse) {
+    fn on_sync_response(&mut self, index: usize, generation: i32, response: &SyncGroupResponse) {
         match response.error_code {
             0 => {
                 let assignment = std::str::from_utf8(&response.assignment).unwrap();
@@ -324,8 +324,8 @@ fn check(coordinator: &GroupCoordinator) {
             State::PreparingRebalance => assert!(is_scheduled(TimerKey::Join(group.id.clone()))),
             State::CompletingRebalance | State::Stable => {
                 assert!(!group.members.is_empty());
-                let is_watched = is_scheduled(TimerKey::Sync(group.id.clone()));
-                assert!(group.pending_sync.is_empty() || is_watched, "no timer for the sync phase");
+                let has_sync_timer = is_scheduled(TimerKey::Sync(group.id.clone()));
+                assert!(group.pending_sync.is_empty() || has_sync_timer, "no timer for the sync phase");
             }
         }
     }
@@ -366,7 +366,7 @@ proptest! {
 
 #[test]
 fn the_simulation_covers_rebalances_commits_and_failovers() {
-    let (mut generations, mut acknowledged, mut moves) = (0, 0, 0);
+    let (mut generations, mut acknowledged, mut failover_count) = (0, 0, 0);
     for seed in 0..20 {
         let mut simulation = Simulation::new(seed);
         for _ in 0..STEP_COUNT {
@@ -374,9 +374,9 @@ fn the_simulation_covers_rebalances_commits_and_failovers() {
         }
         generations += simulation.leaders.len();
         acknowledged += usize::from(simulation.acknowledged_offset > 0);
-        moves += simulation.moves;
+        failover_count += simulation.failover_count;
     }
     assert!(generations > 60, "{generations} generations");
     assert!(acknowledged > 10, "{acknowledged} runs with an acknowledged commit");
-    assert!(moves > 40, "{moves} failovers");
+    assert!(failover_count > 40, "{failover_count} failovers");
 }

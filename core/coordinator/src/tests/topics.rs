@@ -9,7 +9,7 @@ use kafka_protocol::messages::{OffsetCommitResponse, OffsetDeleteRequest};
 
 use super::*;
 
-impl Bench {
+impl Harness {
     /// Re-creates topic `t` with this id, or deletes it if `id` is `None`. Notifies the coordinator that the
     /// previous topic was deleted.
     fn recreate_topic(&mut self, id: Option<u128>) {
@@ -26,7 +26,7 @@ impl Bench {
     }
 
     /// Returns the committed offset of partition 0 of `t`, using an OffsetFetch for all topics.
-    fn fetched_of_all(&mut self, group: &str) -> Option<i64> {
+    fn fetched_via_all_topics(&mut self, group: &str) -> Option<i64> {
         let group = OffsetFetchRequestGroup::default().with_group_id(GroupId(text(group))).with_topics(None);
         let request = OffsetFetchRequest::default().with_groups(vec![group]);
         match self.call(9, RequestKind::OffsetFetch(request)) {
@@ -39,7 +39,7 @@ impl Bench {
 }
 
 /// The index of a nonexistent partition.
-const BEYOND: i32 = PARTITION_COUNT as i32;
+const OUT_OF_RANGE_PARTITION: i32 = PARTITION_COUNT as i32;
 
 fn commit_to(topics: &[(&str, &[i32])]) -> OffsetCommitRequest {
     let topics = topics.iter().map(|(name, partitions)| {
@@ -67,35 +67,36 @@ fn committed(response: GroupResponse) -> Vec<i16> {
 #[test]
 fn a_commit_for_a_nonexistent_partition_is_rejected_and_not_stored() {
     for version in 2..=9 {
-        let mut bench = Bench::new();
-        let request = commit_to(&[("t", &[0, BEYOND, -1]), ("never", &[0, 1])]);
+        let mut bench = Harness::new();
+        let request = commit_to(&[("t", &[0, OUT_OF_RANGE_PARTITION, -1]), ("never", &[0, 1])]);
         assert_eq!(committed(bench.call(version, RequestKind::OffsetCommit(request))), [0, 3, 3, 3, 3]);
         assert_eq!(bench.coordinator.committed_offsets().count(), 1, "version {version}");
         let request = commit_to(&[("never", &[0])]);
         assert_eq!(committed(bench.call(version, RequestKind::OffsetCommit(request))), [3]);
     }
     // A commit to unknown partitions is rejected without checking or creating the group.
-    let mut bench = Bench::new();
-    let nowhere = commit_to(&[("never", &[0])]);
-    let member = nowhere.with_member_id(text("m")).with_generation_id_or_member_epoch(7);
+    let mut bench = Harness::new();
+    let unknown_topic_commit = commit_to(&[("never", &[0])]);
+    let member = unknown_topic_commit.with_member_id(text("m")).with_generation_id_or_member_epoch(7);
     assert_eq!(committed(bench.call(9, RequestKind::OffsetCommit(member))), [3]);
     assert_eq!(bench.state_of("g"), "none");
-    let mixed = commit_to(&[("never", &[0]), ("t", &[0, BEYOND])]);
+    let mixed = commit_to(&[("never", &[0]), ("t", &[0, OUT_OF_RANGE_PARTITION])]);
     let member = mixed.with_member_id(text("m")).with_generation_id_or_member_epoch(7);
     assert_eq!(committed(bench.call(9, RequestKind::OffsetCommit(member))), [3, 69, 3]);
     // A rejected partition keeps its error when the append for the other partitions fails.
     bench.is_stalled = true;
-    let call = bench.send(9, RequestKind::OffsetCommit(commit_to(&[("t", &[0, BEYOND])])));
+    let call = bench.send(9, RequestKind::OffsetCommit(commit_to(&[("t", &[0, OUT_OF_RANGE_PARTITION])])));
     bench.fail_one(AppendError::NotLeader);
     assert_eq!(committed(bench.response_to(call).unwrap()), [16, 3]);
 }
 
 #[test]
 fn offsets_of_nonexistent_topics_cannot_be_deleted() {
-    let mut bench = Bench::new();
+    let mut bench = Harness::new();
     bench.call(9, commit_request("g", 5));
-    let partitions =
-        [0, BEYOND].map(|index| OffsetDeleteRequestPartition::default().with_partition_index(index)).to_vec();
+    let partitions = [0, OUT_OF_RANGE_PARTITION]
+        .map(|index| OffsetDeleteRequestPartition::default().with_partition_index(index))
+        .to_vec();
     let topics = ["t", "never"].map(|name| {
         OffsetDeleteRequestTopic::default()
             .with_name(TopicName(text(name)))
@@ -111,35 +112,35 @@ fn offsets_of_nonexistent_topics_cannot_be_deleted() {
 
 #[test]
 fn deleting_a_topic_deletes_its_offsets() {
-    let mut bench = Bench::new();
+    let mut bench = Harness::new();
     bench.call(9, commit_request("g", 5));
     bench.recreate_topic(None);
     assert_eq!(committed(bench.call(9, commit_request("g", 6))), [3]);
     bench.recreate_topic(Some(3));
-    assert_eq!((bench.fetched("g"), bench.fetched_of_all("g")), (-1, None));
+    assert_eq!((bench.fetched("g"), bench.fetched_via_all_topics("g")), (-1, None));
     bench.fail_over();
     assert_eq!(bench.coordinator.committed_offsets().count(), 0);
 }
 
 #[test]
 fn a_recreated_topic_does_not_show_the_offsets_of_its_predecessor() {
-    let mut bench = Bench::new();
+    let mut bench = Harness::new();
     bench.call(9, commit_request("g", 5));
     bench.is_stalled = true;
     // This commit is in flight when the topic is deleted.
     bench.send(9, commit_request("g", 6));
     bench.recreate_topic(Some(3));
     assert_eq!(
-        (bench.fetched("g"), bench.fetched_of_all("g")),
+        (bench.fetched("g"), bench.fetched_via_all_topics("g")),
         (-1, None),
         "the old offset must be hidden even before its tombstone is committed"
     );
     bench.commit_one();
-    assert_eq!((bench.fetched("g"), bench.fetched_of_all("g")), (-1, None));
+    assert_eq!((bench.fetched("g"), bench.fetched_via_all_topics("g")), (-1, None));
     let call = bench.send(9, commit_request("g", 1));
     bench.commit_all();
     assert_eq!(commit_code(bench.response_to(call)), 0);
-    assert_eq!((bench.fetched("g"), bench.fetched_of_all("g")), (1, Some(1)));
+    assert_eq!((bench.fetched("g"), bench.fetched_via_all_topics("g")), (1, Some(1)));
     bench.fail_over();
     assert_eq!(bench.fetched("g"), 1);
 }
@@ -147,7 +148,7 @@ fn a_recreated_topic_does_not_show_the_offsets_of_its_predecessor() {
 #[test]
 fn a_coordinator_drops_offsets_of_a_topic_deleted_while_it_was_loading() {
     for successor in [None, Some(3)] {
-        let mut bench = Bench::new();
+        let mut bench = Harness::new();
         bench.call(9, commit_request("g", 5));
         bench.is_stalled = true;
         bench.recreate_topic(successor);
@@ -157,10 +158,10 @@ fn a_coordinator_drops_offsets_of_a_topic_deleted_while_it_was_loading() {
             "the offset's tombstone must be in flight, so that the failover loses it"
         );
         bench.coordinator = coordinator(&GroupConfig::default(), 1 << 64);
-        assert!(!bench.coordinator.has_strays());
+        assert!(!bench.coordinator.has_orphaned_offsets());
         load(&mut bench.coordinator, &bench.log);
         bench.coordinator.set_topics(Arc::new(bench.topics.clone()));
-        assert!(bench.coordinator.has_strays());
+        assert!(bench.coordinator.has_orphaned_offsets());
         bench.coordinator.activate(0, EPOCH_MS);
         bench.in_flight.clear();
         bench.drain();
@@ -176,7 +177,7 @@ fn a_coordinator_drops_offsets_of_a_topic_deleted_while_it_was_loading() {
 fn an_offset_without_an_id_belongs_to_the_topic_that_had_the_name_at_commit_time() {
     let without_id =
         |offset| RequestKind::OffsetCommit(commit_body("g", offset).with_retention_time_ms(600_000));
-    let mut bench = Bench::new();
+    let mut bench = Harness::new();
     bench.call(4, without_id(5));
     bench.fail_over();
     assert_eq!(bench.fetched("g"), 5, "the offset is loaded normally");
@@ -201,9 +202,9 @@ fn an_offset_without_an_id_belongs_to_the_topic_that_had_the_name_at_commit_time
 
 #[test]
 fn topics_are_identified_by_id_from_version_10() {
-    let mut bench = Bench::new();
+    let mut bench = Harness::new();
     let id = Uuid::from_u128;
-    let mut request = commit_to(&[("", &[0, BEYOND]), ("", &[0])]);
+    let mut request = commit_to(&[("", &[0, OUT_OF_RANGE_PARTITION]), ("", &[0])]);
     request.topics[0].topic_id = id(1);
     request.topics[1].topic_id = id(9);
     let GroupResponse::OffsetCommit(response) = bench.call(10, RequestKind::OffsetCommit(request)) else {

@@ -169,9 +169,9 @@ impl Default for TransactionConfig {
 
 impl TransactionView {
     pub(super) fn matches(&self, filter: &ListFilter, wall_ms: i64) -> bool {
-        let lasted_ms = wall_ms.saturating_sub(self.started_ms);
+        let duration_ms = wall_ms.saturating_sub(self.started_ms);
         (filter.states.is_empty() || filter.states.contains(&self.state))
             && (filter.producers.is_empty() || filter.producers.contains(&self.producer.id))
-            && (filter.duration_ms < 0 || lasted_ms > filter.duration_ms)
+            && (filter.duration_ms < 0 || duration_ms > filter.duration_ms)
     }
 }

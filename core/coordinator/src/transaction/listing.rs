@@ -49,14 +49,14 @@ impl TransactionCoordinator {
 
     /// Returns the current statistics.
     #[must_use]
-    pub fn figures(&self, wall_ms: i64) -> TransactionStats {
+    pub fn stats(&self, wall_ms: i64) -> TransactionStats {
         let began_ms = self.open.first().map(|(began_ms, _)| *began_ms);
         let oldest_ms = began_ms.map_or(0, |began_ms| wall_ms.saturating_sub(began_ms).max(0).unsigned_abs());
         TransactionStats { open: self.open.len(), oldest_ms, ..self.stats }
     }
 
     /// Updates the statistics after an id has changed state.
-    pub(super) fn count(&mut self, id: &Name) {
+    pub(super) fn update_stats(&mut self, id: &Name) {
         let Some(known) = self.transactions.get_mut(id) else { return };
         let Some(value) = &known.value else { return };
         let began_ms = known.began_ms.take();
@@ -81,7 +81,7 @@ impl Transaction {
     pub(super) fn view(&self, id: &Name) -> Option<TransactionView> {
         let value = self.value.as_ref()?;
         let partitions = match value.state.is_ending() {
-            true => self.missing.keys().cloned().collect(),
+            true => self.pending_markers.keys().cloned().collect(),
             false => value.partitions.iter().cloned().collect(),
         };
         Some(TransactionView {

@@ -7,7 +7,7 @@ use chronik_net_codec::ErrorCode;
 use chronik_wal_format::records::Marker;
 
 use super::api::{TopicPartition, WriteMarkerRequest};
-use super::service::{Due, TransactionCoordinator};
+use super::service::{TransactionCoordinator, TransactionTimer};
 use super::state::State;
 use crate::{Action, Name};
 
@@ -20,7 +20,7 @@ const RETRY_MS: u64 = 20;
 
 /// A partition that still lacks its marker.
 #[derive(Debug)]
-pub(super) struct Missing {
+pub(super) struct PendingMarker {
     pub(super) id: Name,
     pub(super) partition: TopicPartition,
 }
@@ -30,33 +30,33 @@ impl TransactionCoordinator {
     pub(super) fn begin_markers(&mut self, id: &Name) {
         let Some(value) = self.transactions.get(id).and_then(|known| known.value.as_ref()) else { return };
         // Deleted topics need no marker.
-        let there = value.partitions.iter().filter(|partition| self.is_there(partition));
-        let there: Vec<TopicPartition> = there.cloned().collect();
-        for partition in there {
+        let existing = value.partitions.iter().filter(|partition| self.partition_exists(partition));
+        let existing: Vec<TopicPartition> = existing.cloned().collect();
+        for partition in existing {
             let number = self.next_marker;
             self.next_marker += 1;
-            self.markers.insert(number, Missing { id: id.clone(), partition: partition.clone() });
+            self.markers.insert(number, PendingMarker { id: id.clone(), partition: partition.clone() });
             if let Some(known) = self.transactions.get_mut(id) {
-                known.missing.insert(partition, number);
+                known.pending_markers.insert(partition, number);
             }
             self.request_marker(number);
         }
-        self.complete_if_marked(id);
+        self.complete_if_markers_written(id);
     }
 
     /// Sends the request for a missing marker.
     pub(super) fn request_marker(&mut self, number: u64) {
-        let Some(Missing { id, partition }) = self.markers.get(&number) else { return };
+        let Some(PendingMarker { id, partition }) = self.markers.get(&number) else { return };
         let Some(value) = self.transactions.get(id).and_then(|known| known.value.as_ref()) else { return };
-        let order = WriteMarkerRequest {
+        let marker_request = WriteMarkerRequest {
             token: number,
             partition: partition.clone(),
             producer: value.producer(),
             marker: Marker { commits: value.state == State::PrepareCommit, coordinator_epoch: self.epoch },
             version: value.client_version,
         };
-        self.actions.push(Action::Mark(order));
-        self.timers.schedule(Due::Marker(number), self.now_ms + RESEND_MS);
+        self.actions.push(Action::Mark(marker_request));
+        self.timers.schedule(TransactionTimer::Marker(number), self.now_ms + RESEND_MS);
     }
 
     /// Handles a partition leader's reply to a marker request.
@@ -73,25 +73,25 @@ impl TransactionCoordinator {
                 tracing::info!(%error, "skipping a transaction marker: the partition has a newer coordinator or producer epoch");
                 self.marker_done(number);
             }
-            _ => self.timers.schedule(Due::Marker(number), self.now_ms + RETRY_MS),
+            _ => self.timers.schedule(TransactionTimer::Marker(number), self.now_ms + RETRY_MS),
         }
     }
 
     /// Records that a partition does not need its marker any more.
     pub(super) fn marker_done(&mut self, number: u64) {
-        let Some(Missing { id, partition }) = self.markers.remove(&number) else { return };
-        self.timers.cancel(&Due::Marker(number));
+        let Some(PendingMarker { id, partition }) = self.markers.remove(&number) else { return };
+        self.timers.cancel(&TransactionTimer::Marker(number));
         if let Some(known) = self.transactions.get_mut(&id) {
-            known.missing.remove(&partition);
+            known.pending_markers.remove(&partition);
         }
-        self.complete_if_marked(&id);
+        self.complete_if_markers_written(&id);
     }
 
     /// Writes the Complete record if every partition has its marker. The next transaction can begin once that
     /// record is committed.
-    pub(super) fn complete_if_marked(&mut self, id: &Name) {
+    pub(super) fn complete_if_markers_written(&mut self, id: &Name) {
         let Some(known) = self.transactions.get(id) else { return };
-        let is_done = known.missing.is_empty() && !known.is_moving;
+        let is_done = known.pending_markers.is_empty() && !known.has_pending_transition;
         let value = known.value.as_ref().filter(|value| is_done && value.state.is_ending());
         if let Some(next) = value.map(|value| value.completed(self.wall_ms)) {
             self.begin_transition(id, Some(next), None);

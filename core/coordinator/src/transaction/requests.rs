@@ -11,8 +11,8 @@ use chronik_wal_format::planted::{Bug, is_planted};
 use super::api::{
     ListFilter, ProducerEpoch, TopicPartition, TransactionOperation, TransactionRequest, TransactionResponse,
 };
-use super::service::{Due, TransactionCoordinator};
-use super::state::{BUMPS_FROM, Initialized, State, TransactionValue};
+use super::service::{TransactionCoordinator, TransactionTimer};
+use super::state::{FIRST_VERSION_WITH_EPOCH_BUMP, InitOutcome, State, TransactionValue};
 use crate::{CallId, Name};
 
 /// Maximum number of requests waiting for one transaction. Further requests get CONCURRENT_TRANSACTIONS.
@@ -36,11 +36,11 @@ impl TransactionCoordinator {
                 self.init(call, &id, timeout_ms, former, spare);
             }
             TransactionOperation::Add { producer, partitions, version } => {
-                self.add(call, &id, producer, partitions, version);
+                self.add_partitions(call, &id, producer, partitions, version);
             }
             TransactionOperation::Verify { producer, partitions } => {
                 match self.verify(&id, producer, &partitions) {
-                    Ok(parts) => self.confirm(call, &id, &partitions, parts),
+                    Ok(parts) => self.respond_to_verification(call, &id, &partitions, parts),
                     Err(error) => self.reject(call, error),
                 }
             }
@@ -81,39 +81,39 @@ impl TransactionCoordinator {
                 return self.reject(call, ErrorCode::CoordinatorNotAvailable);
             }
             let first = TransactionValue::first(producer_id, timeout_ms, self.wall_ms);
-            return self.begin_as(call, id, first);
+            return self.begin_init_transition(call, id, first);
         };
         let again = TransactionOperation::Init { timeout_ms, former, spare };
-        let Some(value) = known.value.as_ref().filter(|_| !known.is_moving) else {
+        let Some(value) = known.value.as_ref().filter(|_| !known.has_pending_transition) else {
             return self.wait(call, id, again);
         };
-        if former.is_some_and(|former| !value.knows(former)) {
+        if former.is_some_and(|former| !value.is_valid_producer(former)) {
             return self.reject(call, ErrorCode::ProducerFenced);
         }
         match value.state {
             State::PrepareCommit | State::PrepareAbort => self.wait(call, id, again),
             State::Ongoing => {
                 // Abort the open transaction, which fences the previous producer.
-                let next = value.ended(false, BUMPS_FROM, spare, self.wall_ms);
+                let next = value.ended(false, FIRST_VERSION_WITH_EPOCH_BUMP, spare, self.wall_ms);
                 self.begin_transition(id, Some(next), None);
                 self.wait(call, id, again);
             }
             State::Empty | State::CompleteCommit | State::CompleteAbort => {
                 match value.initialized(former, spare, timeout_ms, self.wall_ms) {
-                    Initialized::Next(next) => self.begin_as(call, id, next),
-                    Initialized::NeedsProducerId => self.reply(call, TransactionResponse::NeedsProducerId),
-                    Initialized::Fenced => self.reject(call, ErrorCode::ProducerFenced),
+                    InitOutcome::Next(next) => self.begin_init_transition(call, id, next),
+                    InitOutcome::NeedsProducerId => self.reply(call, TransactionResponse::NeedsProducerId),
+                    InitOutcome::Fenced => self.reject(call, ErrorCode::ProducerFenced),
                 }
             }
         }
     }
 
-    fn begin_as(&mut self, call: CallId, id: &Name, value: TransactionValue) {
+    fn begin_init_transition(&mut self, call: CallId, id: &Name, value: TransactionValue) {
         let response = TransactionResponse::Producer(value.producer());
         self.begin_transition(id, Some(value), Some((call, response)));
     }
 
-    fn add(
+    fn add_partitions(
         &mut self,
         call: CallId,
         id: &Name,
@@ -124,19 +124,20 @@ impl TransactionCoordinator {
         let Some(known) = self.transactions.get(id) else {
             return self.reject(call, ErrorCode::InvalidProducerIdMapping);
         };
-        let value = known.value.as_ref().filter(|value| !known.is_moving && !value.state.is_ending());
+        let value =
+            known.value.as_ref().filter(|value| !known.has_pending_transition && !value.state.is_ending());
         let Some(value) = value else {
             return self.wait(call, id, TransactionOperation::Add { producer, partitions, version });
         };
         if let Some(error) = producer_mismatch(value, producer) {
             return self.reject(call, error);
         }
-        let Some(partitions) = self.named(&partitions) else {
+        let Some(partitions) = self.resolve_topic_ids(&partitions) else {
             return self.reject(call, ErrorCode::UnknownTopicOrPartition);
         };
         let Some(value) = self.transactions.get(id).and_then(|known| known.value.as_ref()) else { return };
-        let are_in = partitions.iter().all(|partition| value.partitions.contains(partition));
-        if value.state == State::Ongoing && are_in {
+        let are_all_added = partitions.iter().all(|partition| value.partitions.contains(partition));
+        if value.state == State::Ongoing && are_all_added {
             return self.reply(call, TransactionResponse::Added);
         }
         if value.partitions.len() + partitions.len() > PARTITIONS_MAX {
@@ -147,7 +148,7 @@ impl TransactionCoordinator {
     }
 
     /// Adds the topic id to each partition. Returns `None` if any partition does not exist.
-    fn named(&self, partitions: &[(Name, i32)]) -> Option<Vec<TopicPartition>> {
+    fn resolve_topic_ids(&self, partitions: &[(Name, i32)]) -> Option<Vec<TopicPartition>> {
         let named = partitions.iter().map(|(topic, partition)| {
             let known = self.topics.topic(topic).filter(|known| known.has_partition(*partition))?;
             Some(TopicPartition { topic: known.name, topic_id: known.id, partition: *partition })
@@ -161,7 +162,7 @@ impl TransactionCoordinator {
     pub fn names_unknown_topics(&self, request: &TransactionRequest) -> bool {
         match &request.question {
             TransactionOperation::Add { partitions, .. } => {
-                self.is_active() && self.named(partitions).is_none()
+                self.is_active() && self.resolve_topic_ids(partitions).is_none()
             }
             _ => false,
         }
@@ -183,29 +184,36 @@ impl TransactionCoordinator {
         if value.state.is_ending() {
             return Err(ErrorCode::ConcurrentTransactions);
         }
-        let takes_part = |(topic, partition): &(Name, i32)| {
+        let is_in_transaction = |(topic, partition): &(Name, i32)| {
             value.partitions.iter().any(|known| known.partition == *partition && known.topic == *topic)
         };
-        Ok(partitions.iter().map(takes_part).collect())
+        Ok(partitions.iter().map(is_in_transaction).collect())
     }
 
     /// Responds to a verification request. `parts` has one flag per partition, which is true if the client
     /// added a partition with that name. Markers are addressed by topic id, so if such a topic has since been
     /// re-created, the new topic is first added to the transaction. Kafka also accepts a write to the
     /// re-created topic.
-    fn confirm(&mut self, call: CallId, id: &Name, partitions: &[(Name, i32)], parts: Vec<bool>) {
+    fn respond_to_verification(
+        &mut self,
+        call: CallId,
+        id: &Name,
+        partitions: &[(Name, i32)],
+        parts: Vec<bool>,
+    ) {
         let Some(known) = self.transactions.get(id) else { return };
         let Some(value) = &known.value else { return };
-        let confirmed = partitions.iter().zip(&parts).filter(|(_, takes_part)| **takes_part);
-        let current =
-            confirmed.filter_map(|(partition, _)| self.named(std::slice::from_ref(partition))).flatten();
+        let confirmed = partitions.iter().zip(&parts).filter(|(_, is_in_transaction)| **is_in_transaction);
+        let current = confirmed
+            .filter_map(|(partition, _)| self.resolve_topic_ids(std::slice::from_ref(partition)))
+            .flatten();
         let recreated: Vec<TopicPartition> =
             current.filter(|current| !value.partitions.contains(current)).collect();
         let response = TransactionResponse::Verified(parts);
         if recreated.is_empty() || is_planted(Bug::VerifiedByName) {
             return self.reply(call, response);
         }
-        if known.is_moving {
+        if known.has_pending_transition {
             return self.reject(call, ErrorCode::ConcurrentTransactions);
         }
         let mut next = value.with_partitions(recreated.iter().cloned(), value.client_version, self.wall_ms);
@@ -233,22 +241,22 @@ impl TransactionCoordinator {
         };
         let again = TransactionOperation::End { producer, commits, version, spare };
         let Some(value) = &known.value else { return self.wait(call, id, again) };
-        let validated = match version >= BUMPS_FROM {
-            true if known.is_moving => Err(ErrorCode::ConcurrentTransactions),
+        let validated = match version >= FIRST_VERSION_WITH_EPOCH_BUMP {
+            true if known.has_pending_transition => Err(ErrorCode::ConcurrentTransactions),
             true => value.validate_end_with_bump(producer, commits),
-            false => value.validate_end(producer, commits, known.is_moving),
+            false => value.validate_end(producer, commits, known.has_pending_transition),
         };
         match validated {
             Err(ErrorCode::ConcurrentTransactions) => self.wait(call, id, again),
             Err(error) => self.reject(call, error),
-            Ok(End::Again) => {
+            Ok(EndTxnDecision::AlreadyEnded) => {
                 let response = TransactionResponse::Producer(value.producer());
                 self.reply(call, response);
             }
-            Ok(End::Begin) if value.needs_next_producer(version) && spare.is_none() => {
+            Ok(EndTxnDecision::Begin) if value.needs_next_producer(version) && spare.is_none() => {
                 self.reply(call, TransactionResponse::NeedsProducerId);
             }
-            Ok(End::Begin) => {
+            Ok(EndTxnDecision::Begin) => {
                 let next = value.ended(commits, version, spare, self.wall_ms);
                 let response = TransactionResponse::Producer(next.completed(self.wall_ms).producer());
                 self.begin_transition(id, Some(next), Some((call, response)));
@@ -263,7 +271,7 @@ impl TransactionCoordinator {
         let known = self.transactions.get_mut(id).filter(|known| known.waiting.len() < WAITING_MAX);
         let Some(known) = known else { return self.reject(call, ErrorCode::ConcurrentTransactions) };
         known.waiting.push((call, TransactionRequest { id: id.clone(), question: request }));
-        let timeout = Due::WaitTimeout(id.clone());
+        let timeout = TransactionTimer::WaitTimeout(id.clone());
         if !self.timers.is_scheduled(&timeout) {
             self.timers.schedule(timeout, self.now_ms + TIMEOUT_MS);
         }
@@ -279,11 +287,11 @@ impl TransactionCoordinator {
 
 /// The result of validating an EndTxn request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum End {
+pub(super) enum EndTxnDecision {
     /// Begin to commit or abort the transaction.
     Begin,
     /// The transaction has already ended with this outcome; repeat the response.
-    Again,
+    AlreadyEnded,
 }
 
 impl TransactionValue {
@@ -292,20 +300,20 @@ impl TransactionValue {
         &self,
         producer: ProducerEpoch,
         commits: bool,
-        is_moving: bool,
-    ) -> Result<End, ErrorCode> {
+        has_pending_transition: bool,
+    ) -> Result<EndTxnDecision, ErrorCode> {
         if let Some(error) = producer_mismatch(self, producer) {
             return Err(error);
         }
-        if is_moving {
+        if has_pending_transition {
             return Err(ErrorCode::ConcurrentTransactions);
         }
         match (self.state, commits) {
-            (State::Ongoing, _) => Ok(End::Begin),
+            (State::Ongoing, _) => Ok(EndTxnDecision::Begin),
             (State::PrepareCommit, true) | (State::PrepareAbort, false) => {
                 Err(ErrorCode::ConcurrentTransactions)
             }
-            (State::CompleteCommit, true) | (State::CompleteAbort, false) => Ok(End::Again),
+            (State::CompleteCommit, true) | (State::CompleteAbort, false) => Ok(EndTxnDecision::AlreadyEnded),
             _ => Err(ErrorCode::InvalidTxnState),
         }
     }
@@ -316,7 +324,7 @@ impl TransactionValue {
         &self,
         producer: ProducerEpoch,
         commits: bool,
-    ) -> Result<End, ErrorCode> {
+    ) -> Result<EndTxnDecision, ErrorCode> {
         let is_after_last_epoch =
             self.previous_producer_id == producer.id && producer.epoch == i16::MAX - 1 && self.epoch == 0;
         if producer.id != self.producer_id && !is_after_last_epoch {
@@ -327,8 +335,8 @@ impl TransactionValue {
             || (producer.id == self.producer_id && producer.epoch.checked_add(1) == Some(self.epoch));
         let invalid = Err(ErrorCode::InvalidTxnState);
         match (self.state, commits) {
-            (State::Ongoing, _) if is_current => Ok(End::Begin),
-            (State::Empty, false) if is_current => Ok(End::Begin),
+            (State::Ongoing, _) if is_current => Ok(EndTxnDecision::Begin),
+            (State::Empty, false) if is_current => Ok(EndTxnDecision::Begin),
             (State::Empty, true) if is_current => invalid,
             // This EndTxn is for the next transaction, but not all markers of the previous transaction are
             // written yet. Kafka would fence such a client as a zombie.
@@ -339,13 +347,13 @@ impl TransactionValue {
                 Err(ErrorCode::ConcurrentTransactions)
             }
             (State::PrepareCommit | State::PrepareAbort, _) if is_repeated => invalid,
-            (State::CompleteCommit | State::CompleteAbort, false) if is_current => Ok(End::Begin),
+            (State::CompleteCommit | State::CompleteAbort, false) if is_current => Ok(EndTxnDecision::Begin),
             (State::CompleteCommit | State::CompleteAbort, true) if is_current => invalid,
             // Epoch `i16::MAX` is reserved for fencing and is never given to a client.
             (State::CompleteCommit, true) | (State::CompleteAbort, false)
                 if is_repeated && self.epoch != i16::MAX =>
             {
-                Ok(End::Again)
+                Ok(EndTxnDecision::AlreadyEnded)
             }
             (State::CompleteCommit | State::CompleteAbort, _) if is_repeated && self.epoch != i16::MAX => {
                 invalid

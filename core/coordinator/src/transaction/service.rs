@@ -8,9 +8,9 @@ use uuid::Uuid;
 
 use super::api::{TopicPartition, TransactionConfig, TransactionRequest, TransactionResponse};
 use super::listing::TransactionStats;
-use super::markers::Missing;
+use super::markers::PendingMarker;
 use super::records::{decode_key, encode_key};
-use super::state::{BUMPS_FROM, State, TransactionValue};
+use super::state::{FIRST_VERSION_WITH_EPOCH_BUMP, State, TransactionValue};
 use crate::group::offsets::topics::Topics;
 use crate::records::{Record, RecordError};
 use crate::timers::Timers;
@@ -33,7 +33,7 @@ enum Phase {
 
 /// Identifies a timer.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Due {
+pub(super) enum TransactionTimer {
     /// The transaction timeout.
     Timeout(Name),
     /// Retry of the Complete record, after all markers have been written.
@@ -52,9 +52,9 @@ pub(super) struct Transaction {
     /// The committed value; `None` while the first record is in flight.
     pub(super) value: Option<TransactionValue>,
     /// Whether a transition is pending, meaning that its record is not yet committed.
-    pub(super) is_moving: bool,
+    pub(super) has_pending_transition: bool,
     /// In a Prepare state: the partitions that lack a marker, each with the token of its marker request.
-    pub(super) missing: BTreeMap<TopicPartition, u64>,
+    pub(super) pending_markers: BTreeMap<TopicPartition, u64>,
     /// Requests to handle again when the pending transition or the transaction has ended.
     pub(super) waiting: Vec<(CallId, TransactionRequest)>,
     /// Start time of the open transaction, as stored in `TransactionCoordinator::open`.
@@ -79,9 +79,9 @@ pub struct TransactionCoordinator {
     pub(super) transactions: BTreeMap<Name, Transaction>,
     in_flight: BTreeMap<AppendToken, Transition>,
     next_token: u64,
-    pub(super) markers: BTreeMap<u64, Missing>,
+    pub(super) markers: BTreeMap<u64, PendingMarker>,
     pub(super) next_marker: u64,
-    pub(super) timers: Timers<Due>,
+    pub(super) timers: Timers<TransactionTimer>,
     pub(super) topics: Arc<dyn Topics>,
     /// The open transactions, oldest first.
     pub(super) open: BTreeSet<(i64, Name)>,
@@ -153,7 +153,7 @@ impl TransactionCoordinator {
         (self.now_ms, self.wall_ms, self.epoch) = (now_ms, wall_ms, epoch);
         self.phase = Phase::Active;
         let ids: Vec<Name> = self.transactions.keys().cloned().collect();
-        ids.into_iter().for_each(|id| self.entered(&id));
+        ids.into_iter().for_each(|id| self.on_state_entered(&id));
         self.schedule_expiry();
     }
 
@@ -161,7 +161,8 @@ impl TransactionCoordinator {
     pub fn deactivate(&mut self) {
         self.actions.retain(|action| matches!(action, Action::Reply { .. }));
         let waiting = std::mem::take(&mut self.transactions).into_values().flat_map(|known| known.waiting);
-        let replies = std::mem::take(&mut self.in_flight).into_values().filter_map(|moving| moving.reply);
+        let replies =
+            std::mem::take(&mut self.in_flight).into_values().filter_map(|transition| transition.reply);
         let calls: Vec<CallId> = waiting.map(|(call, _)| call).chain(replies.map(|(call, _)| call)).collect();
         calls.into_iter().for_each(|call| self.reject(call, ErrorCode::NotCoordinator));
         self.markers.clear();
@@ -192,11 +193,11 @@ impl TransactionCoordinator {
         (self.now_ms, self.wall_ms) = (now_ms, wall_ms);
         while let Some(due) = self.timers.pop_due(now_ms) {
             match due {
-                Due::Timeout(id) => self.time_out(&id),
-                Due::Completion(id) => self.complete_if_marked(&id),
-                Due::Marker(number) => self.request_marker(number),
-                Due::WaitTimeout(id) => self.expire_requests(&id),
-                Due::Expiry => self.expire(),
+                TransactionTimer::Timeout(id) => self.time_out(&id),
+                TransactionTimer::Completion(id) => self.complete_if_markers_written(&id),
+                TransactionTimer::Marker(number) => self.request_marker(number),
+                TransactionTimer::WaitTimeout(id) => self.expire_requests(&id),
+                TransactionTimer::Expiry => self.expire(),
             }
         }
     }
@@ -241,7 +242,7 @@ impl TransactionCoordinator {
     ) {
         let token = AppendToken(self.next_token);
         self.next_token += 1;
-        self.transactions.entry(id.clone()).or_default().is_moving = true;
+        self.transactions.entry(id.clone()).or_default().has_pending_transition = true;
         let records = vec![record(id, value.as_ref(), self.wall_ms)];
         self.in_flight.insert(token, Transition { id: id.clone(), value, reply });
         self.actions.push(Action::Append { token, records, producer: None });
@@ -258,7 +259,7 @@ impl TransactionCoordinator {
         (self.now_ms, self.wall_ms) = (now_ms, wall_ms);
         let Some(Transition { id, value, reply }) = self.in_flight.remove(&token) else { return };
         let Some(known) = self.transactions.get_mut(&id) else { return };
-        known.is_moving = false;
+        known.has_pending_transition = false;
         if let Err(error) = result {
             // The previous state remains in effect.
             if known.value.is_none() {
@@ -270,7 +271,7 @@ impl TransactionCoordinator {
                 self.reject(call, error);
             }
             let retry_ms = self.now_ms + RETRY_MS;
-            self.timers.schedule(Due::Completion(id.clone()), retry_ms);
+            self.timers.schedule(TransactionTimer::Completion(id.clone()), retry_ms);
             return self.serve_waiting(&id);
         }
         if let Some((call, response)) = reply {
@@ -279,7 +280,7 @@ impl TransactionCoordinator {
         match value {
             Some(value) => {
                 known_value(&mut self.transactions, &id, value);
-                self.entered(&id);
+                self.on_state_entered(&id);
             }
             None => {
                 let gone = self.transactions.remove(&id);
@@ -291,16 +292,16 @@ impl TransactionCoordinator {
     }
 
     /// Runs the follow-up work after an id has entered a state.
-    fn entered(&mut self, id: &Name) {
-        self.count(id);
+    fn on_state_entered(&mut self, id: &Name) {
+        self.update_stats(id);
         let Some(value) = self.transactions.get(id).and_then(|known| known.value.as_ref()) else { return };
-        let timeout = Due::Timeout(id.clone());
+        let timeout = TransactionTimer::Timeout(id.clone());
         match value.state {
             State::Ongoing => {
                 // The timeout starts when the first partition is added.
                 if !self.timers.is_scheduled(&timeout) {
-                    let lasts_ms = u64::try_from(value.timeout_ms).unwrap_or(0);
-                    self.timers.schedule(timeout, self.now_ms.saturating_add(lasts_ms));
+                    let timeout_ms = u64::try_from(value.timeout_ms).unwrap_or(0);
+                    self.timers.schedule(timeout, self.now_ms.saturating_add(timeout_ms));
                 }
             }
             State::PrepareCommit | State::PrepareAbort => {
@@ -314,11 +315,11 @@ impl TransactionCoordinator {
 
     fn serve_waiting(&mut self, id: &Name) {
         let Some(known) = self.transactions.get_mut(id) else { return };
-        if known.is_moving || known.value.as_ref().is_none_or(|value| value.state.is_ending()) {
+        if known.has_pending_transition || known.value.as_ref().is_none_or(|value| value.state.is_ending()) {
             return;
         }
         let waiting = std::mem::take(&mut known.waiting);
-        self.timers.cancel(&Due::WaitTimeout(id.clone()));
+        self.timers.cancel(&TransactionTimer::WaitTimeout(id.clone()));
         waiting.into_iter().for_each(|(call, request)| self.serve(call, request));
     }
 
@@ -326,25 +327,25 @@ impl TransactionCoordinator {
     /// are rejected.
     fn time_out(&mut self, id: &Name) {
         let Some(known) = self.transactions.get(id) else { return };
-        if known.is_moving {
-            return self.timers.schedule(Due::Timeout(id.clone()), self.now_ms + RETRY_MS);
+        if known.has_pending_transition {
+            return self.timers.schedule(TransactionTimer::Timeout(id.clone()), self.now_ms + RETRY_MS);
         }
         let Some(value) = known.value.as_ref().filter(|value| value.state == State::Ongoing) else { return };
         tracing::info!(transactional_id = &**id, "aborting a transaction that has timed out");
-        let next = value.ended(false, BUMPS_FROM, None, self.wall_ms);
+        let next = value.ended(false, FIRST_VERSION_WITH_EPOCH_BUMP, None, self.wall_ms);
         self.begin_transition(id, Some(next), None);
     }
 
     fn schedule_expiry(&mut self) {
         let at_ms = self.now_ms.saturating_add(self.config.expiration_check_interval_ms);
-        self.timers.schedule(Due::Expiry, at_ms);
+        self.timers.schedule(TransactionTimer::Expiry, at_ms);
     }
 
     /// Deletes ids that were not used for `transactional.id.expiration.ms`.
     fn expire(&mut self) {
         let latest_ms = self.wall_ms.saturating_sub(self.config.id_expiration_ms);
         let is_expired = |known: &Transaction| {
-            let value = known.value.as_ref().filter(|_| !known.is_moving);
+            let value = known.value.as_ref().filter(|_| !known.has_pending_transition);
             value.is_some_and(|value| value.state.is_idle() && value.updated_ms <= latest_ms)
         };
         let expired = self.transactions.iter().filter(|(_, known)| is_expired(known));
@@ -352,7 +353,7 @@ impl TransactionCoordinator {
         expired.iter().for_each(|id| self.begin_transition(id, None, None));
         match expired.len() < EXPIRED_PER_TICK_MAX {
             true => self.schedule_expiry(),
-            false => self.timers.schedule(Due::Expiry, self.now_ms + RETRY_MS),
+            false => self.timers.schedule(TransactionTimer::Expiry, self.now_ms + RETRY_MS),
         }
     }
 
@@ -362,7 +363,7 @@ impl TransactionCoordinator {
     }
 
     /// Whether the partition's topic exists and has that partition.
-    pub(super) fn is_there(&self, partition: &TopicPartition) -> bool {
+    pub(super) fn partition_exists(&self, partition: &TopicPartition) -> bool {
         let topic = match partition.topic_id.is_nil() {
             true => self.topics.topic(&partition.topic),
             false => self.topics.topic_by_id(&partition.topic_id),
@@ -376,7 +377,7 @@ impl TransactionCoordinator {
     pub fn has_unknown_topics(&self) -> bool {
         let values = self.transactions.values().filter_map(|known| known.value.as_ref());
         let mut partitions = values.flat_map(|value| &value.partitions);
-        partitions.any(|partition| !self.is_there(partition))
+        partitions.any(|partition| !self.partition_exists(partition))
     }
 
     /// Cancels the pending markers for the partitions of a deleted topic.

@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 use super::api::{ProducerEpoch, TopicPartition};
 
 /// First `transaction.version` in which the epoch is bumped at the end of each transaction.
-pub(super) const BUMPS_FROM: i16 = 2;
+pub(super) const FIRST_VERSION_WITH_EPOCH_BUMP: i16 = 2;
 pub(super) const NO_EPOCH: i16 = -1;
 const NO_PRODUCER: i64 = -1;
 
@@ -98,7 +98,7 @@ pub(super) struct TransactionValue {
 
 /// The result of InitProducerId.
 #[derive(Debug, PartialEq)]
-pub(super) enum Initialized {
+pub(super) enum InitOutcome {
     /// The next value to persist.
     Next(TransactionValue),
     /// An unused producer id is required.
@@ -140,7 +140,7 @@ impl TransactionValue {
 
     /// Whether a producer that presents its former id and epoch may continue. The id must be the current
     /// producer id. The previous producer id is accepted only if its epochs were exhausted.
-    pub(super) fn knows(&self, former: ProducerEpoch) -> bool {
+    pub(super) fn is_valid_producer(&self, former: ProducerEpoch) -> bool {
         former.id == self.producer_id
             || (former.id == self.previous_producer_id && is_exhausted(former.epoch))
     }
@@ -152,7 +152,7 @@ impl TransactionValue {
         spare: Option<i64>,
         timeout_ms: i32,
         wall_ms: i64,
-    ) -> Initialized {
+    ) -> InitOutcome {
         let next = Self {
             timeout_ms,
             partitions: BTreeSet::new(),
@@ -165,18 +165,18 @@ impl TransactionValue {
         match former {
             Some(former) if repeats(former) && !is_fence => {
                 let previous_producer_id = self.previous_producer_id;
-                return Initialized::Next(Self { previous_producer_id, ..next });
+                return InitOutcome::Next(Self { previous_producer_id, ..next });
             }
-            Some(former) if former.epoch != self.epoch && !repeats(former) => return Initialized::Fenced,
+            Some(former) if former.epoch != self.epoch && !repeats(former) => return InitOutcome::Fenced,
             _ => {}
         }
         let last_epoch = if former.is_some() { self.epoch } else { NO_EPOCH };
         if !self.is_exhausted() {
-            return Initialized::Next(Self { epoch: self.epoch + 1, last_epoch, ..next });
+            return InitOutcome::Next(Self { epoch: self.epoch + 1, last_epoch, ..next });
         }
         match spare {
-            Some(producer_id) => Initialized::Next(Self { producer_id, epoch: 0, last_epoch, ..next }),
-            None => Initialized::NeedsProducerId,
+            Some(producer_id) => InitOutcome::Next(Self { producer_id, epoch: 0, last_epoch, ..next }),
+            None => InitOutcome::NeedsProducerId,
         }
     }
 
@@ -201,7 +201,7 @@ impl TransactionValue {
     pub(super) fn ended(&self, commits: bool, version: i16, spare: Option<i64>, wall_ms: i64) -> Self {
         let state = if commits { State::PrepareCommit } else { State::PrepareAbort };
         let mut next = self.next(state, wall_ms);
-        if version >= BUMPS_FROM {
+        if version >= FIRST_VERSION_WITH_EPOCH_BUMP {
             next.last_epoch = self.epoch;
             next.epoch = self.epoch.saturating_add(1);
         }
@@ -215,7 +215,7 @@ impl TransactionValue {
 
     /// Whether ending a transaction requires an unused producer id for a client of this version.
     pub(super) fn needs_next_producer(&self, version: i16) -> bool {
-        version >= BUMPS_FROM && self.is_exhausted()
+        version >= FIRST_VERSION_WITH_EPOCH_BUMP && self.is_exhausted()
     }
 
     /// Returns the value for the Complete state, once every partition has its marker.

@@ -32,7 +32,7 @@ use super::command::{MetadataReplica, uuid_text};
 use super::state::MetadataReplicas;
 
 /// Interval at which the other nodes are polled.
-pub const ASK_EVERY_MS: u64 = 200;
+pub const POLL_INTERVAL_MS: u64 = 200;
 
 /// Age after which a status reply is ignored, because the node's disk may have been replaced since.
 const STATUS_AGE_MAX_MS: u64 = 3_000;
@@ -148,8 +148,8 @@ impl Bootstrap {
             }
         }
         known.sort_unstable();
-        let standing = BootstrapStatus::Fresh { peers: self.peers.clone(), known };
-        Hello { node: self.node, directory: self.directory, standing }
+        let status = BootstrapStatus::Fresh { peers: self.peers.clone(), known };
+        Hello { node: self.node, directory: self.directory, standing: status }
     }
 
     /// Returns the nodes to poll.
@@ -160,7 +160,7 @@ impl Bootstrap {
     }
 
     /// Records the status reported by another node.
-    pub fn heard(&mut self, from: NodeId, hello: Hello, now_ms: u64) {
+    pub fn on_status(&mut self, from: NodeId, hello: Hello, now_ms: u64) {
         // Ignore a status whose node id is not the sender's.
         if hello.node == from && from != self.node {
             if let BootstrapStatus::Member { addresses, replicas, leader, .. } = &hello.standing {
@@ -179,12 +179,12 @@ impl Bootstrap {
     }
 
     fn recent_statuses(&self, now_ms: u64) -> impl Iterator<Item = &Hello> {
-        let late = move |at_ms: u64| at_ms + STATUS_AGE_MAX_MS < now_ms;
-        self.statuses.values().filter(move |(at_ms, _)| !late(*at_ms)).map(|(_, hello)| hello)
+        let is_stale = move |at_ms: u64| at_ms + STATUS_AGE_MAX_MS < now_ms;
+        self.statuses.values().filter(move |(at_ms, _)| !is_stale(*at_ms)).map(|(_, hello)| hello)
     }
 
     /// Discards the status of an unreachable node, which may come back with a different directory.
-    pub fn lost(&mut self, node: NodeId) {
+    pub fn on_unreachable(&mut self, node: NodeId) {
         self.statuses.remove(&node);
     }
 
@@ -199,11 +199,11 @@ impl Bootstrap {
                 other.node
             ));
         }
-        self.as_member(&statuses).unwrap_or_else(|| self.form(&statuses))
+        self.decide_from_members(&statuses).unwrap_or_else(|| self.form(&statuses))
     }
 
     /// Returns the decision based on replies from cluster members, or `None` if no member has replied.
-    fn as_member(&self, statuses: &[&Hello]) -> Option<Decision> {
+    fn decide_from_members(&self, statuses: &[&Hello]) -> Option<Decision> {
         let members: Vec<(&Option<String>, &MetadataReplicas, Option<NodeId>, NodeId)> = statuses
             .iter()
             .filter_map(|hello| match &hello.standing {
@@ -246,8 +246,9 @@ impl Bootstrap {
         let mut views = Vec::new();
         for peer in others() {
             let Some(hello) = statuses.iter().find(|hello| hello.node == peer) else {
-                let silent = |peer: &NodeId| !statuses.iter().any(|hello| hello.node == *peer);
-                let missing: Vec<String> = others().filter(silent).map(|peer| peer.to_string()).collect();
+                let has_no_status = |peer: &NodeId| !statuses.iter().any(|hello| hello.node == *peer);
+                let missing: Vec<String> =
+                    others().filter(has_no_status).map(|peer| peer.to_string()).collect();
                 let nodes = if missing.len() == 1 { "node" } else { "nodes" };
                 let missing = missing.join(", ");
                 return Decision::Wait(format!(

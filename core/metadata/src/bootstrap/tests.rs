@@ -29,27 +29,27 @@ fn founders(of: &[(i32, u128)]) -> Vec<MetadataReplica> {
 }
 
 fn member(node: i32, replicas: MetadataReplicas, leader: Option<i32>) -> Hello {
-    let standing = BootstrapStatus::Member {
+    let status = BootstrapStatus::Member {
         cluster_id: Some("c".to_owned()),
         replicas,
         leader: leader.map(NodeId),
         addresses: Vec::new(),
     };
-    Hello { node: NodeId(node), directory: directory(node as u128), standing }
+    Hello { node: NodeId(node), directory: directory(node as u128), standing: status }
 }
 
 /// Returns the status of a fresh node that knows all nodes in its peer list.
-fn knowing(node: i32, peers: &[i32]) -> Hello {
+fn fresh_with_known_nodes(node: i32, peers: &[i32]) -> Hello {
     let mut own = fresh(node, peers);
     let others: Vec<NodeId> = own.others().into_iter().collect();
     for other in others {
-        own.heard(other, fresh(other.0, peers).hello(0), 0);
+        own.on_status(other, fresh(other.0, peers).hello(0), 0);
     }
     own.hello(0)
 }
 
 fn receives(bootstrap: &mut Bootstrap, hello: &Hello, now_ms: u64) {
-    bootstrap.heard(hello.node, hello.clone(), now_ms);
+    bootstrap.on_status(hello.node, hello.clone(), now_ms);
 }
 
 #[test]
@@ -69,7 +69,7 @@ fn fresh_nodes_that_agree_form_the_same_cluster() {
             let mut half = own.clone();
             receives(&mut half, &fresh(other, &others).hello(0), 0);
             assert!(matches!(half.decide(0), Decision::Wait(_)));
-            receives(&mut own, &knowing(other, &[1, 2, 3]), 0);
+            receives(&mut own, &fresh_with_known_nodes(other, &[1, 2, 3]), 0);
         }
         let peer = PeerId(node as u64);
         assert_eq!(own.decide(0), Decision::Form { peer, founders: expected.clone() });
@@ -85,7 +85,7 @@ fn different_peer_lists_form_no_cluster() {
     };
     assert!(reason.contains("[1, 2, 3]") && reason.contains("[1, 2]"), "{reason}");
     let mut copied = fresh(1, &[1, 2]);
-    receives(&mut copied, &Hello { directory: directory(1), ..knowing(2, &[1, 2]) }, 0);
+    receives(&mut copied, &Hello { directory: directory(1), ..fresh_with_known_nodes(2, &[1, 2]) }, 0);
     assert!(
         matches!(copied.decide(0), Decision::Obstructed(_)),
         "a copied data directory must prevent the cluster from forming"
@@ -95,12 +95,12 @@ fn different_peer_lists_form_no_cluster() {
 #[test]
 fn stale_statuses_and_unreachable_nodes_are_ignored() {
     let mut own = fresh(1, &[1, 2]);
-    receives(&mut own, &knowing(2, &[1, 2]), 0);
+    receives(&mut own, &fresh_with_known_nodes(2, &[1, 2]), 0);
     assert!(matches!(own.decide(STATUS_AGE_MAX_MS), Decision::Form { .. }));
     assert!(matches!(own.decide(STATUS_AGE_MAX_MS + 1), Decision::Wait(_)));
-    own.lost(NodeId(2));
+    own.on_unreachable(NodeId(2));
     assert!(matches!(own.decide(0), Decision::Wait(_)));
-    own.heard(NodeId(2), fresh(3, &[1, 2]).hello(0), 0);
+    own.on_status(NodeId(2), fresh(3, &[1, 2]).hello(0), 0);
     assert!(matches!(own.decide(0), Decision::Wait(_)), "node 2 cannot report the status of node 3");
 }
 
@@ -189,7 +189,7 @@ proptest! {
                     world[to] = Node::Fresh(own);
                     for node in &mut world {
                         if let Node::Fresh(node) = node {
-                            node.lost(NodeId(ids[to]));
+                            node.on_unreachable(NodeId(ids[to]));
                         }
                     }
                 }

@@ -25,7 +25,7 @@ pub const BINDINGS_MAX: usize = 100_000;
 const ANY: i8 = 1;
 
 /// The error message used while users, ACLs and quotas cannot be changed yet.
-pub const NOT_YET: &str =
+pub const SECURITY_UNSUPPORTED_MESSAGE: &str =
     "Users, ACLs and quotas can be changed once every node of the cluster has been upgraded and is up.";
 
 /// Checks that every node can enforce a binding. An older node would ignore a DENY for a range.
@@ -49,7 +49,7 @@ impl Controller {
         let known = self.speculative.security().acls.clone();
         let mut results = Vec::with_capacity(request.creations.len());
         for creation in &request.creations {
-            let binding = self.allow_security().and_then(|()| {
+            let binding = self.require_security_feature().and_then(|()| {
                 binding(creation).map_err(|reason| RowError::new(ResponseError::InvalidRequest, reason))
             });
             let binding = binding.and_then(|binding| match is_supported(&self.speculative, &binding) {
@@ -89,7 +89,7 @@ impl Controller {
         let known = self.speculative.security().acls.clone();
         let mut results = Vec::with_capacity(request.filters.len());
         for requested in &request.filters {
-            let found = self.allow_security().and_then(|()| {
+            let found = self.require_security_feature().and_then(|()| {
                 let filter = filter(requested)
                     .map_err(|reason| RowError::new(ResponseError::InvalidRequest, reason))?;
                 Ok(known.find(&filter))
@@ -126,10 +126,10 @@ impl Controller {
     }
 
     /// Fails while some node would be unable to read security commands in the metadata log.
-    pub(super) fn allow_security(&self) -> Result<(), RowError> {
+    pub(super) fn require_security_feature(&self) -> Result<(), RowError> {
         match self.speculative.has_security() {
             true => Ok(()),
-            false => Err(RowError::new(ResponseError::UnsupportedVersion, NOT_YET)),
+            false => Err(RowError::new(ResponseError::UnsupportedVersion, SECURITY_UNSUPPORTED_MESSAGE)),
         }
     }
 }
@@ -164,14 +164,14 @@ pub fn binding(creation: &AclCreation) -> Result<Binding, String> {
 pub fn filter(requested: &DeleteAclsFilter) -> Result<Filter, String> {
     let text = |text: &Option<StrBytes>| text.as_ref().map(ToString::to_string);
     Ok(Filter {
-        resource: some(requested.resource_type_filter, ResourceType::from_code, "resource type")?,
+        resource: parse_unless_any(requested.resource_type_filter, ResourceType::from_code, "resource type")?,
         pattern: PatternFilter::from_code(requested.pattern_type_filter)
             .ok_or_else(|| format!("Unknown pattern type: {}", requested.pattern_type_filter))?,
         name: text(&requested.resource_name_filter),
         principal: text(&requested.principal_filter),
         host: text(&requested.host_filter),
-        operation: some(requested.operation, Operation::from_code, "operation")?,
-        permission: some(requested.permission_type, Permission::from_code, "permission type")?,
+        operation: parse_unless_any(requested.operation, Operation::from_code, "operation")?,
+        permission: parse_unless_any(requested.permission_type, Permission::from_code, "permission type")?,
     })
 }
 
@@ -192,7 +192,7 @@ pub fn described(requested: &DescribeAclsRequest) -> Result<Filter, String> {
     )
 }
 
-fn some<T>(code: i8, read: impl Fn(i8) -> Option<T>, what: &str) -> Result<Option<T>, String> {
+fn parse_unless_any<T>(code: i8, read: impl Fn(i8) -> Option<T>, what: &str) -> Result<Option<T>, String> {
     if code == ANY {
         return Ok(None);
     }
@@ -229,3 +229,6 @@ impl AdminResponse for DeleteAclsResponse {
         }
     }
 }
+
+#[doc(hidden)]
+pub use crate::former::controller_acls::*;

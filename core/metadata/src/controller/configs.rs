@@ -351,7 +351,7 @@ fn altered_value(
     let given = alteration.value.unwrap_or_default();
     let value = match alteration.operation {
         Operation::Append | Operation::Subtract => {
-            let now = value_now(definition, of_topic, current, layers);
+            let now = current_value(definition, of_topic, current, layers);
             merged_list(definition, alteration.operation, &now, given)?
         }
         Operation::Set | Operation::Delete => given.to_owned(),
@@ -376,7 +376,7 @@ fn altered_value(
     })
 }
 
-fn value_now(
+fn current_value(
     definition: &'static ConfigDefinition,
     of_topic: bool,
     current: &ConfigMap,

@@ -35,7 +35,7 @@ impl Controller {
                 continue;
             }
             let found = match enabled {
-                true => self.find_to_delete(target, &counts).and_then(unless_internal),
+                true => self.find_to_delete(target, &counts).and_then(reject_internal),
                 false if version < 3 => {
                     Err(RowError::new(ResponseError::InvalidRequest, "Topic deletion is disabled."))
                 }
@@ -124,7 +124,7 @@ fn delete_targets(request: &DeleteTopicsRequest, version: i16) -> Vec<DeleteTopi
     request.topic_names.iter().map(by_name).collect()
 }
 
-fn unless_internal(topic: Arc<Topic>) -> Result<Arc<Topic>, RowError> {
+fn reject_internal(topic: Arc<Topic>) -> Result<Arc<Topic>, RowError> {
     if !topic.is_internal() {
         return Ok(topic);
     }

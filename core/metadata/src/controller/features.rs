@@ -33,12 +33,12 @@ use crate::store::StoreChange;
 const UPGRADE: i8 = 1;
 const UNSAFE_DOWNGRADE: i8 = 3;
 /// Last UpdateFeatures version whose response has an entry per feature.
-const ROWS_TO: i16 = 1;
+const LAST_VERSION_WITH_FEATURE_RESULTS: i16 = 1;
 
 impl Controller {
     /// Revokes the unused features that an older broker does not support. `version` is that broker's peer
     /// protocol version.
-    pub fn plan_fewer_features(&mut self, version: u16) -> Plan<()> {
+    pub fn plan_feature_revocation(&mut self, version: u16) -> Plan<()> {
         let mut commands = Vec::new();
         if version < COMPACTION_FROM && self.speculative.feature_level(COMPACTION) == 1 {
             commands.push(set(COMPACTION, 0));
@@ -48,18 +48,18 @@ impl Controller {
         }
         if version < TRANSACTIONS_FROM && self.speculative.feature_level(TRANSACTIONS) == 1 {
             commands.push(set(TRANSACTIONS, 0));
-            commands.extend(self.change_public(TRANSACTION_VERSION, 0));
+            commands.extend(self.set_finalized_feature(TRANSACTION_VERSION, 0));
         }
         if version < KAFKA_4_4_FROM && self.speculative.feature_level(KAFKA_4_4) == 1 {
             let share = Kind::Share.feature();
             commands.push(set(KAFKA_4_4, 0));
-            commands.extend(self.change_public(share, self.speculative.feature_level(share).min(1)));
+            commands.extend(self.set_finalized_feature(share, self.speculative.feature_level(share).min(1)));
         }
         if version < CLIENT_METRICS_FROM && self.speculative.feature_level(CLIENT_METRICS) == 1 {
             commands.push(set(CLIENT_METRICS, 0));
         }
         if version < GROUPS_FROM && self.speculative.feature_level(GROUPS) == 1 {
-            commands.extend(self.allow_groups(0));
+            commands.extend(self.groups_feature_commands(0));
         }
         if version < WRITE_CACHING_FROM && self.speculative.feature_level(WRITE_CACHING) == 1 {
             commands.push(set(WRITE_CACHING, 0));
@@ -85,17 +85,17 @@ impl Controller {
         let mut commands: Vec<Command> = missing.map(|(name, level)| set(name, level)).collect();
         if self.speculative.feature_level(TRANSACTIONS) == 0 {
             commands.push(set(TRANSACTIONS, 1));
-            commands.extend(self.change_public(TRANSACTION_VERSION, TRANSACTION_VERSION_MAX));
+            commands.extend(self.set_finalized_feature(TRANSACTION_VERSION, TRANSACTION_VERSION_MAX));
         }
         let lacks_groups = self.speculative.feature_level(GROUPS) == 0;
         if lacks_groups {
-            commands.extend(self.allow_groups(1));
+            commands.extend(self.groups_feature_commands(1));
         }
         if version >= KAFKA_4_4_FROM && self.speculative.feature_level(KAFKA_4_4) == 0 {
             commands.push(set(KAFKA_4_4, 1));
             // Share groups stay off if an administrator has turned them off.
             if lacks_groups || self.speculative.feature_level(Kind::Share.feature()) > 0 {
-                commands.extend(self.change_public(Kind::Share.feature(), DEAD_LETTERS_LEVEL));
+                commands.extend(self.set_finalized_feature(Kind::Share.feature(), DEAD_LETTERS_LEVEL));
             }
         }
         self.finish(commands, (), Vec::new())
@@ -116,10 +116,10 @@ impl Controller {
         )
     }
 
-    fn allow_groups(&self, level: i16) -> impl Iterator<Item = Command> {
+    fn groups_feature_commands(&self, level: i16) -> impl Iterator<Item = Command> {
         Kind::ALL
             .into_iter()
-            .flat_map(move |kind| self.change_public(kind.feature(), level))
+            .flat_map(move |kind| self.set_finalized_feature(kind.feature(), level))
             .chain([set(GROUPS, level)])
     }
 
@@ -148,7 +148,9 @@ impl Controller {
         let mut commands = Vec::new();
         for update in &request.feature_updates {
             match self.validate_update(update, version) {
-                Ok(()) => commands.extend(self.change_public(&update.feature, update.max_version_level)),
+                Ok(()) => {
+                    commands.extend(self.set_finalized_feature(&update.feature, update.max_version_level))
+                }
                 Err(reason) => {
                     let reason = format!(
                         "The update failed for all features since the following feature had an error: Invalid update \
@@ -169,7 +171,7 @@ impl Controller {
             UpdatableFeatureResult::default().with_feature(update.feature.clone()).with_error_message(None)
         };
         let mut response = UpdateFeaturesResponse::default().with_error_message(None);
-        if version <= ROWS_TO {
+        if version <= LAST_VERSION_WITH_FEATURE_RESULTS {
             response.results = request.feature_updates.iter().map(row).collect();
         }
         self.finish_request(commands, response, Vec::new(), context.request)
@@ -188,7 +190,7 @@ impl Controller {
         if level < 0 {
             return Err("A feature version cannot be less than 0.".to_owned());
         }
-        let (allowed_by, most) = match &*update.feature {
+        let (allowed_by, level_max) = match &*update.feature {
             TRANSACTION_VERSION => (TRANSACTIONS, TRANSACTION_VERSION_MAX),
             name if name == Kind::Share.feature() && level > 1 => (KAFKA_4_4, DEAD_LETTERS_LEVEL),
             name if Kind::ALL.iter().any(|kind| kind.feature() == name) => (GROUPS, 1),
@@ -200,8 +202,8 @@ impl Controller {
                     .to_owned(),
             );
         }
-        if level > most {
-            return Err(format!("The cluster only supports versions 0-{most}."));
+        if level > level_max {
+            return Err(format!("The cluster only supports versions 0-{level_max}."));
         }
         let current = self.speculative.feature_level(&update.feature);
         if level < current && is_upgrade {
@@ -217,7 +219,7 @@ impl Controller {
 
     /// Sets a client-visible feature and increments the features epoch, because clients use the response with
     /// the highest epoch.
-    fn change_public(&self, name: &str, level: i16) -> Vec<Command> {
+    fn set_finalized_feature(&self, name: &str, level: i16) -> Vec<Command> {
         if self.speculative.feature_level(name) == level {
             return Vec::new();
         }
@@ -229,9 +231,9 @@ impl Controller {
 /// Returns additional commands that mark a feature as used if `commands` need that feature.
 pub(super) fn feature_use_commands(controller: &Controller, commands: &[Command]) -> Vec<Command> {
     let level = |name| controller.speculative.feature_level(name);
-    let makes_transactions =
+    let uses_transactions =
         |command: &Command| matches!(command, Command::CreateTopic { name, .. } if name == TRANSACTION_STATE);
-    let is_of_security = |command: &Command| {
+    let uses_security = |command: &Command| {
         matches!(
             command,
             Command::ChangeAcls { .. }
@@ -240,11 +242,11 @@ pub(super) fn feature_use_commands(controller: &Controller, commands: &[Command]
                 | Command::ChangeTokens { .. }
         )
     };
-    let is_of_groups = |command: &Command| match command {
+    let uses_groups = |command: &Command| match command {
         Command::CreateTopic { name, .. } => name == SHARE_STATE,
         other => matches!(other, Command::ChangeConfigs { scope: ConfigScope::Group(_), .. }),
     };
-    let sets_caching = |command: &Command| sets(command, is_write_caching);
+    let sets_caching = |command: &Command| sets_config(command, is_write_caching);
     let mut marks = Vec::new();
     if level(KAFKA_4_4) < KAFKA_4_4_USED && commands.iter().any(needs_kafka_4_4) {
         marks.push(set(KAFKA_4_4, KAFKA_4_4_USED));
@@ -255,27 +257,27 @@ pub(super) fn feature_use_commands(controller: &Controller, commands: &[Command]
     if level(WRITE_CACHING) < WRITE_CACHING_USED && commands.iter().any(sets_caching) {
         marks.push(set(WRITE_CACHING, WRITE_CACHING_USED));
     }
-    if level(GROUPS) < GROUPS_USED && commands.iter().any(is_of_groups) {
+    if level(GROUPS) < GROUPS_USED && commands.iter().any(uses_groups) {
         marks.push(set(GROUPS, GROUPS_USED));
     }
-    if level(SECURITY) < SECURITY_USED && commands.iter().any(is_of_security) {
+    if level(SECURITY) < SECURITY_USED && commands.iter().any(uses_security) {
         marks.push(set(SECURITY, SECURITY_USED));
     }
     if level(COMPACTION) < COMPACTION_USED && commands.iter().any(super::compacts) {
         marks.push(set(COMPACTION, COMPACTION_USED));
     }
-    if level(TRANSACTIONS) < TRANSACTIONS_USED && commands.iter().any(makes_transactions) {
+    if level(TRANSACTIONS) < TRANSACTIONS_USED && commands.iter().any(uses_transactions) {
         marks.push(set(TRANSACTIONS, TRANSACTIONS_USED));
     }
     marks
 }
 
-/// Whether a command sets a config for which `is_meant` is true.
-fn sets(command: &Command, is_meant: fn(&str) -> bool) -> bool {
+/// Whether a command sets a config for which `matches_name` is true.
+fn sets_config(command: &Command, matches_name: fn(&str) -> bool) -> bool {
     match command {
-        Command::CreateTopic { configs, .. } => configs.keys().any(|name| is_meant(name)),
+        Command::CreateTopic { configs, .. } => configs.keys().any(|name| matches_name(name)),
         Command::ChangeConfigs { changes, .. } => {
-            changes.iter().any(|(name, value)| is_meant(name) && value.is_some())
+            changes.iter().any(|(name, value)| matches_name(name) && value.is_some())
         }
         _ => false,
     }
@@ -285,7 +287,7 @@ fn sets(command: &Command, is_meant: fn(&str) -> bool) -> bool {
 pub(super) fn needs_kafka_4_4(command: &Command) -> bool {
     match command {
         Command::ChangeAcls { added, .. } => added.iter().any(|binding| binding.has_address_range()),
-        other => sets(other, is_of_kafka_4_4),
+        other => sets_config(other, is_of_kafka_4_4),
     }
 }
 

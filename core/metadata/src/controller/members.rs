@@ -11,25 +11,35 @@ use super::{Controller, Plan};
 use crate::command::{Command, Replica};
 use crate::names::{CONSUMER_OFFSETS, SHARE_STATE, TRANSACTION_STATE};
 use crate::placement::{Candidate, ring};
-use crate::requests::Reached;
+use crate::requests::ReassignmentReport;
 use crate::snapshot::Snapshot;
 use crate::state::{MetadataReplicas, Partition, same_members};
 
 /// Maximum number of internal topic partitions that gain replicas at a time. The next partitions start only
 /// after these have been copied to their new replicas.
-const GROWING_MAX: usize = 10;
+const REPLICATION_INCREASES_MAX: usize = 10;
 
 impl Controller {
     /// Completes a partition's reassignment after its leader has reached this Raft membership. Ignored if the
     /// assignment has changed since.
-    pub fn plan_completed_placement(&mut self, topic: &Uuid, number: i32, reached: &Reached) -> Plan<()> {
+    pub fn plan_completed_placement(
+        &mut self,
+        topic: &Uuid,
+        number: i32,
+        reached: &ReassignmentReport,
+    ) -> Plan<()> {
         let partition = self.speculative.partition(topic, number);
-        let is_so = |partition: &Partition| {
-            let going = reached.going.as_ref().is_none_or(|going| same_members(going, &partition.removing));
-            partition.is_reassigning() && going && same_members(&reached.replicas, &partition.target())
+        let matches_report = |partition: &Partition| {
+            let removing_matches = reached
+                .going
+                .as_ref()
+                .is_none_or(|removing_matches| same_members(removing_matches, &partition.removing));
+            partition.is_reassigning()
+                && removing_matches
+                && same_members(&reached.replicas, &partition.target())
         };
         let mut commands = Vec::new();
-        if partition.is_some_and(is_so) {
+        if partition.is_some_and(matches_report) {
             let (id, partition, replicas, index) = (*topic, number, reached.replicas.clone(), reached.index);
             commands.push(Command::CompletePlacement { id, partition, replicas, index });
         }
@@ -49,7 +59,7 @@ impl Controller {
 
     /// Replaces a replica that lost part of its log with a new replica on the same node. Does nothing if the
     /// partition has no other replica to copy the log from.
-    pub fn plan_renewal(&mut self, topic: &Uuid, number: i32, lost: Replica) -> Plan<()> {
+    pub fn plan_replica_replacement(&mut self, topic: &Uuid, number: i32, lost: Replica) -> Plan<()> {
         // A replica that a reassignment is removing can still supply the log.
         let partition = self.speculative.partition(topic, number).filter(|one| one.replicas.len() > 1);
         let target = partition.map(Partition::target);
@@ -67,7 +77,7 @@ impl Controller {
     /// Adds replicas to internal topics that were created when there were fewer brokers, a few partitions at
     /// a time. The plan is empty if there is nothing to do or earlier additions are still in progress.
     /// Draining brokers are skipped, because adding replicas would undo the drain.
-    pub fn plan_growth(&mut self, snapshot: &Snapshot) -> Plan<()> {
+    pub fn plan_replication_increase(&mut self, snapshot: &Snapshot) -> Plan<()> {
         let candidates = candidates(self, snapshot);
         let ring = ring(&candidates);
         let mut commands = Vec::new();
@@ -83,14 +93,16 @@ impl Controller {
             let wanted = internal_replicas(snapshot, &topic.name, self.speculative.brokers().len());
             for (number, partition) in (0i32..).zip(&topic.partitions) {
                 let missing = wanted.min(ring.len()).saturating_sub(partition.replicas.len());
-                if missing == 0 || commands.len() >= GROWING_MAX {
+                if missing == 0 || commands.len() >= REPLICATION_INCREASES_MAX {
                     continue;
                 }
                 let mut replicas = partition.replicas.to_vec();
-                let here: BTreeSet<NodeId> = replicas.iter().map(|replica| replica.node).collect();
+                let current_nodes: BTreeSet<NodeId> = replicas.iter().map(|replica| replica.node).collect();
                 let order = ring.iter().cycle().skip(number as usize).take(ring.len());
-                for node in
-                    order.map(|candidate| candidate.node).filter(|node| !here.contains(node)).take(missing)
+                for node in order
+                    .map(|candidate| candidate.node)
+                    .filter(|node| !current_nodes.contains(node))
+                    .take(missing)
                 {
                     replicas.push(Replica { node, peer: PeerId(peer) });
                     peer += 1;

@@ -74,8 +74,8 @@ pub struct Plan<R> {
 
 impl<R> Plan<R> {
     /// Maps the plan's response to another type.
-    pub fn map<S>(self, form: impl FnOnce(R) -> S) -> Plan<S> {
-        Plan { commands: self.commands, response: form(self.response), awaited: self.awaited }
+    pub fn map<S>(self, convert: impl FnOnce(R) -> S) -> Plan<S> {
+        Plan { commands: self.commands, response: convert(self.response), awaited: self.awaited }
     }
 }
 
@@ -155,7 +155,7 @@ impl Controller {
     /// restart cannot restore an old password.
     pub fn plan_cluster_id(
         &mut self,
-        first_users: &[PasswordChange],
+        initial_users: &[PasswordChange],
         random: &mut dyn FnMut() -> Uuid,
     ) -> Plan<()> {
         let mut commands = Vec::new();
@@ -165,7 +165,7 @@ impl Controller {
                 key: key.clone(),
                 credential: credential.clone(),
             };
-            commands.extend(first_users.iter().map(command));
+            commands.extend(initial_users.iter().map(command));
         }
         self.finish(commands, (), Vec::new())
     }
@@ -220,7 +220,7 @@ impl Controller {
         match request {
             // The request's commands were already applied. Planning them again by topic name could affect a
             // re-created topic.
-            Some(request) if self.speculative.is_answered(&request) => commands.clear(),
+            Some(request) if self.speculative.is_request_completed(&request) => commands.clear(),
             Some(request) if !commands.is_empty() => commands.push(Command::CompleteRequest { request }),
             _ => {}
         }
@@ -228,7 +228,7 @@ impl Controller {
     }
 
     fn is_retry(&self, context: &PlanContext<'_>) -> bool {
-        context.request.is_some_and(|request| self.speculative.is_answered(&request))
+        context.request.is_some_and(|request| self.speculative.is_request_completed(&request))
     }
 }
 

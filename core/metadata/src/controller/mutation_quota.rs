@@ -80,13 +80,13 @@ mod tests {
     /// A cluster in which the client may create or delete one partition per second, with a burst of eleven.
     /// If the quota is not yet exhausted, a topic is created or deleted in full, even if that exceeds the
     /// quota.
-    struct Limited {
+    struct QuotaFixture {
         world: World,
         quotas: QuotaSet,
         buckets: Buckets,
     }
 
-    impl Limited {
+    impl QuotaFixture {
         fn new() -> Self {
             let mut quotas = QuotaSet::default();
             let entity = Entity::from_parts([("client-id", Some("c"))]).unwrap();
@@ -96,13 +96,16 @@ mod tests {
 
         fn run<R>(
             &mut self,
-            knows_rejection: bool,
+            supports_rejection: bool,
             now_ms: u64,
             plan: impl FnOnce(&mut Controller, &mut PlanContext<'_>) -> Plan<R>,
         ) -> R {
             let Self { world, quotas, buckets } = self;
-            let mutator =
-                Mutator { user: "u".to_owned(), client_id: "c".to_owned(), knows_refusal: knows_rejection };
+            let mutator = Mutator {
+                user: "u".to_owned(),
+                client_id: "c".to_owned(),
+                knows_refusal: supports_rejection,
+            };
             let plan = world.plan(|controller, context| {
                 let PlanContext { snapshot, random, request, .. } = context;
                 let quota = MutationQuota::find(quotas, buckets, &mutator, now_ms);
@@ -116,12 +119,12 @@ mod tests {
         }
 
         /// Creates three topics of eight partitions each.
-        fn create(&mut self, knows_rejection: bool, validate_only: bool) -> (Vec<i16>, i32) {
+        fn create(&mut self, supports_rejection: bool, validate_only: bool) -> (Vec<i16>, i32) {
             let request = topics(&["a", "b", "c"]).with_validate_only(validate_only);
             let plan = |controller: &mut Controller, context: &mut PlanContext<'_>| {
                 controller.plan_create_topics(&request, context)
             };
-            let response = self.run(knows_rejection, 1_000, plan);
+            let response = self.run(supports_rejection, 1_000, plan);
             (response.topics.iter().map(|row| row.error_code).collect(), response.throttle_time_ms)
         }
     }
@@ -135,7 +138,7 @@ mod tests {
 
     #[test]
     fn requests_over_the_quota_are_rejected_or_throttled() {
-        let mut cluster = Limited::new();
+        let mut cluster = QuotaFixture::new();
         assert_eq!(
             cluster.create(true, true),
             (vec![0, 0, 0], 0),
@@ -156,7 +159,7 @@ mod tests {
 
     #[test]
     fn new_partitions_and_deletions_count_too() {
-        let mut cluster = Limited::new();
+        let mut cluster = QuotaFixture::new();
         cluster.world.create(topics(&["a", "b"]).topics);
         let more =
             CreatePartitionsTopic::default().with_name(name("a")).with_count(20).with_assignments(None);

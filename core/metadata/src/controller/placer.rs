@@ -116,17 +116,17 @@ impl<'a> Placer<'a> {
         count: usize,
         replication_factor: usize,
     ) -> Result<Vec<PartitionAssignment>, RowError> {
-        let (away, live): (Vec<_>, Vec<_>) =
+        let (offline, live): (Vec<_>, Vec<_>) =
             self.draft.eligible().partition(|candidate| self.snapshot.fenced.contains(&candidate.node));
-        let (live, away) = (ring(&live), ring(&away));
+        let (live, offline) = (ring(&live), ring(&offline));
         let mut partitions = Vec::with_capacity(count);
         for _ in 0..count {
             // As in Kafka, topics can be created while one of three brokers is down. Each partition still
             // needs a live quorum.
-            let nodes = self.assigner.brokers(&live, &away, replication_factor);
+            let nodes = self.assigner.brokers(&live, &offline, replication_factor);
             let nodes = nodes.filter(|_| live.len() > replication_factor / 2);
             let nodes = nodes.ok_or_else(|| self.too_few_brokers(replication_factor, live.len()))?;
-            partitions.push(self.number(&nodes));
+            partitions.push(self.allocate_ids(&nodes));
         }
         Ok(partitions)
     }
@@ -180,10 +180,10 @@ impl<'a> Placer<'a> {
                  controlled shutdown."
             ));
         }
-        Ok(self.number(nodes))
+        Ok(self.allocate_ids(nodes))
     }
 
-    fn number(&mut self, nodes: &[NodeId]) -> PartitionAssignment {
+    fn allocate_ids(&mut self, nodes: &[NodeId]) -> PartitionAssignment {
         let group = self.assigner.group(nodes, self.next_group);
         let replica = |(node, peer): (&NodeId, u64)| Replica { node: *node, peer: PeerId(peer) };
         let replicas: Vec<Replica> = nodes.iter().zip(self.next_peer.0..).map(replica).collect();
@@ -191,7 +191,7 @@ impl<'a> Placer<'a> {
         self.next_peer = PeerId(self.next_peer.0 + nodes.len() as u64);
         self.assigner.add(group, &replicas);
         // In a manual assignment, the preferred leader may be a broker that is down.
-        let first_up = nodes.iter().copied().find(|node| !self.snapshot.fenced.contains(node));
-        PartitionAssignment { group, replicas, first_leader: first_up.filter(|node| *node != nodes[0]) }
+        let first_unfenced = nodes.iter().copied().find(|node| !self.snapshot.fenced.contains(node));
+        PartitionAssignment { group, replicas, first_leader: first_unfenced.filter(|node| *node != nodes[0]) }
     }
 }

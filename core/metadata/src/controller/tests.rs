@@ -32,7 +32,7 @@ pub(super) struct World {
     pub(super) state: MetadataState,
     pub(super) builder: SnapshotBuilder,
     pub(super) controller: Controller,
-    drawn: u128,
+    random_counter: u128,
 }
 
 impl World {
@@ -55,7 +55,7 @@ impl World {
             builder.apply(&change, &state);
         }
         let controller = Controller::new(&state);
-        Self { state, builder, controller, drawn: 0 }
+        Self { state, builder, controller, random_counter: 0 }
     }
 
     fn new() -> Self {
@@ -68,8 +68,8 @@ impl World {
         plan: impl FnOnce(&mut Controller, &mut PlanContext<'_>) -> Plan<R>,
     ) -> Plan<R> {
         let mut random = || {
-            self.drawn += 1;
-            Uuid::from_u128(self.drawn)
+            self.random_counter += 1;
+            Uuid::from_u128(self.random_counter)
         };
         let snapshot = self.builder.current();
         let mut context = PlanContext { snapshot, random: &mut random, request, quota: None };
@@ -665,7 +665,7 @@ fn update_features_changes_feature_levels() {
     assert_eq!(update(&mut world, NAME, 2, 1, false).0, 0);
     assert_eq!(reported(&world), (2, 3), "the features epoch never decreases");
     // An older node joins before any transaction has been used.
-    let older = world.plan(|controller, _| controller.plan_fewer_features(1));
+    let older = world.plan(|controller, _| controller.plan_feature_revocation(1));
     world.commit(older);
     assert_eq!(reported(&world), (0, 4));
     newer(&mut world);
@@ -677,7 +677,7 @@ fn update_features_changes_feature_levels() {
     assert_eq!(configs["compression.type"], "uncompressed");
     assert_eq!(world.state.topic(names[0]).unwrap().partitions.len(), 50);
     assert!(world.builder.current().has_transactions);
-    let older = world.plan(|controller, _| controller.plan_fewer_features(1));
+    let older = world.plan(|controller, _| controller.plan_feature_revocation(1));
     assert!(
         older.commands.iter().all(|command| !format!("{command:?}").contains("transaction")),
         "{older:?}"
@@ -700,9 +700,10 @@ fn subscriptions_wait_for_every_node_raise_the_formats_and_are_limited() {
     };
     let code = |world: &mut World, resource| world.incremental(vec![resource])[0].0;
     let oldest_node = |world: &mut World, version| {
-        for plan in
-            [world.controller.plan_fewer_features(version), world.controller.plan_features(version, false)]
-        {
+        for plan in [
+            world.controller.plan_feature_revocation(version),
+            world.controller.plan_features(version, false),
+        ] {
             world.commit(plan);
         }
     };

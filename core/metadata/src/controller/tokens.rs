@@ -26,7 +26,7 @@ impl Controller {
         if self.is_retry(context) {
             return self.finish(Vec::new(), Ok(()), Vec::new());
         }
-        match self.allow_security().and_then(|()| self.validate_token_change(change)) {
+        match self.require_security_feature().and_then(|()| self.validate_token_change(change)) {
             Ok(command) => self.finish_request(vec![command], Ok(()), Vec::new(), context.request),
             Err(rejection) => self.finish(Vec::new(), Err(rejection), Vec::new()),
         }
@@ -42,7 +42,7 @@ impl Controller {
         let rejection = |code: ResponseError| RowError::new(code, code.to_string());
         let token = self.speculative.security().token_by(fingerprint);
         let mut token = token.cloned().ok_or_else(|| rejection(ResponseError::DelegationTokenNotFound))?;
-        if !token.grant.is_kept_by(user) {
+        if !token.grant.is_renewable_by(user) {
             return Err(rejection(ResponseError::DelegationTokenOwnerMismatch));
         }
         let Some(after_ms) = after_ms else {
@@ -57,17 +57,17 @@ impl Controller {
 
     fn validate_new_token(&self, new: &Token) -> Result<Command, RowError> {
         let all = self.speculative.security().tokens.values();
-        let (ended, good): (Vec<_>, Vec<_>) =
+        let (expired, unexpired): (Vec<_>, Vec<_>) =
             all.partition(|token| token.grant.expires_at_ms < new.grant.issued_at_ms);
-        let own = good.iter().filter(|token| token.grant.requester == new.grant.requester).count();
-        if good.len() >= TOKENS_MAX || own >= TOKENS_OF_USER_MAX {
+        let own = unexpired.iter().filter(|token| token.grant.requester == new.grant.requester).count();
+        if unexpired.len() >= TOKENS_MAX || own >= TOKENS_OF_USER_MAX {
             let reason = format!(
                 "the limit of {TOKENS_MAX} tokens per cluster or {TOKENS_OF_USER_MAX} per requesting \
                      user has been reached"
             );
             return Err(RowError::new(ResponseError::PolicyViolation, reason));
         }
-        let removed = ended.into_iter().map(|token| token.id.clone()).collect();
+        let removed = expired.into_iter().map(|token| token.id.clone()).collect();
         Ok(Command::ChangeTokens { removed, stored: Some(Box::new(new.clone())) })
     }
 }

@@ -44,17 +44,17 @@ impl Controller {
     ) -> Plan<CreateTopicsResponse> {
         let retry = self.is_retry(context);
         let layers = Arc::clone(&context.snapshot.layers);
-        let (duplicates, singles) = split_duplicates(&request.topics);
+        let (duplicates, unique) = split_duplicates(&request.topics);
         let mut rows: Vec<CreatableTopicResult> = duplicates.into_iter().map(duplicate_row).collect();
-        let too_many = total_partitions(&singles, &context.snapshot.config) > REQUEST_PARTITIONS_MAX;
+        let too_many = total_partitions(&unique, &context.snapshot.config) > REQUEST_PARTITIONS_MAX;
         let mut draft = self.draft(context.snapshot);
         let (mut commands, mut awaited) = (Vec::new(), Vec::new());
-        let mut echo = Echo::default();
+        let mut config_cache = ResponseConfigCache::default();
         let mut config_bytes_left = REQUEST_CONFIG_BYTES_MAX;
-        for topic in singles {
+        for topic in unique {
             if let Some(existing) = draft.state.topic(&topic.name).filter(|_| retry) {
                 awaited.push(existing.id);
-                rows.push(created_row(existing, &layers, &mut echo));
+                rows.push(created_row(existing, &layers, &mut config_cache));
                 continue;
             }
             let planned = match too_many {
@@ -76,7 +76,7 @@ impl Controller {
                     let command = create_command((context.random)(), &topic.name, new);
                     let created_count = apply_create(&mut draft, &command);
                     awaited.push(created_count.id);
-                    rows.push(created_row(&created_count, &layers, &mut echo));
+                    rows.push(created_row(&created_count, &layers, &mut config_cache));
                     commands.push(command);
                 }
                 Err(error) => rows.push(failed_row(&topic.name, &error)),
@@ -217,8 +217,8 @@ fn plan_internal(
     context: &PlanContext<'_>,
 ) -> Result<NewTopic, RowError> {
     let (config, state) = (&context.snapshot.config, &draft.state);
-    let is_of_transactions = &**topic.name == TRANSACTION_STATE;
-    if is_of_transactions && !state.has_transactions() {
+    let is_transaction_state = &**topic.name == TRANSACTION_STATE;
+    if is_transaction_state && !state.has_transactions() {
         let message =
             "Transactions are available once every node of the cluster has been upgraded and is up.";
         return Err(RowError::new(ResponseError::InvalidTopicException, message));
@@ -235,7 +235,7 @@ fn plan_internal(
         let replicas = internal_replicas(context.snapshot, &topic.name, live);
         topic.replication_factor = i16::try_from(replicas).unwrap_or(i16::MAX);
     }
-    let (compression, segment_bytes) = match is_of_transactions {
+    let (compression, segment_bytes) = match is_transaction_state {
         true => ("uncompressed", config.transaction_state_log_segment_bytes),
         false if &**topic.name == SHARE_STATE => {
             ("producer", config.share_coordinator_state_topic_segment_bytes)
@@ -249,7 +249,7 @@ fn plan_internal(
     ]
     .map(|(name, value)| (name.to_owned(), value.to_owned()))
     .into();
-    if is_of_transactions {
+    if is_transaction_state {
         let in_sync = config.transaction_state_log_min_isr.to_string();
         configs.insert("min.insync.replicas".to_owned(), in_sync);
     }
@@ -392,16 +392,16 @@ fn failed_row(name: &TopicName, error: &RowError) -> CreatableTopicResult {
 /// Caches the previous topic's config entries for the response. Most topics in a request have the same
 /// configs, and each has about thirty entries.
 #[derive(Default)]
-struct Echo {
+struct ResponseConfigCache {
     last: Option<(Arc<ConfigMap>, Vec<CreatableTopicConfigs>)>,
 }
 
-impl Echo {
+impl ResponseConfigCache {
     fn of(&mut self, configs: &Arc<ConfigMap>, layers: &BrokerLayers) -> Vec<CreatableTopicConfigs> {
         match &self.last {
             Some((known, rows)) if known == configs => rows.clone(),
             _ => {
-                let rows = echoed_configs(configs, layers);
+                let rows = response_configs(configs, layers);
                 self.last = Some((Arc::clone(configs), rows.clone()));
                 rows
             }
@@ -409,7 +409,11 @@ impl Echo {
     }
 }
 
-fn created_row(topic: &Topic, layers: &BrokerLayers, echo: &mut Echo) -> CreatableTopicResult {
+fn created_row(
+    topic: &Topic,
+    layers: &BrokerLayers,
+    config_cache: &mut ResponseConfigCache,
+) -> CreatableTopicResult {
     let count = |number: usize| i32::try_from(number).unwrap_or(i32::MAX);
     let replicas = topic.partitions.first().map_or(0, |partition| partition.replicas.len());
     CreatableTopicResult::default()
@@ -418,10 +422,10 @@ fn created_row(topic: &Topic, layers: &BrokerLayers, echo: &mut Echo) -> Creatab
         .with_error_message(None)
         .with_num_partitions(count(topic.partitions.len()))
         .with_replication_factor(i16::try_from(replicas).unwrap_or(i16::MAX))
-        .with_configs(Some(echo.of(&topic.configs, layers)))
+        .with_configs(Some(config_cache.of(&topic.configs, layers)))
 }
 
-fn echoed_configs(configs: &ConfigMap, layers: &BrokerLayers) -> Vec<CreatableTopicConfigs> {
+fn response_configs(configs: &ConfigMap, layers: &BrokerLayers) -> Vec<CreatableTopicConfigs> {
     let row = |definition| {
         let chain = topic_chain(definition, configs, layers);
         CreatableTopicConfigs::default()

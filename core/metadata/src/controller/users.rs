@@ -54,7 +54,7 @@ impl Controller {
     }
 
     fn validate_passwords(&self, changes: &[&PasswordChange], more: usize) -> Result<(), RowError> {
-        self.allow_security()?;
+        self.require_security_feature()?;
         let known = &self.speculative.security().credentials;
         let mut seen = BTreeSet::new();
         for PasswordChange { key, credential } in changes {
@@ -84,7 +84,7 @@ impl Controller {
         let (mut commands, mut entries) = (Vec::new(), Vec::with_capacity(request.entries.len()));
         let mut seen = BTreeSet::new();
         for entry in &request.entries {
-            let command = self.allow_security().and_then(|()| {
+            let command = self.require_security_feature().and_then(|()| {
                 let invalid = |reason: String| RowError::new(ResponseError::InvalidRequest, reason);
                 let (entity, changes) = quotas(entry).map_err(invalid)?;
                 if !seen.insert(entity.clone()) {

@@ -15,7 +15,7 @@ use uuid::Uuid;
 
 use super::bootstrap::Hello;
 use super::command::{Replica, RequestId, uuid_text};
-use super::requests::{ControllerReply, ControllerRequest, Mutator, Reached};
+use super::requests::{ControllerReply, ControllerRequest, Mutator, ReassignmentReport};
 use super::security::{PasswordChange, TokenChange, UserResult};
 use super::state::Broker;
 
@@ -51,7 +51,7 @@ pub enum ForwardError {
 
 /// A request to another node's shard 0.
 #[derive(Clone, Debug)]
-pub enum Ask {
+pub enum ForwardRequest {
     /// Requests the node's bootstrap status. Sent by nodes that have no metadata yet.
     Hello {
         /// The sender's address, which the receiver may not know.
@@ -76,9 +76,9 @@ pub enum Ask {
     },
 }
 
-/// The reply to an [`Ask`].
+/// The reply to an [`ForwardRequest`].
 #[derive(Clone, Debug)]
-pub enum Answer {
+pub enum ForwardReply {
     /// The replying node's bootstrap status.
     Hello(Hello),
     /// The end of the replying node's metadata log.
@@ -117,7 +117,7 @@ struct VersionIn {
 
 #[derive(Serialize, Deserialize)]
 #[serde(tag = "type", rename_all = "snake_case")]
-enum AskHead {
+enum ForwardRequestHead {
     Hello {
         raft: Option<Endpoint>,
     },
@@ -138,7 +138,7 @@ enum AskHead {
 
 #[derive(Serialize, Deserialize)]
 #[serde(tag = "type", rename_all = "snake_case")]
-enum AnswerHead {
+enum ForwardReplyHead {
     Hello { hello: Hello },
     LogEnd { peer: PeerId, end: RaftIndex },
     Done { index: RaftIndex, reply: ReplyHead },
@@ -176,7 +176,7 @@ enum RequestHead {
         topic: Uuid,
         partition: i32,
         #[serde(flatten)]
-        reached: Reached,
+        reached: ReassignmentReport,
     },
     RenewReplica {
         #[serde(with = "uuid_text")]
@@ -216,13 +216,15 @@ const ALTER_CLIENT_QUOTAS: (i16, i16) = (49, 1);
 
 /// Encodes a request.
 #[must_use]
-pub fn encode_ask(send: &Ask) -> Bytes {
+pub fn encode_request(forward_request: &ForwardRequest) -> Bytes {
     let mut message = BytesMut::new();
-    let head = match send {
-        Ask::Hello { raft } => AskHead::Hello { raft: raft.clone() },
-        Ask::LogEnd => AskHead::LogEnd,
-        Ask::Transfer { transfers } => AskHead::Transfer { transfers: transfers.clone() },
-        Ask::Request { id, timeout_ms, request } => AskHead::Request {
+    let head = match forward_request {
+        ForwardRequest::Hello { raft } => ForwardRequestHead::Hello { raft: raft.clone() },
+        ForwardRequest::LogEnd => ForwardRequestHead::LogEnd,
+        ForwardRequest::Transfer { transfers } => {
+            ForwardRequestHead::Transfer { transfers: transfers.clone() }
+        }
+        ForwardRequest::Request { id, timeout_ms, request } => ForwardRequestHead::Request {
             id: *id,
             timeout_ms: *timeout_ms,
             request: request_head(request, &mut message),
@@ -232,53 +234,55 @@ pub fn encode_ask(send: &Ask) -> Bytes {
     body(head, &message)
 }
 
-/// Decodes a request written by [`encode_ask`].
+/// Decodes a request written by [`encode_request`].
 ///
 /// # Errors
 /// See [`ForwardError`].
-pub fn decode_ask(bytes: &Bytes) -> Result<Ask, ForwardError> {
+pub fn decode_request(bytes: &Bytes) -> Result<ForwardRequest, ForwardError> {
     let (head, mut message) = split(bytes)?;
     Ok(match head {
-        AskHead::Hello { raft } => Ask::Hello { raft },
-        AskHead::LogEnd => Ask::LogEnd,
-        AskHead::Transfer { transfers } => Ask::Transfer { transfers },
-        AskHead::Request { id, timeout_ms, request, mutator } => {
+        ForwardRequestHead::Hello { raft } => ForwardRequest::Hello { raft },
+        ForwardRequestHead::LogEnd => ForwardRequest::LogEnd,
+        ForwardRequestHead::Transfer { transfers } => ForwardRequest::Transfer { transfers },
+        ForwardRequestHead::Request { id, timeout_ms, request, mutator } => {
             let request = request_of(request, &mut message)?;
             let request = match mutator {
                 Some(mutator) => ControllerRequest::Limited(mutator, Box::new(request)),
                 None => request,
             };
-            Ask::Request { id, timeout_ms, request }
+            ForwardRequest::Request { id, timeout_ms, request }
         }
     })
 }
 
 /// Encodes a reply.
 #[must_use]
-pub fn encode_answer(response: &Answer) -> Bytes {
+pub fn encode_reply(response: &ForwardReply) -> Bytes {
     let mut message = BytesMut::new();
     let head = match response {
-        Answer::Hello(hello) => AnswerHead::Hello { hello: hello.clone() },
-        Answer::LogEnd { peer, end } => AnswerHead::LogEnd { peer: *peer, end: *end },
-        Answer::Done { index, reply } => {
-            AnswerHead::Done { index: *index, reply: reply_head(reply, &mut message) }
+        ForwardReply::Hello(hello) => ForwardReplyHead::Hello { hello: hello.clone() },
+        ForwardReply::LogEnd { peer, end } => ForwardReplyHead::LogEnd { peer: *peer, end: *end },
+        ForwardReply::Done { index, reply } => {
+            ForwardReplyHead::Done { index: *index, reply: reply_head(reply, &mut message) }
         }
-        Answer::NotController { leader } => AnswerHead::NotController { leader: *leader },
+        ForwardReply::NotController { leader } => ForwardReplyHead::NotController { leader: *leader },
     };
     body(head, &message)
 }
 
-/// Decodes a reply written by [`encode_answer`].
+/// Decodes a reply written by [`encode_reply`].
 ///
 /// # Errors
 /// See [`ForwardError`].
-pub fn decode_answer(bytes: &Bytes) -> Result<Answer, ForwardError> {
+pub fn decode_reply(bytes: &Bytes) -> Result<ForwardReply, ForwardError> {
     let (head, mut message) = split(bytes)?;
     Ok(match head {
-        AnswerHead::Hello { hello } => Answer::Hello(hello),
-        AnswerHead::LogEnd { peer, end } => Answer::LogEnd { peer, end },
-        AnswerHead::Done { index, reply } => Answer::Done { index, reply: reply_of(reply, &mut message)? },
-        AnswerHead::NotController { leader } => Answer::NotController { leader },
+        ForwardReplyHead::Hello { hello } => ForwardReply::Hello(hello),
+        ForwardReplyHead::LogEnd { peer, end } => ForwardReply::LogEnd { peer, end },
+        ForwardReplyHead::Done { index, reply } => {
+            ForwardReply::Done { index, reply: reply_of(reply, &mut message)? }
+        }
+        ForwardReplyHead::NotController { leader } => ForwardReply::NotController { leader },
     })
 }
 
@@ -489,3 +493,6 @@ fn split<T: serde::de::DeserializeOwned>(bytes: &Bytes) -> Result<(T, Bytes), Fo
 
 #[cfg(test)]
 mod tests;
+
+#[doc(hidden)]
+pub use crate::former::forward::*;

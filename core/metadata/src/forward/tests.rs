@@ -17,8 +17,8 @@ fn name(name: &'static str) -> TopicName {
 
 fn round_trip(request: ControllerRequest) -> String {
     let id = RequestId { node: NodeId(2), incarnation: u64::MAX, sequence: 7 };
-    let send = Ask::Request { id, timeout_ms: 5, request };
-    let read = decode_ask(&encode_ask(&send)).expect("the request decodes");
+    let send = ForwardRequest::Request { id, timeout_ms: 5, request };
+    let read = decode_request(&encode_request(&send)).expect("the request decodes");
     assert_eq!(format!("{read:?}"), format!("{send:?}"));
     format!("{read:?}")
 }
@@ -48,9 +48,9 @@ fn client_and_node_requests_round_trip() {
     round_trip(ControllerRequest::Register(NodeId(3), Box::new(broker)));
     let replica = Replica { node: NodeId(1), peer: chronik_wal_format::types::PeerId(u64::MAX) };
     let topic = Uuid::from_u128(u128::MAX);
-    for going in [None, Some(Vec::new()), Some(vec![replica])] {
+    for removing in [None, Some(Vec::new()), Some(vec![replica])] {
         let index = chronik_wal_format::types::RaftIndex(7);
-        let reached = Reached { replicas: vec![replica], index, going };
+        let reached = ReassignmentReport { replicas: vec![replica], index, going: removing };
         round_trip(ControllerRequest::CompletePlacement { topic, partition: 0, reached });
     }
     round_trip(ControllerRequest::RenewReplica { topic, partition: 0, replica });
@@ -66,24 +66,24 @@ fn replies_round_trip() {
         ControllerReply::Refused(ResponseError::DuplicateBrokerRegistration, "why".to_owned()),
     ];
     for reply in replies {
-        let response = Answer::Done { index: RaftIndex(u64::MAX), reply };
-        let read = decode_answer(&encode_answer(&response)).expect("the reply decodes");
+        let response = ForwardReply::Done { index: RaftIndex(u64::MAX), reply };
+        let read = decode_reply(&encode_reply(&response)).expect("the reply decodes");
         assert_eq!(format!("{read:?}"), format!("{response:?}"));
     }
-    let standing = BootstrapStatus::Fresh { peers: vec![NodeId(1)], known: Vec::new() };
-    let hello = Hello { node: NodeId(1), directory: Uuid::from_u128(1), standing };
-    for response in [Answer::Hello(hello), Answer::NotController { leader: Some(NodeId(-1)) }] {
-        let read = decode_answer(&encode_answer(&response)).expect("the reply decodes");
+    let status = BootstrapStatus::Fresh { peers: vec![NodeId(1)], known: Vec::new() };
+    let hello = Hello { node: NodeId(1), directory: Uuid::from_u128(1), standing: status };
+    for response in [ForwardReply::Hello(hello), ForwardReply::NotController { leader: Some(NodeId(-1)) }] {
+        let read = decode_reply(&encode_reply(&response)).expect("the reply decodes");
         assert_eq!(format!("{read:?}"), format!("{response:?}"));
     }
 }
 
 #[test]
-fn newer_and_broken_bodies_are_refused() {
+fn newer_and_malformed_bodies_are_rejected() {
     let newer = br#"{"version":2,"type":"something_new"}"#;
     let newer = [&(newer.len() as u32).to_le_bytes()[..], newer].concat();
-    assert!(matches!(decode_ask(&newer.into()), Err(ForwardError::Newer(2))));
-    let whole = encode_ask(&Ask::Request {
+    assert!(matches!(decode_request(&newer.into()), Err(ForwardError::Newer(2))));
+    let whole = encode_request(&ForwardRequest::Request {
         id: RequestId { node: NodeId(1), incarnation: 1, sequence: 1 },
         timeout_ms: 1,
         request: ControllerRequest::CreateTopics(
@@ -93,7 +93,7 @@ fn newer_and_broken_bodies_are_refused() {
     });
     for length in 0..whole.len() {
         assert!(
-            decode_ask(&whole.slice(..length)).is_err(),
+            decode_request(&whole.slice(..length)).is_err(),
             "a body truncated to {length} bytes must not decode"
         );
     }

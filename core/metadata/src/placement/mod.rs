@@ -145,11 +145,11 @@ impl Assigner {
         Self { cluster, topic, tie_breaker }
     }
 
-    /// Chooses brokers for the next partition, with the preferred leader first. Unreachable (`away`) brokers
+    /// Chooses brokers for the next partition, with the preferred leader first. Unreachable (`offline`) brokers
     /// are used only if there are too few `live` ones, and never as the leader. Returns `None` if there are
     /// too few brokers in total.
     #[must_use]
-    pub fn brokers(&self, live: &[&Candidate], away: &[&Candidate], count: usize) -> Option<Vec<NodeId>> {
+    pub fn brokers(&self, live: &[&Candidate], offline: &[&Candidate], count: usize) -> Option<Vec<NodeId>> {
         let counts = |node| (self.topic.on_node(node), self.cluster.on_node(node));
         let leader = live.iter().min_by_key(|candidate| {
             let (topic, cluster) = counts(candidate.node);
@@ -158,7 +158,7 @@ impl Assigner {
         let mut chosen = vec![leader.node];
         let mut racks = BTreeSet::from([leader.rack.as_deref()]);
         while chosen.len() < count {
-            let pool = if chosen.len() < live.len() { live } else { away };
+            let pool = if chosen.len() < live.len() { live } else { offline };
             let left = pool.iter().filter(|candidate| !chosen.contains(&candidate.node));
             if left.clone().all(|candidate| racks.contains(&candidate.rack.as_deref())) {
                 racks.clear();

@@ -14,7 +14,7 @@ use crate::command::{ConfigScope, PartitionAssignment, Replica, RequestId, TIERI
 use crate::names::collision_key;
 
 impl MetadataState {
-    pub(super) fn mint(&mut self, cluster_id: &str) -> Result<Change, Conflict> {
+    pub(super) fn set_cluster_id(&mut self, cluster_id: &str) -> Result<Change, Conflict> {
         if let Some(id) = &self.cluster_id {
             return conflict(format!("the cluster already has the id {id}"));
         }

@@ -393,7 +393,7 @@ impl MetadataState {
 
     /// Whether a forwarded request has already been completed.
     #[must_use]
-    pub fn is_answered(&self, request: &RequestId) -> bool {
+    pub fn is_request_completed(&self, request: &RequestId) -> bool {
         self.requests.set.contains(request)
     }
 
@@ -426,7 +426,7 @@ impl MetadataState {
     /// [`Conflict`] if the command is inconsistent with the state, which is then unchanged.
     pub fn apply(&mut self, command: &Command) -> Result<Change, Conflict> {
         match command {
-            Command::MintClusterId { cluster_id } => self.mint(cluster_id),
+            Command::MintClusterId { cluster_id } => self.set_cluster_id(cluster_id),
             Command::RegisterBroker { node, directory, incarnation, rack, listeners, raft } => {
                 let broker = Broker {
                     directory: *directory,

@@ -66,8 +66,9 @@ impl MetadataReplicas {
     /// Returns a node's entry in the target, or `None` if it is not a member or is being removed.
     #[must_use]
     pub fn of_node(&self, node: NodeId) -> Option<&MetadataReplica> {
-        let stays = |replica: &&MetadataReplica| replica.node == node && !self.removing.contains(replica);
-        self.replicas.iter().find(stays)
+        let is_retained =
+            |replica: &&MetadataReplica| replica.node == node && !self.removing.contains(replica);
+        self.replicas.iter().find(is_retained)
     }
 
     /// Whether a member's log is lost. That is the case if the member is being removed and its node has
@@ -173,16 +174,17 @@ impl MetadataState {
 
     /// Gives all replicas of a node new peer ids, because their logs and votes are lost.
     fn renew_replicas(&mut self, node: NodeId) -> Vec<(Arc<Topic>, i32)> {
-        let stays = |partition: &Partition| {
+        let is_retained = |partition: &Partition| {
             partition.replicas.iter().any(|r| r.node == node && !partition.removing.contains(r))
         };
-        let affected = |topic: &&Arc<Topic>| topic.partitions.iter().any(stays);
+        let affected = |topic: &&Arc<Topic>| topic.partitions.iter().any(is_retained);
         let topics: Vec<Uuid> = self.topics.values().filter(affected).map(|topic| topic.id).collect();
         let mut renewed = self.renew_leaving(node);
         for id in topics {
             let Some(topic) = self.topic_by_id(&id) else { continue };
-            let numbers: Vec<usize> =
-                (0..topic.partitions.len()).filter(|number| stays(&topic.partitions[*number])).collect();
+            let numbers: Vec<usize> = (0..topic.partitions.len())
+                .filter(|number| is_retained(&topic.partitions[*number]))
+                .collect();
             for number in &numbers {
                 let peer = self.fresh_peer();
                 let number = i32::try_from(*number).expect("partition numbers are i32");
@@ -214,11 +216,12 @@ impl MetadataState {
                 // Skip the partition in two cases. If the target has another replica on this node, the node
                 // creates that replica instead. If no other node is a member, the new replica would have no
                 // log to copy.
-                let stays = partition.target().iter().any(|replica| replica.node == node);
+                let is_retained = partition.target().iter().any(|replica| replica.node == node);
                 let has_others = partition.base().iter().any(|replica| replica.node != node);
-                let is_created = !stays && has_others;
-                let goes = partition.removing.iter().filter(|replica| is_created && replica.node == node);
-                leaving.extend(goes.map(|replica| (topic.id, number, *replica)));
+                let is_created = !is_retained && has_others;
+                let being_removed =
+                    partition.removing.iter().filter(|replica| is_created && replica.node == node);
+                leaving.extend(being_removed.map(|replica| (topic.id, number, *replica)));
             }
         }
         let mut renewed = Vec::new();

@@ -92,19 +92,19 @@ fn replicas_move_with_fresh_peers_only() {
 }
 
 #[test]
-fn answered_requests_are_remembered_up_to_a_bound() {
+fn completed_requests_are_remembered_up_to_a_bound() {
     let mut state = MetadataState::default();
     let request = |sequence| RequestId { node: NodeId(1), incarnation: 1, sequence };
     for sequence in 0..=REQUESTS_KEPT_MAX as u64 {
         state.apply(&Command::CompleteRequest { request: request(sequence) }).unwrap();
     }
-    assert!(!state.is_answered(&request(0)), "the oldest request id was evicted");
-    assert!(state.is_answered(&request(1)));
+    assert!(!state.is_request_completed(&request(0)), "the oldest request id was evicted");
+    assert!(state.is_request_completed(&request(1)));
     assert!(state.apply(&Command::CompleteRequest { request: request(1) }).is_err());
 }
 
 #[test]
-fn images_of_other_versions_and_garbage_are_refused() {
+fn images_of_other_versions_and_garbage_are_rejected() {
     let mut bytes = image::encode(&MetadataState::default());
     assert!(image::decode(&bytes).is_ok());
     let newer = image::IMAGE_VERSION + 1;
@@ -240,10 +240,10 @@ fn adding_and_removing_replicas_are_listed_until_the_reassignment_completes() {
         "the base index is the index at which the target membership was reached"
     );
     assert_eq!(partition(&image::decode(&image::encode(&state)).unwrap()).base_index, RaftIndex(7));
-    let untold = br#"{"version":1,"command":{"type":"complete_placement","id":"00000000-0000-0000-0000-000000000001","partition":0,"replicas":[]}}"#;
-    let untold = command::decode(untold).unwrap();
+    let legacy_record = br#"{"version":1,"command":{"type":"complete_placement","id":"00000000-0000-0000-0000-000000000001","partition":0,"replicas":[]}}"#;
+    let legacy_record = command::decode(legacy_record).unwrap();
     assert!(
-        matches!(untold, Command::CompletePlacement { index: RaftIndex(0), .. }),
+        matches!(legacy_record, Command::CompletePlacement { index: RaftIndex(0), .. }),
         "older records without an index still decode"
     );
     assert_eq!(&*now.in_sync, [NodeId(1)], "a removed replica leaves the ISR");

@@ -8,7 +8,7 @@ use chronik_core_cli::cluster::{Failure, access};
 use chronik_core_metadata::controller::mirrors::MirrorRequest;
 use chronik_net_client::brokers::Brokers;
 use chronik_net_client::client::Deadline;
-use chronik_net_client::error::said;
+use chronik_net_client::error::error_text;
 use chronik_net_codec::messages::{
     DescribeLogDirsRequest, DescribeLogDirsResponse, UpdateFeaturesRequest, UpdateFeaturesResponse,
 };
@@ -18,7 +18,7 @@ use indicatif::{ProgressBar, ProgressStyle};
 
 use super::args::MirrorArgs;
 use crate::jobs::{JobRequest, JobState, Work};
-use crate::local::carrying;
+use crate::local::to_update_features_request;
 use crate::status::TopicStatus;
 pub(super) use crate::view::View;
 
@@ -79,7 +79,7 @@ impl Cluster {
         let (mut statuses, mut last_error) = (BTreeMap::new(), String::new());
         for node in self.brokers.nodes()? {
             let response: DescribeLogDirsResponse =
-                match self.brokers.ask(node, ApiKey::DescribeLogDirs, &request) {
+                match self.brokers.send(node, ApiKey::DescribeLogDirs, &request) {
                     Ok(response) => response,
                     Err(error) => {
                         last_error = error.to_string();
@@ -87,7 +87,10 @@ impl Cluster {
                     }
                 };
             if response.error_code != 0 {
-                return Err(Failure::Refused(format!("node {node}: {}", said(response.error_code, None))));
+                return Err(Failure::Refused(format!(
+                    "node {node}: {}",
+                    error_text(response.error_code, None)
+                )));
             }
             let json = response.unknown_tagged_fields.get(&tags::MIRROR);
             let status = json.and_then(|json| serde_json::from_slice(json).ok()).ok_or_else(|| {
@@ -102,14 +105,16 @@ impl Cluster {
     pub(super) fn change(&mut self, request: &MirrorRequest) -> Result<(), Failure> {
         loop {
             let response: UpdateFeaturesResponse =
-                self.brokers.client.ask(ApiKey::UpdateFeatures, &carrying(request))?;
+                self.brokers.client.send(ApiKey::UpdateFeatures, &to_update_features_request(request))?;
             match (ErrorCode::from_wire(response.error_code), response.error_message) {
                 (ErrorCode::None, _) => return Ok(()),
                 (error, _) if error.retriable() && self.deadline.pause() => {}
                 (ErrorCode::InvalidRequest, Some(message)) => {
                     return Err(Failure::Refused(message.to_string()));
                 }
-                (_, message) => return Err(Failure::Refused(said(response.error_code, message.as_ref()))),
+                (_, message) => {
+                    return Err(Failure::Refused(error_text(response.error_code, message.as_ref())));
+                }
             }
         }
     }
@@ -140,13 +145,13 @@ impl Cluster {
             |reason: String| Failure::Refused(format!("node {node}, source {}: {reason}", job.source));
         let response: UpdateFeaturesResponse = self
             .brokers
-            .ask(node, ApiKey::UpdateFeatures, &request)
+            .send(node, ApiKey::UpdateFeatures, &request)
             .map_err(|error| failure(error.to_string()))?;
         let json = response.unknown_tagged_fields.get(&tags::MIRROR_JOB);
         match json.and_then(|json| serde_json::from_slice(json).ok()) {
             Some(JobState::Failed(reason)) => Err(failure(reason)),
             Some(state) => Ok(state),
-            None => Err(failure(said(response.error_code, response.error_message.as_ref()))),
+            None => Err(failure(error_text(response.error_code, response.error_message.as_ref()))),
         }
     }
 }

@@ -10,7 +10,7 @@ use crate::status::TopicStatus;
 /// Time for which offsets must stand still. Longer than the default `auto.commit.interval.ms`.
 const IDLE: Duration = Duration::from_millis(5_500);
 
-const POLL_EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// What is known of the consumers of the topics that are being promoted.
 #[derive(Default)]
@@ -49,7 +49,7 @@ impl ConsumerWatch {
             let watch = self.sources.entry(source.to_owned()).or_default();
             let (is_new, has_groups) =
                 (watch.topics != topics, view.links.get(source).is_some_and(|link| !link.groups.is_empty()));
-            if watch.polled_at.is_none_or(|at| at.elapsed() >= POLL_EVERY)
+            if watch.polled_at.is_none_or(|at| at.elapsed() >= POLL_INTERVAL)
                 || (is_new && watch.blocked_reason.is_none())
             {
                 let (polled_at, work) =

@@ -21,7 +21,7 @@ mod verify;
 
 use std::process::ExitCode;
 
-use chronik_core_cli::cluster::{Failure, Outcome, tell};
+use chronik_core_cli::cluster::{Failure, Outcome, print_outcome};
 use chronik_core_metadata::controller::mirrors::MirrorRequest;
 use chronik_core_metadata::mirror::Phase;
 use serde_json::json;
@@ -37,8 +37,8 @@ pub fn run(args: &MirrorArgs) -> ExitCode {
         MirrorCommand::Start(start) => start::start(&mut cluster, start),
         MirrorCommand::Alter(alter) => start::alter(&mut cluster, alter),
         MirrorCommand::Status(status) => status::run(&mut cluster, status),
-        MirrorCommand::Pause(topics) => enter(&mut cluster, topics, Phase::Paused),
-        MirrorCommand::Resume(topics) => enter(&mut cluster, topics, Phase::Following),
+        MirrorCommand::Pause(topics) => set_phase(&mut cluster, topics, Phase::Paused),
+        MirrorCommand::Resume(topics) => set_phase(&mut cluster, topics, Phase::Following),
         MirrorCommand::Promote(topics) => promote::promote(&mut cluster, topics),
         MirrorCommand::Failover(topics) => promote::failover(&mut cluster, topics),
         MirrorCommand::Verify(topics) => verify::run(&mut cluster, topics),
@@ -49,10 +49,10 @@ pub fn run(args: &MirrorArgs) -> ExitCode {
             Ok(Outcome::done(text, json!({ "stopped": source })))
         }
     });
-    tell(args.client.json, outcome)
+    print_outcome(args.client.json, outcome)
 }
 
-fn enter(cluster: &mut Cluster, topics: &Topics, phase: Phase) -> Result<Outcome, Failure> {
+fn set_phase(cluster: &mut Cluster, topics: &Topics, phase: Phase) -> Result<Outcome, Failure> {
     let view = cluster.view()?;
     let mut selected = view.select(&topics.topics)?;
     selected.retain(|_, topic| !topics.all || topic.mirror.phase != Phase::Promoted);
@@ -63,7 +63,7 @@ fn enter(cluster: &mut Cluster, topics: &Topics, phase: Phase) -> Result<Outcome
 }
 
 /// Returns a count with its noun, which gets an "s" unless the count is 1.
-fn counted(count: impl TryInto<u64>, noun: &str) -> String {
+fn pluralize(count: impl TryInto<u64>, noun: &str) -> String {
     let count = count.try_into().unwrap_or(0);
     format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }

@@ -16,17 +16,17 @@ use serde_json::json;
 use super::args::Topics;
 use super::cluster::{Cluster, View, progress_bar};
 use super::consumers::ConsumerWatch;
-use super::{counted, status};
+use super::{pluralize, status};
 use crate::status::{COPY_ACLS, PartitionStatus, TopicStatus};
 
 /// Time for which the source's end must have stood still.
 const IDLE_MS: u64 = 3_000;
 
 /// Interval at which the reason for waiting is printed.
-const EXPLAIN_EVERY: Duration = Duration::from_secs(10);
+const EXPLAIN_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Maximum time to wait until all nodes know of a promotion.
-const SPREAD_WAIT: Duration = Duration::from_secs(10);
+const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(10);
 
 type Selected<'a> = BTreeMap<&'a str, &'a TopicStatus>;
 
@@ -42,7 +42,7 @@ fn mirrors<'a>(view: &'a View, topics: &Topics) -> Result<Selected<'a>, Failure>
 pub(super) fn promote(cluster: &mut Cluster, topics: &Topics) -> Result<Outcome, Failure> {
     let (bar, started_at, mut explained_at) =
         (progress_bar("copying the last records"), Instant::now(), Instant::now());
-    let (mut drained, mut level_since) = (BTreeSet::new(), None);
+    let (mut drained, mut caught_up_since) = (BTreeSet::new(), None);
     let (mut was_searched, mut consumers) = (!topics.all, ConsumerWatch::default());
     loop {
         let (requested_at, view) = (Instant::now(), cluster.view()?);
@@ -56,7 +56,7 @@ pub(super) fn promote(cluster: &mut Cluster, topics: &Topics) -> Result<Outcome,
         let new: Vec<_> = selected.values().map(|topic| topic.id).filter(|id| drained.insert(*id)).collect();
         if !new.is_empty() {
             cluster.change(&MirrorRequest::Enter { topics: new, phase: Phase::Draining })?;
-            level_since = None;
+            caught_up_since = None;
         }
         // A report of the source counts only if it was requested after this command began.
         let waited_ms = (requested_at - started_at).as_millis() as u64;
@@ -68,15 +68,15 @@ pub(super) fn promote(cluster: &mut Cluster, topics: &Topics) -> Result<Outcome,
         was_searched = !topics.all || is_searched(&view, waited_ms)?;
         let running = consumers.blocked_reason(cluster, &view, &selected);
         let behind = behind.or(running).or_else(|| uncopied_acls(&view, &selected));
-        level_since = level_since.or(Some(Instant::now())).filter(|_| behind.is_none());
+        caught_up_since = caught_up_since.or(Some(Instant::now())).filter(|_| behind.is_none());
         let Some(reason) = behind.or_else(|| {
-            uncopied_offsets(&view, &selected, requested_at.saturating_duration_since(level_since?))
+            uncopied_offsets(&view, &selected, requested_at.saturating_duration_since(caught_up_since?))
         }) else {
             bar.finish_and_clear();
-            return open(cluster, &view, &selected, topics.all, Some(&consumers));
+            return open_for_writes(cluster, &view, &selected, topics.all, Some(&consumers));
         };
-        status::show(&bar, selected.values().copied());
-        if explained_at.elapsed() >= EXPLAIN_EVERY {
+        status::update_progress_bar(&bar, selected.values().copied());
+        if explained_at.elapsed() >= EXPLAIN_INTERVAL {
             explained_at = Instant::now();
             bar.suspend(|| progress(&format!("waiting: {reason}")));
         }
@@ -159,8 +159,8 @@ fn blocked_reason(topic: &TopicStatus, waited_ms: u64) -> Option<String> {
     status::error(topic).or_else(|| status::open_transaction(topic)).or(waits.map(str::to_owned))
 }
 
-/// Returns why the offsets of groups may be older than `level_for`.
-fn uncopied_offsets(view: &View, selected: &Selected<'_>, level_for: Duration) -> Option<String> {
+/// Returns why the offsets of groups may be older than `caught_up_for`.
+fn uncopied_offsets(view: &View, selected: &Selected<'_>, caught_up_for: Duration) -> Option<String> {
     let sources: BTreeSet<&str> = selected.values().map(|topic| &*topic.mirror.source).collect();
     sources
         .into_iter()
@@ -170,7 +170,9 @@ fn uncopied_offsets(view: &View, selected: &Selected<'_>, level_for: Duration) -
             // A node that did not know of the promotion yet has not waited for offsets in open transactions.
             let draining = selected.values().filter(|topic| topic.mirror.source == source).count();
             let rounds: Vec<_> = rounds
-                .filter(|round| Duration::from_millis(round.age_ms) < level_for && round.draining >= draining)
+                .filter(|round| {
+                    Duration::from_millis(round.age_ms) < caught_up_for && round.draining >= draining
+                })
                 .collect();
             let covered: BTreeSet<i32> = rounds.iter().flat_map(|round| &round.partitions).copied().collect();
             let is_complete = rounds.iter().map(|round| round.partition_count).max() == Some(covered.len());
@@ -186,11 +188,11 @@ fn uncopied_offsets(view: &View, selected: &Selected<'_>, level_for: Duration) -
 
 pub(super) fn failover(cluster: &mut Cluster, topics: &Topics) -> Result<Outcome, Failure> {
     let view = cluster.view()?;
-    open(cluster, &view, &mirrors(&view, topics)?, topics.all, None)
+    open_for_writes(cluster, &view, &mirrors(&view, topics)?, topics.all, None)
 }
 
 /// Opens topics for writes, and reports what they lack. A failover has no `consumers`.
-fn open(
+fn open_for_writes(
     cluster: &mut Cluster,
     view: &View,
     selected: &Selected<'_>,
@@ -211,13 +213,13 @@ fn open(
         cluster.change(&MirrorRequest::Close { source: source.clone() })?;
     }
     // A node that does not know of the promotion yet would reject a producer with an error that is not retried.
-    let spread = Deadline::after(SPREAD_WAIT);
+    let propagation_deadline = Deadline::after(PROPAGATION_TIMEOUT);
     let is_stale =
         |(name, phase): &(String, Phase)| selected.contains_key(name.as_str()) && *phase != Phase::Promoted;
-    while cluster.view().is_ok_and(|view| view.phases.iter().any(is_stale)) && spread.pause() {}
+    while cluster.view().is_ok_and(|view| view.phases.iter().any(is_stale)) && propagation_deadline.pause() {}
     let seconds =
         |topic: &TopicStatus| topic.partitions.iter().map(|one| one.lag_ms).max().unwrap_or(0) as f64 / 1e3;
-    let mut text = format!("promoted {}; writes are accepted now\n", counted(selected.len(), "topic"));
+    let mut text = format!("promoted {}; writes are accepted now\n", pluralize(selected.len(), "topic"));
     if is_forced && !selected.is_empty() {
         let row = |(name, topic): (&&str, &&TopicStatus)| {
             let missing = status::lag(topic).map_or("unknown".to_owned(), |lag| lag.to_string());
@@ -230,8 +232,8 @@ fn open(
     let reports = selected.values().map(|topic| &topic.mirror.source).collect::<BTreeSet<_>>().into_iter();
     let rounds =
         reports.flat_map(|source| view.reports(source)).filter_map(|(_, report)| report.offsets.as_ref());
-    let left_out: BTreeSet<&String> = rounds.flat_map(|round| &round.running_here).collect();
-    for group in &left_out {
+    let skipped_groups: BTreeSet<&String> = rounds.flat_map(|round| &round.running_here).collect();
+    for group in &skipped_groups {
         text += &format!("group {group:?} has already run here, so its offsets were not copied\n");
     }
     let unselected: Vec<&String> = consumers.iter().flat_map(|consumers| &consumers.unselected).collect();
@@ -243,7 +245,7 @@ fn open(
     text.extend(deleted.iter().map(|name| {
         format!("topic {name} was deleted at the source, and keeps the records that were copied\n")
     }));
-    let mut warnings = status::losses(view, selected);
+    let mut warnings = status::data_loss_warnings(view, selected);
     warnings.extend(consumers.iter().flat_map(|consumers| &consumers.split).map(|(group, topic)| {
         format!("group {group:?} also reads topic {topic}: promote that too before the group runs here")
     }));
@@ -256,7 +258,7 @@ fn open(
         text,
         json!({
             "topics": selected.iter().map(topic).collect::<Vec<_>>(),
-            "groups_not_copied": left_out,
+            "groups_not_copied": skipped_groups,
             "groups_not_selected": unselected,
             "deleted_at_source": deleted,
         "warnings": warnings,

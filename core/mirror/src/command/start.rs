@@ -11,7 +11,7 @@ use serde_json::json;
 
 use super::args::{AlterMirrorArgs, Begin, Selection, StartMirrorArgs};
 use super::cluster::Cluster;
-use super::counted;
+use super::pluralize;
 use crate::jobs::{CheckReport, CheckedTopic, JobState, Work};
 
 fn link_of(selection: &Selection) -> Result<Link, Failure> {
@@ -47,7 +47,7 @@ pub(super) fn check(cluster: &mut Cluster, selection: &Selection) -> Result<Outc
         link.groups.extend(selection.groups.is_empty().then(|| ".*".to_owned()));
     }
     let report = run_check(cluster, &selection.source, &link)?;
-    let (source, brokers) = (&selection.source, counted(report.brokers, "broker"));
+    let (source, brokers) = (&selection.source, pluralize(report.brokers, "broker"));
     let mut text = format!("source {source} is the cluster {} with {brokers}\n\n", report.cluster_id);
     let row = |(name, topic): (&String, &CheckedTopic)| {
         vec![
@@ -65,13 +65,13 @@ pub(super) fn check(cluster: &mut Cluster, selection: &Selection) -> Result<Outc
     let groups = if report.groups.is_empty() { "none".to_owned() } else { report.groups.join(", ") };
     let acls = if link.copies_acls || report.acls == 0 { "" } else { " (copied only with --acls)" };
     let _ = writeln!(text, "\ngroups: {groups}\nACLs: {}{acls}", report.acls);
-    text += &left_out(&report.left_out);
+    text += &format_skipped(&report.left_out);
     text += &problems(&report.skipped, &report.problems);
     let is_ok = report.skipped.is_empty() && report.problems.is_empty();
     Ok(Outcome::new(text, json!(report), is_ok))
 }
 
-fn left_out(items: &[String]) -> String {
+fn format_skipped(items: &[String]) -> String {
     items.iter().map(|what| format!("not copied: {what}\n")).collect()
 }
 
@@ -101,18 +101,18 @@ pub(super) fn start(cluster: &mut Cluster, args: &StartMirrorArgs) -> Result<Out
     cluster.change(&MirrorRequest::Start { source: source.clone(), link })?;
     loop {
         let view = cluster.view()?;
-        if let Some((_, searcher)) = view.reports(source).find(|(_, report)| report.searched > before) {
+        if let Some((_, search_report)) = view.reports(source).find(|(_, report)| report.searched > before) {
             let mut skipped = report.skipped;
-            skipped.extend(searcher.skipped.clone());
+            skipped.extend(search_report.skipped.clone());
             let is_mirrored =
                 |name: &&String| view.topics.contains_key(*name) && !skipped.contains_key(*name);
             let topics: Vec<&String> = report.topics.keys().filter(is_mirrored).collect();
-            let (count, groups) = (counted(topics.len(), "topic"), counted(report.groups.len(), "group"));
+            let (count, groups) = (pluralize(topics.len(), "topic"), pluralize(report.groups.len(), "group"));
             let text = format!(
                 "mirroring {count} and the offsets of {groups} from {source}; `mirror status` shows the lag\n"
             );
             let json = json!({ "topics": topics, "groups": report.groups, "skipped": skipped, "left_out": report.left_out });
-            let text = text + &left_out(&report.left_out) + &problems(&skipped, &[]);
+            let text = text + &format_skipped(&report.left_out) + &problems(&skipped, &[]);
             return Ok(Outcome::new(text, json, skipped.is_empty()));
         }
         if !cluster.deadline.pause() {
@@ -155,14 +155,14 @@ pub(super) fn alter(cluster: &mut Cluster, args: &AlterMirrorArgs) -> Result<Out
         return Err(Failure::Refused(format!("nothing was changed: {}", report.problems.join("; "))));
     }
     cluster.change(&MirrorRequest::Alter { source: source.clone(), link: link.clone() })?;
-    let shown = |patterns: &BTreeSet<String>| match patterns.is_empty() {
+    let format_patterns = |patterns: &BTreeSet<String>| match patterns.is_empty() {
         true => "none".to_owned(),
         false => patterns.iter().map(|pattern| format!("'{pattern}'")).collect::<Vec<_>>().join(", "),
     };
     let text = format!(
         "source {source}\ntopics: {}\ngroups: {}\nACLs: {}\nrate: {}\n{}",
-        shown(&link.topics),
-        shown(&link.groups),
+        format_patterns(&link.topics),
+        format_patterns(&link.groups),
         if link.copies_acls { "copied" } else { "not copied" },
         link.rate.map_or("unlimited".to_owned(), |rate| format!("{rate} bytes per second")),
         problems(&report.skipped, &[])

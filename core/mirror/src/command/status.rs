@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use super::args::StatusArgs;
 use super::cluster::{Cluster, View, progress_bar};
-use super::counted;
+use super::pluralize;
 use crate::status::{PartitionStatus, TopicStatus};
 
 /// A mirror has caught up if it has all that the source had this long ago.
@@ -45,7 +45,7 @@ fn is_catching_up(topic: &TopicStatus) -> bool {
 }
 
 /// Returns the number of offsets that the source has got since a topic's promotion.
-fn grown(topic: &TopicStatus) -> i64 {
+fn source_growth(topic: &TopicStatus) -> i64 {
     let grown = |one: &PartitionStatus| {
         let end = topic.mirror.ends.get(one.partition as usize).filter(|end| **end >= 0)?;
         Some(one.source?.high_watermark.saturating_sub(*end).max(0))
@@ -119,10 +119,11 @@ fn wait(cluster: &mut Cluster, names: &[String]) -> Result<(), Failure> {
         let (limit_ms, view) = (CAUGHT_UP_MS.min(started_at.elapsed().as_millis() as u64), cluster.view()?);
         let mut topics = view.select(names)?;
         topics.retain(|_, topic| topic.mirror.phase.is_copying());
-        let is_level = |one: &PartitionStatus| one.has_been_level && one.lag_ms < limit_ms;
-        let is_behind = |topic: &TopicStatus| lag(topic).is_none() || !topic.partitions.iter().all(is_level);
+        let is_caught_up = |one: &PartitionStatus| one.has_been_level && one.lag_ms < limit_ms;
+        let is_behind =
+            |topic: &TopicStatus| lag(topic).is_none() || !topic.partitions.iter().all(is_caught_up);
         let Some((name, topic)) = topics.iter().find(|(_, topic)| is_behind(topic)) else { break };
-        show(&bar, topics.values().copied());
+        update_progress_bar(&bar, topics.values().copied());
         if !cluster.deadline.pause() {
             let reason = error(topic)
                 .or_else(|| open_transaction(topic))
@@ -136,7 +137,10 @@ fn wait(cluster: &mut Cluster, names: &[String]) -> Result<(), Failure> {
 }
 
 /// Sets a progress bar to the offsets that have been copied.
-pub(super) fn show<'a>(bar: &indicatif::ProgressBar, topics: impl Iterator<Item = &'a TopicStatus> + Clone) {
+pub(super) fn update_progress_bar<'a>(
+    bar: &indicatif::ProgressBar,
+    topics: impl Iterator<Item = &'a TopicStatus> + Clone,
+) {
     let total = topics.clone().map(size).fold(0, i64::saturating_add);
     let left = topics.map(|topic| lag(topic).unwrap_or(size(topic))).fold(0, i64::saturating_add);
     bar.set_length(total.unsigned_abs());
@@ -203,7 +207,7 @@ fn groups_line(view: &View, source: &str) -> Option<String> {
         format!("; left alone because they have run here: {running_here}")
     };
     (!view.links[source].groups.is_empty())
-        .then(|| format!("source {source}: copying the offsets of {}{others}\n", counted(copied, "group")))
+        .then(|| format!("source {source}: copying the offsets of {}{others}\n", pluralize(copied, "group")))
 }
 
 pub(super) fn acls_line(view: &View, source: &str) -> Option<String> {
@@ -211,7 +215,7 @@ pub(super) fn acls_line(view: &View, source: &str) -> Option<String> {
     (count > 0 && view.links[source].copies_acls).then(|| {
         format!(
             "source {source}: ignoring {} of applications whose topics are promoted\n",
-            counted(count, "ACL change")
+            pluralize(count, "ACL change")
         )
     })
 }
@@ -249,20 +253,18 @@ fn warnings(view: &View, topics: &BTreeMap<&str, &TopicStatus>) -> Vec<String> {
             );
         }
     }
-    warnings.extend(losses(view, topics));
+    warnings.extend(data_loss_warnings(view, topics));
     warnings
 }
 
 /// Returns warnings about records that the topics may lack.
-pub(super) fn losses(view: &View, topics: &BTreeMap<&str, &TopicStatus>) -> Vec<String> {
+pub(super) fn data_loss_warnings(view: &View, topics: &BTreeMap<&str, &TopicStatus>) -> Vec<String> {
     let mut warnings = Vec::new();
     for source in view.links.keys() {
         let lost: u64 = view.reports(source).map(|(_, report)| report.lost_offsets).sum();
-        warnings.extend(
-            (lost > 0).then(|| {
-                format!("source {source} deleted {} before they were copied", counted(lost, "offset"))
-            }),
-        );
+        warnings.extend((lost > 0).then(|| {
+            format!("source {source} deleted {} before they were copied", pluralize(lost, "offset"))
+        }));
     }
     for (name, topic) in topics {
         if topic.mirror.may_lack_tombstones {
@@ -270,10 +272,10 @@ pub(super) fn losses(view: &View, topics: &BTreeMap<&str, &TopicStatus>) -> Vec<
                 "topic {name} was behind for longer than delete.retention.ms, so it may keep deleted keys"
             ));
         }
-        if grown(topic) > 0 {
+        if source_growth(topic) > 0 {
             warnings.push(format!(
                 "topic {name} is promoted, but its source has {} beyond the copied ones",
-                counted(grown(topic), "offset")
+                pluralize(source_growth(topic), "offset")
             ));
         }
     }

@@ -8,7 +8,7 @@ use serde_json::json;
 
 use super::args::Topics;
 use super::cluster::{Cluster, progress_bar};
-use super::counted;
+use super::pluralize;
 use crate::jobs::{Comparison, JobRequest, JobState, Work};
 
 pub(super) fn run(cluster: &mut Cluster, topics: &Topics) -> Result<Outcome, Failure> {
@@ -61,7 +61,7 @@ pub(super) fn run(cluster: &mut Cluster, topics: &Topics) -> Result<Outcome, Fai
         format!("{name} began with --from latest, so its older records were not compared\n")
     }));
     let equal: u64 = results.values().map(|one| one.equal).sum();
-    text.extend(problems.is_empty().then(|| format!("no difference in {}\n", counted(equal, "record"))));
+    text.extend(problems.is_empty().then(|| format!("no difference in {}\n", pluralize(equal, "record"))));
     let json =
         json!({ "equal": equal, "problems": problems, "partitions": results.values().collect::<Vec<_>>() });
     Ok(Outcome::new(text, json, problems.is_empty()))

@@ -17,13 +17,15 @@ use std::sync::{Arc, OnceLock};
 
 use chronik_core_metadata::security::SecurityState;
 use chronik_net_codec::{ApiKey, ErrorCode};
-use chronik_security::sasl::{Exchange, Login, Mechanism, PasswordCheck, Refusal, Step, Verifiers};
+use chronik_security::sasl::{
+    AuthenticationError, Exchange, Login, Mechanism, PasswordCheck, Step, Verifiers,
+};
 
-use super::Gate;
+use super::ListenerSecurityContext;
 use super::identity::Identity;
 
 /// Minimum time between authentications on one connection. An earlier attempt is treated as abuse.
-const RENEW_AFTER_MS: u64 = 1_000;
+const REAUTHENTICATION_INTERVAL_MS_MIN: u64 = 1_000;
 
 /// How a frame is treated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,27 +51,27 @@ pub enum Progress {
     More(Vec<u8>),
     /// Send this token; the client is authenticated for the given number of milliseconds (0 for no limit).
     Known(Vec<u8>, u64),
-    /// Check the password on another thread, then call [`Pending::settle`].
+    /// Check the password on another thread, then call [`Pending::complete`].
     Check(PasswordCheck, Pending),
     /// Authentication failed.
-    Refused(Refusal),
+    Refused(AuthenticationError),
 }
 
 /// An authentication whose password is being checked, with the slot for its result.
 #[derive(Clone, Debug)]
 pub struct Pending {
-    terms: Terms,
+    constraints: AuthenticationConstraints,
     identity: Arc<OnceLock<Arc<Identity>>>,
 }
 
 /// The conditions that an authentication must meet.
 #[derive(Clone, Debug)]
-struct Terms {
+struct AuthenticationConstraints {
     mechanism: Mechanism,
     /// See [`Gate::reauthenticate_ms`].
     limit_ms: u64,
     /// The client's previous identity, if it is reauthenticating.
-    before: Option<Arc<Identity>>,
+    previous_identity: Option<Arc<Identity>>,
 }
 
 #[derive(Debug)]
@@ -86,12 +88,12 @@ enum State {
 #[derive(Debug)]
 pub struct Client {
     /// The listener's security settings, if it has any.
-    gate: Option<Arc<Gate>>,
+    listener_security: Option<Arc<ListenerSecurityContext>>,
     identity: Option<Arc<Identity>>,
     state: State,
     has_requested_versions: bool,
     /// Unix time of the last successful authentication.
-    known_at_ms: u64,
+    authenticated_at_ms: u64,
     /// The version of the security state that the client's credential was last checked against.
     seen_changes: u64,
 }
@@ -99,14 +101,16 @@ pub struct Client {
 impl Client {
     /// Creates the state for a new client on a listener with these settings.
     #[must_use]
-    pub fn new(gate: Option<Arc<Gate>>) -> Self {
-        let asks = gate.as_ref().is_some_and(|gate| gate.protocol.has_sasl() || gate.protocol.has_tls());
+    pub fn new(listener_security: Option<Arc<ListenerSecurityContext>>) -> Self {
+        let requires_authentication = listener_security.as_ref().is_some_and(|listener_security| {
+            listener_security.protocol.has_sasl() || listener_security.protocol.has_tls()
+        });
         Self {
-            gate,
-            identity: (!asks).then(Identity::anonymous),
+            listener_security,
+            identity: (!requires_authentication).then(Identity::anonymous),
             state: State::Idle,
             has_requested_versions: false,
-            known_at_ms: 0,
+            authenticated_at_ms: 0,
             seen_changes: 0,
         }
     }
@@ -119,7 +123,7 @@ impl Client {
 
     /// Returns whether the client has yet to authenticate.
     #[must_use]
-    pub fn is_stranger(&self) -> bool {
+    pub fn is_unauthenticated(&self) -> bool {
         let is_checked = matches!(&self.state, State::Checking(pending) if pending.identity.get().is_some());
         self.identity.is_none() && !is_checked
     }
@@ -131,12 +135,12 @@ impl Client {
     }
 
     fn has_sasl(&self) -> bool {
-        self.gate.as_ref().is_some_and(|gate| gate.protocol.has_sasl())
+        self.listener_security.as_ref().is_some_and(|listener_security| listener_security.protocol.has_sasl())
     }
 
     /// Sets the identity from the TLS handshake, which is anonymous if no certificate is needed. Has no
     /// effect if the listener uses SASL.
-    pub fn certified(&mut self, identity: Arc<Identity>) {
+    pub fn set_tls_identity(&mut self, identity: Arc<Identity>) {
         if !self.has_sasl() {
             self.identity = Some(identity);
         }
@@ -149,7 +153,7 @@ impl Client {
                 return Admission::Close("the client sent a request before its password was checked");
             };
             self.identity = Some(identity);
-            (self.state, self.known_at_ms) = (State::Idle, now_ms);
+            (self.state, self.authenticated_at_ms) = (State::Idle, now_ms);
         }
         let api = key.and_then(ApiKey::from_key);
         match (&self.state, &self.identity) {
@@ -181,23 +185,32 @@ impl Client {
     }
 
     /// Records that ApiVersions was answered successfully.
-    pub fn told_versions(&mut self) {
+    pub fn on_api_versions(&mut self) {
         self.has_requested_versions = true;
     }
 
     /// Processes a SaslHandshake. Returns the error code and the listener's mechanisms. After an error, the
     /// caller closes the connection of an unauthenticated client.
-    pub fn choose(&mut self, mechanism: &str, version: i16, now_ms: u64) -> (ErrorCode, Vec<&'static str>) {
-        let gate = self.gate.as_ref().filter(|gate| gate.protocol.has_sasl());
-        let names = gate.map_or_else(Vec::new, |gate| gate.mechanisms.iter().map(|one| one.name()).collect());
+    pub fn handle_sasl_handshake(
+        &mut self,
+        mechanism: &str,
+        version: i16,
+        now_ms: u64,
+    ) -> (ErrorCode, Vec<&'static str>) {
+        let listener_security =
+            self.listener_security.as_ref().filter(|listener_security| listener_security.protocol.has_sasl());
+        let names = listener_security.map_or_else(Vec::new, |listener_security| {
+            listener_security.mechanisms.iter().map(|one| one.name()).collect()
+        });
         if let Some(identity) = &self.identity {
-            let is_soon = now_ms < self.known_at_ms + RENEW_AFTER_MS;
-            if gate.is_none() || identity.ends_at_ms.is_none() || is_soon {
+            let is_too_soon = now_ms < self.authenticated_at_ms + REAUTHENTICATION_INTERVAL_MS_MIN;
+            if listener_security.is_none() || identity.ends_at_ms.is_none() || is_too_soon {
                 return (ErrorCode::IllegalSaslState, names);
             }
         }
-        let chosen = Mechanism::from_name(mechanism)
-            .filter(|chosen| gate.is_some_and(|gate| gate.mechanisms.contains(chosen)));
+        let chosen = Mechanism::from_name(mechanism).filter(|chosen| {
+            listener_security.is_some_and(|listener_security| listener_security.mechanisms.contains(chosen))
+        });
         let Some(chosen) = chosen else { return (ErrorCode::UnsupportedSaslMechanism, names) };
         self.state = State::Exchange { exchange: Box::new(Exchange::new(chosen)), is_bare: version == 0 };
         (ErrorCode::None, names)
@@ -208,13 +221,13 @@ impl Client {
     pub fn mechanism(&self) -> Option<Mechanism> {
         match &self.state {
             State::Exchange { exchange, .. } => Some(exchange.mechanism()),
-            State::Checking(pending) => Some(pending.terms.mechanism),
+            State::Checking(pending) => Some(pending.constraints.mechanism),
             State::Idle => None,
         }
     }
 
     /// Processes a SASL token. Returns `None` if no exchange is in progress.
-    pub fn take_token(
+    pub fn handle_sasl_token(
         &mut self,
         token: &[u8],
         verifiers: &dyn Verifiers,
@@ -222,24 +235,27 @@ impl Client {
         now_ms: u64,
     ) -> Option<Progress> {
         let State::Exchange { exchange, .. } = &mut self.state else { return None };
-        let terms = Terms {
+        let constraints = AuthenticationConstraints {
             mechanism: exchange.mechanism(),
-            limit_ms: self.gate.as_ref().map_or(0, |gate| gate.reauthenticate_ms),
-            before: self.identity.clone(),
+            limit_ms: self
+                .listener_security
+                .as_ref()
+                .map_or(0, |listener_security| listener_security.reauthenticate_ms),
+            previous_identity: self.identity.clone(),
         };
         Some(match exchange.step(token, verifiers, now_ms) {
             Step::Continue(response) => Progress::More(response),
             Step::Refused(rejection) => Progress::Refused(rejection),
             Step::CheckPassword(check) => {
-                let pending = Pending { terms, identity: Arc::default() };
+                let pending = Pending { constraints, identity: Arc::default() };
                 self.state = State::Checking(pending.clone());
                 Progress::Check(check, pending)
             }
-            Step::Done { answer: response, login } => match terms.identify(&login, state, now_ms) {
+            Step::Done { answer: response, login } => match constraints.identify(&login, state, now_ms) {
                 Err(rejection) => Progress::Refused(rejection),
                 Ok((identity, lifetime_ms)) => {
                     self.identity = Some(identity);
-                    (self.state, self.known_at_ms) = (State::Idle, now_ms);
+                    (self.state, self.authenticated_at_ms) = (State::Idle, now_ms);
                     Progress::Known(response, lifetime_ms)
                 }
             },
@@ -247,7 +263,7 @@ impl Client {
     }
 }
 
-impl Terms {
+impl AuthenticationConstraints {
     /// Returns the authenticated identity and its session lifetime (0 for no limit). A client that
     /// reauthenticates must keep its user and mechanism.
     fn identify(
@@ -255,13 +271,13 @@ impl Terms {
         login: &Login,
         state: &SecurityState,
         now_ms: u64,
-    ) -> Result<(Arc<Identity>, u64), Refusal> {
-        let Self { mechanism, limit_ms, before } = self;
+    ) -> Result<(Arc<Identity>, u64), AuthenticationError> {
+        let Self { mechanism, limit_ms, previous_identity: before } = self;
         let is_same = |before: &Arc<Identity>| {
             before.principal.name() == login.user && before.mechanism == Some(*mechanism)
         };
         if !before.as_ref().is_none_or(is_same) {
-            return Err(Refusal::ActAsOther(login.user.clone()));
+            return Err(AuthenticationError::ActAsOther(login.user.clone()));
         }
         let left_ms = login.expires_at_ms.map(|end_ms| end_ms.saturating_sub(now_ms).max(1));
         let limit_ms = Some(*limit_ms).filter(|limit_ms| *limit_ms > 0);
@@ -270,7 +286,7 @@ impl Terms {
         let identity = Identity::of_login(login, *mechanism, ends_at_ms);
         // The credential may have changed since the client's first token.
         if !identity.is_current(state) {
-            return Err(Refusal::Credentials(login.user.clone()));
+            return Err(AuthenticationError::Credentials(login.user.clone()));
         }
         Ok((identity, lifetime_ms))
     }
@@ -282,8 +298,13 @@ impl Pending {
     ///
     /// # Errors
     /// If authentication fails despite the correct password.
-    pub fn settle(&self, login: &Login, state: &SecurityState, now_ms: u64) -> Result<u64, Refusal> {
-        let (identity, lifetime_ms) = self.terms.identify(login, state, now_ms)?;
+    pub fn complete(
+        &self,
+        login: &Login,
+        state: &SecurityState,
+        now_ms: u64,
+    ) -> Result<u64, AuthenticationError> {
+        let (identity, lifetime_ms) = self.constraints.identify(login, state, now_ms)?;
         // This is the only writer, so setting the value cannot fail.
         let _ = self.identity.set(identity);
         Ok(lifetime_ms)

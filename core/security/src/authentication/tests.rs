@@ -8,8 +8,17 @@ use super::*;
 
 const NOW_MS: u64 = 1_700_000_000_000;
 
-fn gate(protocol: Protocol, mechanisms: &[Mechanism], reauthenticate_ms: u64) -> Option<Arc<Gate>> {
-    Some(Arc::new(Gate { protocol, mechanisms: mechanisms.to_vec(), reauthenticate_ms, ..Gate::default() }))
+fn listener_security(
+    protocol: Protocol,
+    mechanisms: &[Mechanism],
+    reauthenticate_ms: u64,
+) -> Option<Arc<ListenerSecurityContext>> {
+    Some(Arc::new(ListenerSecurityContext {
+        protocol,
+        mechanisms: mechanisms.to_vec(),
+        reauthenticate_ms,
+        ..ListenerSecurityContext::default()
+    }))
 }
 
 fn users(of: &[(&str, &str)]) -> SecurityState {
@@ -23,9 +32,9 @@ fn users(of: &[(&str, &str)]) -> SecurityState {
     state
 }
 
-struct Known<'a>(&'a SecurityState);
+struct TestVerifiers<'a>(&'a SecurityState);
 
-impl Verifiers for Known<'_> {
+impl Verifiers for TestVerifiers<'_> {
     fn credential(&self, mechanism: Mechanism, user: &str) -> Option<Credential> {
         self.0.credential(user, mechanism).cloned()
     }
@@ -40,23 +49,26 @@ fn key(api: ApiKey) -> Option<i16> {
 }
 
 /// Authenticates as a client of this mechanism would. On failure, returns the error of the last step.
-fn log_in(
+fn authenticate(
     client: &mut Client,
     state: &SecurityState,
-    as_who: (&str, &str),
+    user_and_password: (&str, &str),
     mechanism: Mechanism,
     now_ms: u64,
 ) -> Result<u64, String> {
     assert_eq!(client.admit(key(ApiKey::SaslHandshake), state, now_ms), Admission::Handshake);
-    let (error, _) = client.choose(mechanism.name(), 1, now_ms);
+    let (error, _) = client.handle_sasl_handshake(mechanism.name(), 1, now_ms);
     if error != ErrorCode::None {
         return Err(format!("{error:?}"));
     }
-    let mut exchange = ClientExchange::new(mechanism, as_who.0, as_who.1);
+    let mut exchange = ClientExchange::new(mechanism, user_and_password.0, user_and_password.1);
     let mut token = exchange.first();
     loop {
         assert_eq!(client.admit(key(ApiKey::SaslAuthenticate), state, now_ms), Admission::Authenticate);
-        match client.take_token(&token, &Known(state), state, now_ms).expect("an exchange is under way") {
+        match client
+            .handle_sasl_token(&token, &TestVerifiers(state), state, now_ms)
+            .expect("an exchange is under way")
+        {
             Progress::More(response) => {
                 token = exchange.step(&response).unwrap().expect("the client has another token to send")
             }
@@ -66,9 +78,9 @@ fn log_in(
             }
             Progress::Refused(reason) => return Err(reason.to_string()),
             Progress::Check(check, pending) => {
-                assert_eq!(client.is_stranger(), client.identity().is_none());
+                assert_eq!(client.is_unauthenticated(), client.identity().is_none());
                 let login = check.run(&PasswordCache::new()).map_err(|reason| reason.to_string())?;
-                return pending.settle(&login, state, now_ms).map_err(|reason| reason.to_string());
+                return pending.complete(&login, state, now_ms).map_err(|reason| reason.to_string());
             }
         }
     }
@@ -78,8 +90,8 @@ fn log_in(
 fn unauthenticated_client_may_only_authenticate() {
     let state = users(&[]);
     for range in chronik_net_codec::SUPPORTED {
-        let mut client = Client::new(gate(Protocol::SaslSsl, &[Mechanism::ScramSha512], 0));
-        assert!(client.is_stranger() && !client.may_pipeline());
+        let mut client = Client::new(listener_security(Protocol::SaslSsl, &[Mechanism::ScramSha512], 0));
+        assert!(client.is_unauthenticated() && !client.may_pipeline());
         let expected = match range.api {
             ApiKey::ApiVersions => Admission::Versions,
             ApiKey::SaslHandshake => Admission::Handshake,
@@ -87,10 +99,10 @@ fn unauthenticated_client_may_only_authenticate() {
         };
         assert_eq!(client.admit(key(range.api), &state, NOW_MS), expected, "{:?}", range.api);
     }
-    let mut client = Client::new(gate(Protocol::SaslSsl, &[Mechanism::ScramSha512], 0));
+    let mut client = Client::new(listener_security(Protocol::SaslSsl, &[Mechanism::ScramSha512], 0));
     assert!(matches!(client.admit(None, &state, NOW_MS), Admission::Close(_)));
     assert!(matches!(client.admit(Some(999), &state, NOW_MS), Admission::Close(_)));
-    client.told_versions();
+    client.on_api_versions();
     assert!(
         matches!(client.admit(key(ApiKey::ApiVersions), &state, NOW_MS), Admission::Close(_)),
         "a second ApiVersions request must close the connection"
@@ -101,20 +113,20 @@ fn unauthenticated_client_may_only_authenticate() {
 fn only_the_correct_password_authenticates() {
     let state = users(&[("alice", "secret")]);
     for mechanism in [Mechanism::Plain, Mechanism::ScramSha256, Mechanism::ScramSha512] {
-        let new = || Client::new(gate(Protocol::SaslSsl, &[mechanism], 0));
+        let new = || Client::new(listener_security(Protocol::SaslSsl, &[mechanism], 0));
         let mut client = new();
-        assert_eq!(log_in(&mut client, &state, ("alice", "secret"), mechanism, NOW_MS), Ok(0));
-        assert!(!client.is_stranger());
+        assert_eq!(authenticate(&mut client, &state, ("alice", "secret"), mechanism, NOW_MS), Ok(0));
+        assert!(!client.is_unauthenticated());
         assert_eq!(client.admit(key(ApiKey::Produce), &state, NOW_MS), Admission::Serve);
         assert!(client.may_pipeline());
         assert_eq!(client.identity().unwrap().principal.to_string(), "User:alice");
         for wrong in [("alice", "Secret"), ("bob", "secret")] {
             let mut client = new();
             assert!(
-                log_in(&mut client, &state, wrong, mechanism, NOW_MS).is_err(),
+                authenticate(&mut client, &state, wrong, mechanism, NOW_MS).is_err(),
                 "{wrong:?} by {mechanism}"
             );
-            assert!(client.is_stranger());
+            assert!(client.is_unauthenticated());
             assert!(matches!(client.admit(key(ApiKey::Produce), &state, NOW_MS), Admission::Close(_)));
         }
     }
@@ -122,9 +134,9 @@ fn only_the_correct_password_authenticates() {
 
 #[test]
 fn disabled_mechanism_is_rejected_with_the_list_of_enabled_ones() {
-    let mut client = Client::new(gate(Protocol::SaslSsl, &[Mechanism::ScramSha512], 0));
+    let mut client = Client::new(listener_security(Protocol::SaslSsl, &[Mechanism::ScramSha512], 0));
     for mechanism in ["PLAIN", "GSSAPI", "scram-sha-512", ""] {
-        let response = client.choose(mechanism, 1, NOW_MS);
+        let response = client.handle_sasl_handshake(mechanism, 1, NOW_MS);
         assert_eq!(response, (ErrorCode::UnsupportedSaslMechanism, vec!["SCRAM-SHA-512"]));
     }
 }
@@ -132,12 +144,12 @@ fn disabled_mechanism_is_rejected_with_the_list_of_enabled_ones() {
 #[test]
 fn raw_tokens_are_never_treated_as_requests() {
     let state = users(&[("alice", "secret")]);
-    let mut client = Client::new(gate(Protocol::SaslSsl, &[Mechanism::Plain], 0));
-    assert_eq!(client.choose("PLAIN", 0, NOW_MS).0, ErrorCode::None);
+    let mut client = Client::new(listener_security(Protocol::SaslSsl, &[Mechanism::Plain], 0));
+    assert_eq!(client.handle_sasl_handshake("PLAIN", 0, NOW_MS).0, ErrorCode::None);
     // With an empty user name, the token starts with two zero bytes, which looks like the API key of Produce.
     assert_eq!(client.admit(key(ApiKey::Produce), &state, NOW_MS), Admission::Token);
     assert!(!client.may_pipeline());
-    let rejected = client.take_token(b"\0\0secret", &Known(&state), &state, NOW_MS);
+    let rejected = client.handle_sasl_token(b"\0\0secret", &TestVerifiers(&state), &state, NOW_MS);
     assert!(matches!(rejected, Some(Progress::Refused(_))), "{rejected:?}");
 }
 
@@ -145,12 +157,12 @@ fn raw_tokens_are_never_treated_as_requests() {
 fn plaintext_listener_serves_anonymous_clients_and_rejects_only_sasl() {
     let state = users(&[]);
     let mut client = Client::new(None);
-    assert!(!client.is_stranger() && client.may_pipeline());
+    assert!(!client.is_unauthenticated() && client.may_pipeline());
     assert_eq!(client.identity().unwrap().principal.to_string(), "User:ANONYMOUS");
     assert_eq!(client.admit(key(ApiKey::SaslHandshake), &state, NOW_MS), Admission::Handshake);
-    assert_eq!(client.choose("PLAIN", 1, NOW_MS), (ErrorCode::IllegalSaslState, Vec::new()));
+    assert_eq!(client.handle_sasl_handshake("PLAIN", 1, NOW_MS), (ErrorCode::IllegalSaslState, Vec::new()));
     assert_eq!(client.admit(key(ApiKey::SaslAuthenticate), &state, NOW_MS), Admission::Authenticate);
-    assert!(client.take_token(b"x", &Known(&state), &state, NOW_MS).is_none());
+    assert!(client.handle_sasl_token(b"x", &TestVerifiers(&state), &state, NOW_MS).is_none());
     assert_eq!(client.admit(key(ApiKey::Fetch), &state, NOW_MS), Admission::Serve);
 }
 
@@ -159,8 +171,9 @@ fn session_expires_unless_the_same_user_reauthenticates() {
     let state = users(&[("alice", "secret"), ("bob", "secret")]);
     let mechanism = Mechanism::ScramSha256;
     let new = || {
-        let mut client = Client::new(gate(Protocol::SaslSsl, &[mechanism, Mechanism::ScramSha512], 60_000));
-        assert_eq!(log_in(&mut client, &state, ("alice", "secret"), mechanism, NOW_MS), Ok(60_000));
+        let mut client =
+            Client::new(listener_security(Protocol::SaslSsl, &[mechanism, Mechanism::ScramSha512], 60_000));
+        assert_eq!(authenticate(&mut client, &state, ("alice", "secret"), mechanism, NOW_MS), Ok(60_000));
         client
     };
     let later_ms = NOW_MS + 50_000;
@@ -171,25 +184,25 @@ fn session_expires_unless_the_same_user_reauthenticates() {
 
     let mut renewed = new();
     assert_eq!(
-        renewed.choose(mechanism.name(), 1, NOW_MS + 500).0,
+        renewed.handle_sasl_handshake(mechanism.name(), 1, NOW_MS + 500).0,
         ErrorCode::IllegalSaslState,
         "reauthentication within a second must be rejected"
     );
-    assert_eq!(log_in(&mut renewed, &state, ("alice", "secret"), mechanism, later_ms), Ok(60_000));
+    assert_eq!(authenticate(&mut renewed, &state, ("alice", "secret"), mechanism, later_ms), Ok(60_000));
     assert_eq!(renewed.admit(key(ApiKey::Fetch), &state, NOW_MS + 100_000), Admission::Serve);
 
     assert!(
-        log_in(&mut new(), &state, ("bob", "secret"), mechanism, later_ms).is_err(),
+        authenticate(&mut new(), &state, ("bob", "secret"), mechanism, later_ms).is_err(),
         "reauthentication as another user must fail"
     );
     let other = Mechanism::ScramSha512;
     assert!(
-        log_in(&mut new(), &state, ("alice", "secret"), other, later_ms).is_err(),
+        authenticate(&mut new(), &state, ("alice", "secret"), other, later_ms).is_err(),
         "reauthentication with another mechanism must fail"
     );
 
     let mut midway = new();
-    assert_eq!(midway.choose(mechanism.name(), 1, later_ms).0, ErrorCode::None);
+    assert_eq!(midway.handle_sasl_handshake(mechanism.name(), 1, later_ms).0, ErrorCode::None);
     assert!(!midway.may_pipeline());
     assert!(matches!(midway.admit(key(ApiKey::Produce), &state, later_ms), Admission::Close(_)));
 }
@@ -199,8 +212,8 @@ fn connection_closes_when_its_user_is_deleted_or_changes_password() {
     let mut state = users(&[("alice", "secret"), ("bob", "secret")]);
     let mechanism = Mechanism::ScramSha512;
     let new = |state: &SecurityState| {
-        let mut client = Client::new(gate(Protocol::SaslPlaintext, &[mechanism], 0));
-        log_in(&mut client, state, ("alice", "secret"), mechanism, NOW_MS).unwrap();
+        let mut client = Client::new(listener_security(Protocol::SaslPlaintext, &[mechanism], 0));
+        authenticate(&mut client, state, ("alice", "secret"), mechanism, NOW_MS).unwrap();
         client
     };
     let (mut one, mut two) = (new(&state), new(&state));
@@ -224,17 +237,17 @@ fn certificate_authenticates_only_on_listeners_without_sasl() {
     let identity =
         || Identity::of_certificate(chronik_security::principal::Principal::user("CN=a"), Some(NOW_MS));
     let state = users(&[]);
-    let mut client = Client::new(gate(Protocol::Ssl, &[], 0));
-    assert!(client.is_stranger());
-    client.certified(identity());
+    let mut client = Client::new(listener_security(Protocol::Ssl, &[], 0));
+    assert!(client.is_unauthenticated());
+    client.set_tls_identity(identity());
     assert_eq!(client.admit(key(ApiKey::Fetch), &state, NOW_MS - 1), Admission::Serve);
     assert!(
         matches!(client.admit(key(ApiKey::Fetch), &state, NOW_MS), Admission::Close(_)),
         "the certificate has expired"
     );
-    let mut client = Client::new(gate(Protocol::SaslSsl, &[Mechanism::Plain], 0));
-    client.certified(identity());
-    assert!(client.is_stranger());
+    let mut client = Client::new(listener_security(Protocol::SaslSsl, &[Mechanism::Plain], 0));
+    client.set_tls_identity(identity());
+    assert!(client.is_unauthenticated());
 }
 
 /// Authentication must fail if the password changes during the exchange. Otherwise a client that had started
@@ -244,23 +257,23 @@ fn password_changed_during_authentication_is_rejected() {
     for mechanism in [Mechanism::Plain, Mechanism::ScramSha256] {
         for changed in [users(&[]), users(&[("alice", "another")])] {
             let state = users(&[("alice", "secret")]);
-            let mut client = Client::new(gate(Protocol::SaslSsl, &[mechanism], 0));
-            assert_eq!(client.choose(mechanism.name(), 1, NOW_MS).0, ErrorCode::None);
+            let mut client = Client::new(listener_security(Protocol::SaslSsl, &[mechanism], 0));
+            assert_eq!(client.handle_sasl_handshake(mechanism.name(), 1, NOW_MS).0, ErrorCode::None);
             let mut exchange = ClientExchange::new(mechanism, "alice", "secret");
-            let first = client.take_token(&exchange.first(), &Known(&state), &state, NOW_MS);
+            let first = client.handle_sasl_token(&exchange.first(), &TestVerifiers(&state), &state, NOW_MS);
             let rejected = match first.expect("an exchange is under way") {
                 Progress::More(response) => {
                     let last =
                         exchange.step(&response).unwrap().expect("the client has another token to send");
                     matches!(
-                        client.take_token(&last, &Known(&changed), &changed, NOW_MS),
+                        client.handle_sasl_token(&last, &TestVerifiers(&changed), &changed, NOW_MS),
                         Some(Progress::Refused(_))
                     )
                 }
                 Progress::Check(check, pending) => {
                     let login =
                         check.run(&PasswordCache::new()).expect("the password was correct when it arrived");
-                    pending.settle(&login, &changed, NOW_MS).is_err()
+                    pending.complete(&login, &changed, NOW_MS).is_err()
                 }
                 other => panic!("{other:?}"),
             };

@@ -8,6 +8,7 @@
 
 #![warn(unreachable_pub)]
 
+mod former;
 pub mod limits;
 pub mod pauses;
 pub mod security;
@@ -241,7 +242,7 @@ impl ShardMetrics {
     }
 
     /// Records the size and latency of a completed request.
-    pub fn answered(&self, api_key: i16, request_bytes: usize, micros: u64) {
+    pub fn record_request(&self, api_key: i16, request_bytes: usize, micros: u64) {
         let Some(api) = usize::try_from(api_key).ok().and_then(|key| self.apis.get(key)) else { return };
         api.latency.record(micros);
         api.request_bytes.add(request_bytes as u64);

@@ -107,9 +107,9 @@ impl LimitHits {
         if count == 0 {
             return;
         }
-        let (counter, seldom) = &self.0[limit as usize];
+        let (counter, log_limiter) = &self.0[limit as usize];
         counter.add(count as u64);
-        if seldom.is_due_at(now_ms) {
+        if log_limiter.is_due_at(now_ms) {
             tracing::warn!(limit = limit.label(), total = counter.get(), "{}", limit.warning());
         }
     }

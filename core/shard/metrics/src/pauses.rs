@@ -39,7 +39,7 @@ impl Cause {
 
     /// Returns the cause for a shard step that took `took_ms` and used `ran_ms` of CPU time.
     #[must_use]
-    pub fn of_turn(took_ms: u64, ran_ms: u64) -> Self {
+    pub fn of_step(took_ms: u64, ran_ms: u64) -> Self {
         if ran_ms * 2 < took_ms { Self::Processor } else { Self::Work }
     }
 }
@@ -59,7 +59,7 @@ pub struct Pauses([Pause; Cause::ALL.len()]);
 
 impl Pauses {
     /// Records a delay if it is long enough to be a pause, and returns whether it was.
-    pub fn note(&self, cause: Cause, took_ms: u64) -> bool {
+    pub fn record(&self, cause: Cause, took_ms: u64) -> bool {
         let is_pause = took_ms > PAUSE_MS;
         if is_pause {
             let pause = self.of(cause);
@@ -84,9 +84,9 @@ mod tests {
     #[test]
     fn a_pause_counts_under_its_cause() {
         let pauses = Pauses::default();
-        assert!(!pauses.note(Cause::Disk, PAUSE_MS));
-        assert!(pauses.note(Cause::of_turn(30, 14), 30) && pauses.note(Cause::of_turn(30, 15), 30));
-        assert!(pauses.note(Cause::Processor, 12));
+        assert!(!pauses.record(Cause::Disk, PAUSE_MS));
+        assert!(pauses.record(Cause::of_step(30, 14), 30) && pauses.record(Cause::of_step(30, 15), 30));
+        assert!(pauses.record(Cause::Processor, 12));
         let found = Cause::ALL.map(|cause| {
             let pause = pauses.of(cause);
             (cause.name(), pause.count.get(), pause.took_us.get())

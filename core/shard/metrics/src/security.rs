@@ -49,7 +49,7 @@ pub struct SecurityMetrics {
     /// Authentications on the Kafka listeners, in the order of [`Mechanism::ALL`].
     by_mechanism: [Outcomes; Mechanism::ALL.len()],
     /// Clients that had to authenticate or re-authenticate but sent another request.
-    without: Outcomes,
+    unauthenticated: Outcomes,
     /// Operations denied by ACLs.
     pub refused: Counter,
     /// Operations that ACLs would have denied, but that were allowed because ACLs are not enforced.
@@ -60,7 +60,7 @@ pub struct SecurityMetrics {
 
 impl SecurityMetrics {
     /// Registers the listeners whose connections are counted. Call once. Other listeners are not counted.
-    pub fn name_listeners<'a>(&self, names: impl Iterator<Item = &'a String>) {
+    pub fn register_listeners<'a>(&self, names: impl Iterator<Item = &'a String>) {
         let named = names.map(|name| (name.clone(), Arc::default())).collect();
         let first = self.listeners.set(named).is_ok();
         debug_assert!(first, "the listeners of a node do not change");
@@ -73,36 +73,36 @@ impl SecurityMetrics {
 
     /// Counts a new connection on `listener` until the returned value is dropped.
     #[must_use]
-    pub fn visit(&self, listener: &str) -> Visit {
+    pub fn track_connection(&self, listener: &str) -> ConnectionGuard {
         let found = self.listeners.get().into_iter().flatten().find(|(name, _)| name == listener);
         let listener = found.map(|(_, listener)| listener.clone());
         listener.iter().for_each(|listener| listener.plain.add(1));
-        Visit { listener, is_secured: false }
+        ConnectionGuard { listener, is_secured: false }
     }
 
     /// Counts a finished authentication on a listener. `mechanism` is `None` if the client sent another
     /// request instead.
-    pub fn login(&self, mechanism: Option<Mechanism>, succeeded: bool) {
+    pub fn record_authentication(&self, mechanism: Option<Mechanism>, succeeded: bool) {
         let index = Mechanism::ALL.iter().position(|known| Some(*known) == mechanism);
-        index.map_or(&self.without, |index| &self.by_mechanism[index]).count(succeeded);
+        index.map_or(&self.unauthenticated, |index| &self.by_mechanism[index]).count(succeeded);
     }
 
     /// Returns the authentication counts by mechanism.
-    pub fn logins(&self) -> impl Iterator<Item = (&'static str, &Outcomes)> {
+    pub fn authentications(&self) -> impl Iterator<Item = (&'static str, &Outcomes)> {
         let known = Mechanism::ALL.iter().map(|mechanism| mechanism.name()).zip(&self.by_mechanism);
-        known.chain([("HTTP", &self.http_logins), ("none", &self.without)])
+        known.chain([("HTTP", &self.http_logins), ("none", &self.unauthenticated)])
     }
 }
 
 /// A guard that counts one connection in its listener's metrics. It moves between shards with the connection,
 /// and is dropped when the connection closes.
 #[derive(Debug, Default)]
-pub struct Visit {
+pub struct ConnectionGuard {
     listener: Option<Arc<ListenerMetrics>>,
     is_secured: bool,
 }
 
-impl Visit {
+impl ConnectionGuard {
     /// Records that the connection's TLS handshake succeeded.
     pub fn secured(&mut self) {
         let Some(listener) = self.listener.as_ref().filter(|_| !self.is_secured) else { return };
@@ -120,13 +120,16 @@ impl Visit {
     }
 }
 
-impl Drop for Visit {
+impl Drop for ConnectionGuard {
     fn drop(&mut self) {
         if let Some(listener) = &self.listener {
             if self.is_secured { &listener.secured } else { &listener.plain }.sub(1);
         }
     }
 }
+
+#[doc(hidden)]
+pub use crate::former::security::*;
 
 #[cfg(test)]
 mod tests {
@@ -135,14 +138,14 @@ mod tests {
     #[test]
     fn connection_counts_as_plain_or_tls_until_closed() {
         let metrics = SecurityMetrics::default();
-        metrics.name_listeners(["CLIENTS".to_owned(), "PLAINTEXT".to_owned()].iter());
+        metrics.register_listeners(["CLIENTS".to_owned(), "PLAINTEXT".to_owned()].iter());
         let stats = || {
             let (_, listener) = metrics.listeners().next().unwrap();
             let Outcomes { succeeded, failed } = &listener.handshakes;
             [&listener.plain, &listener.secured, succeeded, failed].map(Counter::get)
         };
-        let (mut one, other) = (metrics.visit("CLIENTS"), metrics.visit("CLIENTS"));
-        let _elsewhere = (metrics.visit("PLAINTEXT"), metrics.visit("unknown"));
+        let (mut one, other) = (metrics.track_connection("CLIENTS"), metrics.track_connection("CLIENTS"));
+        let _elsewhere = (metrics.track_connection("PLAINTEXT"), metrics.track_connection("unknown"));
         assert_eq!(stats(), [2, 0, 0, 0]);
         one.secured();
         one.failed();
@@ -155,11 +158,11 @@ mod tests {
     #[test]
     fn authentications_are_counted_by_mechanism() {
         let metrics = SecurityMetrics::default();
-        metrics.login(Some(Mechanism::OauthBearer), true);
-        metrics.login(None, false);
+        metrics.record_authentication(Some(Mechanism::OauthBearer), true);
+        metrics.record_authentication(None, false);
         metrics.http_logins.count(false);
         let reported: Vec<_> =
-            metrics.logins().map(|(name, o)| (name, o.succeeded.get(), o.failed.get())).collect();
+            metrics.authentications().map(|(name, o)| (name, o.succeeded.get(), o.failed.get())).collect();
         assert_eq!(reported[0], ("PLAIN", 0, 0));
         assert_eq!(reported[3..], [("OAUTHBEARER", 1, 0), ("HTTP", 0, 1), ("none", 0, 1)]);
     }

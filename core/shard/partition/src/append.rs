@@ -79,10 +79,10 @@ impl Partition {
         };
         let info = match validated {
             Ok(info) => info,
-            Err(error) => return Checked::Refused(refusal(&error)),
+            Err(error) => return Checked::Refused(rejection(&error)),
         };
         if self.is_early(&info, now.mono_ms) {
-            return Checked::Refused(ProduceOutcome::refused(ErrorCode::NotLeaderOrFollower));
+            return Checked::Refused(ProduceOutcome::rejected(ErrorCode::NotLeaderOrFollower));
         }
         // A producer that gets a new epoch for each transaction must start each one at sequence 0, even if
         // the producer is unknown here.
@@ -105,10 +105,10 @@ impl Partition {
                     Ok(info) => {
                         Checked::Append(Accepted { data: records.freeze(), info, log_append_time_ms })
                     }
-                    Err(error) => Checked::Refused(refusal(&error)),
+                    Err(error) => Checked::Refused(rejection(&error)),
                 }
             }
-            Err(error) => Checked::Refused(refusal(&error)),
+            Err(error) => Checked::Refused(rejection(&error)),
         }
     }
 
@@ -140,10 +140,15 @@ impl Partition {
 
     /// Returns `Some` if the batch must be decompressed and validated before it is proposed. The value holds
     /// the limits to validate against.
-    pub fn must_open(&self, records: &[u8], header: HeaderTrust, wall_ms: i64) -> Option<ProduceLimits> {
+    pub fn must_decompress(
+        &self,
+        records: &[u8],
+        header: HeaderTrust,
+        wall_ms: i64,
+    ) -> Option<ProduceLimits> {
         let limits = self.limits(wall_ms);
-        let is_right = header != HeaderTrust::Claimed;
-        batch::must_open(records, &limits, is_right).then_some(limits)
+        let is_header_trusted = header != HeaderTrust::Claimed;
+        batch::must_decompress(records, &limits, is_header_trusted).then_some(limits)
     }
 
     fn limits(&self, wall_ms: i64) -> ProduceLimits {
@@ -170,7 +175,7 @@ impl Partition {
         match self.producers.check(info) {
             ProducerCheck::New | ProducerCheck::NotAdmitted => Ok(None),
             ProducerCheck::OutsideTransaction => {
-                Ok(Some(Checked::Refused(ProduceOutcome::refused(ErrorCode::InvalidTxnState))))
+                Ok(Some(Checked::Refused(ProduceOutcome::rejected(ErrorCode::InvalidTxnState))))
             }
             ProducerCheck::Duplicate { base_offset, timestamp } => {
                 let log_append_time_ms = append_time(timestamp);
@@ -188,11 +193,14 @@ impl Partition {
 
 /// Returns the outcome for an invalid batch.
 #[must_use]
-pub fn refusal(error: &BatchError) -> ProduceOutcome {
+pub fn rejection(error: &BatchError) -> ProduceOutcome {
     let code = ErrorCode::from_code(error.kafka_code()).unwrap_or(ErrorCode::UnknownServerError);
-    let mut outcome = ProduceOutcome::refused(code);
+    let mut outcome = ProduceOutcome::rejected(code);
     outcome.message = Some(error.to_string());
     outcome.record_errors =
         error.record_errors().iter().map(|record| (record.index, record.message.clone())).collect();
     outcome
 }
+
+#[doc(hidden)]
+pub use crate::former::append::*;

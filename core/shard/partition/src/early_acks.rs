@@ -28,7 +28,7 @@ impl EarlyAcks {
     }
 
     /// Records that the batches up to `index` are acknowledged now.
-    pub fn note(&mut self, index: RaftIndex, now_ms: u64) {
+    pub fn record(&mut self, index: RaftIndex, now_ms: u64) {
         match self.uncommitted.back_mut() {
             Some((newest, at_ms)) if *at_ms == now_ms => *newest = index.max(*newest),
             _ => self.uncommitted.push_back((index, now_ms)),

@@ -18,6 +18,7 @@
 pub mod append;
 pub mod apply;
 pub mod early_acks;
+mod former;
 pub mod in_sync;
 mod producers;
 pub mod read;
@@ -333,28 +334,28 @@ impl Partition {
         insert_sorted(&mut self.local_waiters, waiter);
     }
 
-    /// Moves the waiters up to an applied entry into `decided`.
+    /// Moves the waiters up to an applied entry into `completed`.
     ///
     /// A waiter succeeds only for its own (index, term). Waiters with a lower index fail, because their entry
     /// was lost.
-    pub fn take_waiters(&mut self, index: RaftIndex, term: Term, decided: &mut Vec<(Waiter, bool)>) {
+    pub fn take_waiters(&mut self, index: RaftIndex, term: Term, completed: &mut Vec<(Waiter, bool)>) {
         while let Some(first) = self.waiters.front().copied() {
             if first.index > index {
                 return;
             }
             self.waiters.pop_front();
             let is_own = first.term == term || is_planted(Bug::WaiterByIndex);
-            decided.push((first, first.index == index && is_own));
+            completed.push((first, first.index == index && is_own));
         }
     }
 
     /// Fails every waiter, because this replica has lost leadership.
-    pub fn fail_waiters(&mut self, decided: &mut Vec<(Waiter, bool)>) {
+    pub fn fail_waiters(&mut self, completed: &mut Vec<(Waiter, bool)>) {
         if is_planted(Bug::WaiterByIndex) {
             return;
         }
         let queues = [&mut self.lagging_waiters, &mut self.waiters, &mut self.local_waiters];
-        decided.extend(queues.into_iter().flat_map(|queue| queue.drain(..)).map(|waiter| (waiter, false)));
+        completed.extend(queues.into_iter().flat_map(|queue| queue.drain(..)).map(|waiter| (waiter, false)));
     }
 }
 

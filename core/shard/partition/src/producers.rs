@@ -62,7 +62,7 @@ impl Partition {
         let end = self.high_watermark.min(log_end);
         let from_file = snapshot.and_then(|file| {
             let from = file.offset.min(end);
-            Some((self.base(&file.bytes, from, limits, wall_ms)?, from))
+            Some((self.decode_base_snapshot(&file.bytes, from, limits, wall_ms)?, from))
         });
         let (base, from) = from_file.unwrap_or_else(|| {
             let start = self.files.start().base_offset;
@@ -99,7 +99,8 @@ impl Partition {
         limits: ProducerLimits,
         wall_ms: i64,
     ) -> ProducerTable {
-        let state = snapshot_in(data).and_then(|bytes| self.base(bytes, start, limits, wall_ms));
+        let state =
+            snapshot_in(data).and_then(|bytes| self.decode_base_snapshot(bytes, start, limits, wall_ms));
         state.unwrap_or_else(|| {
             let mut empty = ProducerTable::new(limits);
             empty.begin_at(self.log_start);
@@ -108,7 +109,7 @@ impl Partition {
     }
 
     /// Decodes a snapshot for a replay from the offset `from`.
-    fn base(
+    fn decode_base_snapshot(
         &self,
         snapshot: &[u8],
         from: KafkaOffset,

@@ -67,10 +67,10 @@ impl Partition {
         let Reading { isolation, max_bytes, at_least_one } = *reading;
         let LeaderLog { term, tail, end: log_end_offset } = *log;
         if let Err(code) = check_epoch(item.current_epoch, term) {
-            return Source::Done(FetchOutcome::refused(code));
+            return Source::Done(FetchOutcome::rejected(code));
         }
         if self.is_being_restored() {
-            return Source::Done(FetchOutcome::refused(ErrorCode::KafkaStorageError));
+            return Source::Done(FetchOutcome::rejected(ErrorCode::KafkaStorageError));
         }
         let mut outcome = self.bounds();
         if let Some(diverging) = self.diverging(item, log_end_offset) {
@@ -133,7 +133,7 @@ impl Partition {
     pub fn read_follower(&self, item: &FetchItem, reading: &Reading, log: &LeaderLog<'_>) -> Source {
         let log = LeaderLog { end: self.high_watermark, ..*log };
         if item.offset > self.high_watermark && check_epoch(item.current_epoch, log.term).is_ok() {
-            return Source::Done(FetchOutcome::refused(ErrorCode::OffsetNotAvailable));
+            return Source::Done(FetchOutcome::rejected(ErrorCode::OffsetNotAvailable));
         }
         self.read(item, reading, &log)
     }
@@ -143,7 +143,7 @@ impl Partition {
     pub fn read_elsewhere(&self, item: &FetchItem, term: Term, preferred: NodeId) -> FetchOutcome {
         match check_epoch(item.current_epoch, term) {
             Ok(()) => FetchOutcome { preferred: Some(preferred), ..self.bounds() },
-            Err(code) => FetchOutcome::refused(code),
+            Err(code) => FetchOutcome::rejected(code),
         }
     }
 
@@ -204,10 +204,10 @@ impl Partition {
 ///
 /// # Errors
 /// FENCED_LEADER_EPOCH if the client's epoch is older, UNKNOWN_LEADER_EPOCH if it is newer.
-pub fn check_epoch(believed: LeaderEpoch, term: Term) -> Result<(), ErrorCode> {
+pub fn check_epoch(client_epoch: LeaderEpoch, term: Term) -> Result<(), ErrorCode> {
     let current = term.leader_epoch();
-    if believed == LeaderEpoch::UNKNOWN || believed == current {
+    if client_epoch == LeaderEpoch::UNKNOWN || client_epoch == current {
         return Ok(());
     }
-    Err(if believed < current { ErrorCode::FencedLeaderEpoch } else { ErrorCode::UnknownLeaderEpoch })
+    Err(if client_epoch < current { ErrorCode::FencedLeaderEpoch } else { ErrorCode::UnknownLeaderEpoch })
 }

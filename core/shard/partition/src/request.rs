@@ -63,7 +63,7 @@ pub struct ProduceOutcome {
 impl ProduceOutcome {
     /// Creates an outcome that rejects the batch with `error`.
     #[must_use]
-    pub fn refused(error: ErrorCode) -> Self {
+    pub fn rejected(error: ErrorCode) -> Self {
         Self {
             error,
             base_offset: KafkaOffset(-1),
@@ -139,7 +139,7 @@ pub struct FetchOutcome {
 impl FetchOutcome {
     /// Creates an outcome that rejects the fetch with `error`.
     #[must_use]
-    pub fn refused(error: ErrorCode) -> Self {
+    pub fn rejected(error: ErrorCode) -> Self {
         let none = KafkaOffset(-1);
         Self {
             error,
@@ -167,7 +167,7 @@ impl FetchOutcome {
     }
 
     /// Removes the aborted transactions that begin after the last returned record.
-    pub fn leave_later_aborted(&mut self) {
+    pub fn remove_later_aborted(&mut self) {
         if self.aborted.is_empty() {
             return;
         }

@@ -104,7 +104,7 @@ impl Partition {
     }
 
     /// Records that the Raft log will begin at `offset`. The footers have the earlier aborted transactions.
-    pub fn raft_start_moved(&mut self, offset: KafkaOffset) {
+    pub fn on_raft_start_moved(&mut self, offset: KafkaOffset) {
         if self.tiered.is_some() {
             self.raft_start = self.raft_start.max(offset);
             self.producers.forget_aborted(offset);

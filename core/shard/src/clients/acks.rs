@@ -60,7 +60,7 @@ impl ClientRequests {
                 // Another replica may have become leader, and may not have these batches, so do not
                 // acknowledge them (rule 22).
                 self.local_waits.insert(group);
-                context.driver.ask_quorum(group);
+                context.driver.request_quorum_check(group);
                 continue;
             }
             let durable = context.driver.persisted(group).unwrap_or_default();
@@ -72,7 +72,7 @@ impl ClientRequests {
             }
             for waiter in done {
                 // Waiters from an earlier term were already failed when leadership was lost.
-                self.produce_decided(context, group, waiter.who, waiter.term == term);
+                self.on_produce_completed(context, group, waiter.who, waiter.term == term);
             }
         }
     }
@@ -89,7 +89,7 @@ impl ClientRequests {
         let wanted = context.required_in_sync(group);
         let is_quorum_enough = wanted <= 1 || wanted <= context.voter_count(group) / 2 + 1;
         if !applied || is_quorum_enough || self.holder_count(context, group, waiter.index) >= wanted {
-            return self.produce_decided(context, group, waiter.who, applied);
+            return self.on_produce_completed(context, group, waiter.who, applied);
         }
         if let Some(partition) = context.partitions.get_mut(&group) {
             partition.lagging_waiters.push_back(waiter);
@@ -109,22 +109,22 @@ impl ClientRequests {
         for group in std::mem::take(&mut context.changed.progressed) {
             let Some(partition) = context.partitions.get(&group) else { continue };
             let wanted = context.required_in_sync(group);
-            let enough = partition.in_sync.count() >= wanted;
+            let has_enough_in_sync = partition.in_sync.count() >= wanted;
             while let Some(first) =
                 context.partitions.get(&group).and_then(|p| p.lagging_waiters.front()).copied()
             {
-                let holds = self.holder_count(context, group, first.index) >= wanted;
-                if !holds && enough {
+                let has_enough_copies = self.holder_count(context, group, first.index) >= wanted;
+                if !has_enough_copies && has_enough_in_sync {
                     break;
                 }
                 if let Some(partition) = context.partitions.get_mut(&group) {
                     partition.lagging_waiters.pop_front();
                 }
-                if holds {
-                    self.produce_decided(context, group, first.who, true);
+                if has_enough_copies {
+                    self.on_produce_completed(context, group, first.who, true);
                 } else if let Waiting::Produce { slice, item, .. } = first.who {
-                    let rejected = ProduceOutcome::refused(ErrorCode::NotEnoughReplicasAfterAppend);
-                    self.item_decided(context, slice, item, rejected);
+                    let rejected = ProduceOutcome::rejected(ErrorCode::NotEnoughReplicasAfterAppend);
+                    self.complete_item(context, slice, item, rejected);
                 }
             }
         }

@@ -53,7 +53,7 @@ impl CommitWaits {
 impl ClientRequests {
     /// Delays a request until its response would include all acknowledged batches. Returns the request if it
     /// need not wait.
-    pub(crate) fn until_committed(
+    pub(crate) fn delay_until_committed(
         &mut self,
         context: &mut ShardContext,
         call: Call,
@@ -113,8 +113,8 @@ impl ClientRequests {
 fn uncommitted_for(context: &ShardContext, request: &Request) -> Vec<(RaftGroupId, RaftIndex)> {
     let of = |group: RaftGroupId| {
         let partition = context.partitions.get(&group)?;
-        let promised = partition.early_acks.promised();
-        (promised > partition.applied).then_some((group, promised))
+        let acked_index = partition.early_acks.promised();
+        (acked_index > partition.applied).then_some((group, acked_index))
     };
     match request {
         Request::ListOffsets(queries) => queries.iter().filter_map(|query| of(query.group)).collect(),

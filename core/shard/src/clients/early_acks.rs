@@ -32,11 +32,12 @@ impl ClientRequests {
             (!partition.waiters.is_empty(), !partition.local_waiters.is_empty());
         let voter_count = context.voter_count(group);
         let own = context.wal.cached_to(group, term).unwrap_or_default();
-        let by_all = match waits_for_all && context.required_in_sync(group) <= voter_count {
+        let all_cached_index = match waits_for_all && context.required_in_sync(group) <= voter_count {
             true => context.driver.held_by_all(group, own).unwrap_or_default(),
             false => RaftIndex(0),
         };
-        let by_own = if waits_for_own && !context.lacks_contact(group) { own } else { RaftIndex(0) };
+        let own_cached_index =
+            if waits_for_own && !context.lacks_contact(group) { own } else { RaftIndex(0) };
         let (Some(partition), Some(tail)) = (context.partitions.get_mut(&group), context.driver.tail(group))
         else {
             return;
@@ -47,8 +48,8 @@ impl ClientRequests {
             queue.iter().take_while(is_due).count()
         };
         let (all_count, own_count) =
-            (count(&partition.waiters, by_all), count(&partition.local_waiters, by_own));
-        let mut due = std::mem::take(&mut self.early_due);
+            (count(&partition.waiters, all_cached_index), count(&partition.local_waiters, own_cached_index));
+        let mut due = std::mem::take(&mut self.early_ack_buffer);
         due.extend(partition.waiters.drain(..all_count));
         due.extend(partition.local_waiters.drain(..own_count));
         // With one replica, `acks=1` gives the same guarantee as `acks=all`.
@@ -61,13 +62,13 @@ impl ClientRequests {
             }
         }
         if let Some(newest) = due.iter().map(|waiter| waiter.index).max() {
-            partition.early_acks.note(newest, now_ms);
+            partition.early_acks.record(newest, now_ms);
         }
         context.metrics.early_acks.add(due.len() as u64);
         for waiter in due.drain(..) {
-            self.produce_decided(context, group, waiter.who, true);
+            self.on_produce_completed(context, group, waiter.who, true);
         }
-        self.early_due = due;
+        self.early_ack_buffer = due;
     }
 }
 

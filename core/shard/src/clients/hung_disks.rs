@@ -14,13 +14,13 @@ use crate::partition::Waiting;
 
 impl ShardContext {
     pub(crate) fn needs_hung_disk(&self, group: RaftGroupId) -> bool {
-        let hangs = |peer| self.node_of(group, peer).is_some_and(|node| self.fitness.hangs_alone(node));
-        self.fitness.has_hung_node() && !self.driver.is_quorum(group, |peer| !hangs(peer))
+        let is_hung = |peer| self.node_of(group, peer).is_some_and(|node| self.fitness.hangs_alone(node));
+        self.fitness.has_hung_node() && !self.driver.is_quorum(group, |peer| !is_hung(peer))
     }
 
     pub(super) fn rejection_for_hung_disk(&self, group: RaftGroupId) -> Option<ProduceOutcome> {
         (self.fitness.hangs_alone(self.node) || self.needs_hung_disk(group)).then(|| {
-            self.leading(group).err().unwrap_or(ProduceOutcome::refused(ErrorCode::KafkaStorageError))
+            self.leader_term(group).err().unwrap_or(ProduceOutcome::rejected(ErrorCode::KafkaStorageError))
         })
     }
 }
@@ -46,9 +46,14 @@ impl ClientRequests {
             .filter(|partition| !partition.waiters.is_empty() && context.needs_hung_disk(partition.group));
         let waiting: Vec<Waiting> =
             stuck.flat_map(|partition| &partition.waiters).map(|waiter| waiter.who).collect();
-        for who in waiting {
-            if let Waiting::Produce { slice, item, .. } = who {
-                self.item_decided(context, slice, item, ProduceOutcome::refused(ErrorCode::RequestTimedOut));
+        for waiting_request in waiting {
+            if let Waiting::Produce { slice, item, .. } = waiting_request {
+                self.complete_item(
+                    context,
+                    slice,
+                    item,
+                    ProduceOutcome::rejected(ErrorCode::RequestTimedOut),
+                );
             }
         }
     }

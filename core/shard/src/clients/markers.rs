@@ -11,7 +11,7 @@ use chronik_raft::driver::Proposal;
 use chronik_wal::batch;
 use chronik_wal::entry::EntryKind;
 use chronik_wal::planted::{Bug, is_planted};
-use chronik_wal::producer_state::MarkerRefusal;
+use chronik_wal::producer_state::MarkerRejection;
 use chronik_wal::types::{NodeId, RaftGroupId};
 
 use super::ClientRequests;
@@ -36,7 +36,7 @@ pub(crate) enum MarkerRequester {
 }
 
 #[derive(Debug)]
-struct Written {
+struct InFlightMarker {
     item: MarkerItem,
     requesters: Vec<MarkerRequester>,
 }
@@ -52,7 +52,7 @@ struct MarkerRequest {
 #[derive(Debug, Default)]
 pub(super) struct Markers {
     /// Proposed markers, by partition, producer id and marker number.
-    written: BTreeMap<(RaftGroupId, i64, u64), Written>,
+    in_flight: BTreeMap<(RaftGroupId, i64, u64), InFlightMarker>,
     requests: BTreeMap<u64, MarkerRequest>,
 }
 
@@ -62,7 +62,7 @@ impl ClientRequests {
         if self.is_full(context) {
             return context.reply(call, Reply::Unavailable);
         }
-        let request = context.number();
+        let request = context.allocate_number();
         self.markers.requests.insert(request, MarkerRequest { call, outcomes: vec![None; items.len()] });
         for (index, item) in items.iter().enumerate() {
             self.write_marker(context, *item, MarkerRequester::Client { request, place: index });
@@ -81,9 +81,9 @@ impl ClientRequests {
         requester: MarkerRequester,
     ) {
         let (group, producer_id) = (item.group, item.producer.id);
-        let of_producer = (group, producer_id, 0)..=(group, producer_id, u64::MAX);
-        let mut of_producer = self.markers.written.range_mut(of_producer);
-        if let Some((_, written)) = of_producer.find(|(_, written)| written.item == item) {
+        let producer_range = (group, producer_id, 0)..=(group, producer_id, u64::MAX);
+        let mut producer_range = self.markers.in_flight.range_mut(producer_range);
+        if let Some((_, written)) = producer_range.find(|(_, written)| written.item == item) {
             return written.requesters.push(requester);
         }
         // A marker would take an offset of the source. It is needed only if the producer has written here,
@@ -97,8 +97,8 @@ impl ClientRequests {
                 self.respond_to_marker(context, requester, ErrorCode::None)
             }
             Ok(number) => {
-                let written = Written { item, requesters: vec![requester] };
-                self.markers.written.insert((group, producer_id, number), written);
+                let written = InFlightMarker { item, requesters: vec![requester] };
+                self.markers.in_flight.insert((group, producer_id, number), written);
             }
             Err(error) => self.respond_to_marker(context, requester, error),
         }
@@ -109,12 +109,12 @@ impl ClientRequests {
         let (partition, term) = context.leader_partition(group)?;
         let checked = partition.producers.check_marker(producer.id, producer.epoch, marker, version);
         checked.map_err(|rejection| match rejection {
-            MarkerRefusal::InvalidEpoch => ErrorCode::InvalidProducerEpoch,
-            MarkerRefusal::CoordinatorFenced => ErrorCode::TransactionCoordinatorFenced,
+            MarkerRejection::InvalidEpoch => ErrorCode::InvalidProducerEpoch,
+            MarkerRejection::CoordinatorFenced => ErrorCode::TransactionCoordinatorFenced,
         })?;
         let mut data = marker.batch(producer.id, producer.epoch, context.now.wall_ms);
         let is_full =
-            !context.has_capacity(data.len() as u64) || context.takes_no_proposals(group, data.len());
+            !context.has_capacity(data.len() as u64) || context.is_proposal_blocked(group, data.len());
         if is_full || !context.serves() {
             return Err(ErrorCode::NotEnoughReplicas);
         }
@@ -128,7 +128,7 @@ impl ClientRequests {
         if let Some(partition) = context.partitions.get_mut(&group) {
             partition.producers.propose_marker(&info, marker, version, index, term);
         }
-        let number = context.number();
+        let number = context.allocate_number();
         context.wait_for(
             group,
             Waiter { index, term, who: Waiting::Marker { producer_id: producer.id, number } },
@@ -137,13 +137,13 @@ impl ClientRequests {
     }
 
     /// Called when a marker is committed or is known to be lost.
-    pub(crate) fn marker_decided(
+    pub(crate) fn on_marker_completed(
         &mut self,
         context: &mut ShardContext,
         (group, producer_id, number): (RaftGroupId, i64, u64),
         is_applied: bool,
     ) {
-        let Some(written) = self.markers.written.remove(&(group, producer_id, number)) else { return };
+        let Some(written) = self.markers.in_flight.remove(&(group, producer_id, number)) else { return };
         let error = if is_applied { ErrorCode::None } else { ErrorCode::NotLeaderOrFollower };
         written
             .requesters

@@ -17,7 +17,7 @@ use chronik_wal::types::{RaftGroupId, Term};
 use crate::clients::ClientRequests;
 use crate::context::ShardContext;
 use crate::message::{Call, MirrorPosition, MirrorQuery, ProduceOutcome, Reply};
-use crate::partition::append::{Accepted, Checked, refusal};
+use crate::partition::append::{Accepted, Checked, rejection};
 
 impl ShardContext {
     /// Returns whether a partition belongs to a mirror topic, and is therefore closed to clients' writes.
@@ -31,7 +31,7 @@ impl ShardContext {
                 .is_some_and(|partition| mirrors.is_mirror(&partition.name.topic_id))
     }
 
-    fn copies_in(&self, group: RaftGroupId, term: Term) -> bool {
+    fn is_mirroring_in_term(&self, group: RaftGroupId, term: Term) -> bool {
         self.leader_partition(group).is_ok_and(|(partition, current)| {
             let is_copying = self.snapshot.mirrors.is_copying(&partition.name.topic_id);
             current == term && (is_copying || is_planted(Bug::MirroredAfterPromotion))
@@ -40,12 +40,12 @@ impl ShardContext {
 }
 
 /// Returns the outcome of a client's batch for a mirror topic.
-pub(super) fn closed_to_clients() -> ProduceOutcome {
+pub(super) fn read_only_rejection() -> ProduceOutcome {
     let message =
         "The topic is a mirror of another cluster. Open it for writes with `chronik-server mirror promote`.";
     ProduceOutcome {
         message: Some(message.to_owned()),
-        ..ProduceOutcome::refused(ErrorCode::PolicyViolation)
+        ..ProduceOutcome::rejected(ErrorCode::PolicyViolation)
     }
 }
 
@@ -56,15 +56,15 @@ pub(super) fn check(
     mut records: BytesMut,
     term: Term,
 ) -> Checked {
-    if !context.copies_in(group, term) {
-        return Checked::Refused(ProduceOutcome::refused(ErrorCode::FencedLeaderEpoch));
+    if !context.is_mirroring_in_term(group, term) {
+        return Checked::Refused(ProduceOutcome::rejected(ErrorCode::FencedLeaderEpoch));
     }
     let mut info = match batch::peek(&records) {
         Ok(info) => info,
-        Err(error) => return Checked::Refused(refusal(&error)),
+        Err(error) => return Checked::Refused(rejection(&error)),
     };
     if context.driver.log_end_offset(group) != Some(info.base_offset) {
-        return Checked::Refused(ProduceOutcome::refused(ErrorCode::OffsetOutOfRange));
+        return Checked::Refused(ProduceOutcome::rejected(ErrorCode::OffsetOutOfRange));
     }
     info.leader_epoch = term.leader_epoch();
     batch::assign(&mut records, info.base_offset, info.leader_epoch);
@@ -94,7 +94,7 @@ fn position(context: &mut ShardContext, query: &MirrorQuery) -> Option<MirrorPos
         && let start = start.min(position.high_watermark)
         && start > position.log_start
         && !partition.trimming
-        && context.copies_in(query.group, term)
+        && context.is_mirroring_in_term(query.group, term)
     {
         context.partitions.get_mut(&query.group)?.trimming = true;
         context.propose_trim(query.group, start);

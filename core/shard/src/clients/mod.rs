@@ -32,16 +32,16 @@ use chronik_wal::types::{KafkaOffset, RaftGroupId};
 pub use self::fetch::{FetchWatch, trim};
 pub(crate) use self::markers::MarkerRequester;
 pub use self::offsets::special;
-pub use self::validation::{Opened, ValidateJob};
+pub use self::validation::{ValidateJob, ValidatedBatch};
 
 use self::commit_waits::CommitWaits;
-use self::fetch::{PendingFetch, ReadsAhead};
+use self::fetch::{PendingFetch, ReadAheads};
 use self::markers::Markers;
 use self::offsets::{PendingDelete, PendingOffsets};
 use self::produce::{PendingProduce, Stalled};
 use self::quorum_check::Contacts;
 use self::txn_verification::Verifications;
-use self::validation::Opening;
+use self::validation::ValidationQueue;
 use self::waiting_batches::{HeldBatches, OutOfSequenceBatches};
 use super::context::ShardContext;
 use super::message::Call;
@@ -55,7 +55,7 @@ pub(super) struct ClientRequests {
     stalled: VecDeque<Stalled>,
     /// The time since which the first stalled request has been waiting.
     stalled_since_ms: Option<u64>,
-    opening: Opening,
+    validation: ValidationQueue,
     held: HeldBatches,
     out_of_sequence: OutOfSequenceBatches,
     verifications: Verifications,
@@ -69,7 +69,7 @@ pub(super) struct ClientRequests {
     fetch_calls: BTreeMap<Call, u64>,
     /// Record bytes that the pending fetches hold or are reading.
     fetch_bytes: u64,
-    reads_ahead: ReadsAhead,
+    read_aheads: ReadAheads,
     offset_requests: BTreeMap<u64, PendingOffsets>,
     /// The offset that each lookup in the object store has reached, by partition, request and item.
     remote_searches: BTreeMap<(RaftGroupId, u64, usize), KafkaOffset>,
@@ -77,11 +77,11 @@ pub(super) struct ClientRequests {
     search_deadlines: BTreeMap<u64, u64>,
     deletes: BTreeMap<u64, PendingDelete>,
     /// Requests that wait for quorum contact.
-    contacts: Contacts,
+    quorum_waits: Contacts,
     commit_waits: CommitWaits,
     /// A scratch buffer for early acknowledgements. It is empty between steps, and is kept only to reuse its
     /// allocation.
-    early_due: Vec<Waiter>,
+    early_ack_buffer: Vec<Waiter>,
 }
 
 /// Numbers of pending requests, by kind.
@@ -102,7 +102,7 @@ impl ClientRequests {
             + self.fetches.len()
             + self.offset_requests.len()
             + self.deletes.len()
-            + self.contacts.count()
+            + self.quorum_waits.count()
             + self.commit_waits.count()
     }
 
@@ -133,3 +133,6 @@ impl ClientRequests {
             && self.fetch_bytes == 0
     }
 }
+
+#[doc(hidden)]
+pub use crate::former::names::clients::*;

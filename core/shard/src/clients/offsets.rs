@@ -9,12 +9,12 @@ use chronik_wal::partition::{FileDone, FilesError};
 use chronik_wal::records::find_timestamp;
 use chronik_wal::types::{KafkaOffset, LeaderEpoch, RaftGroupId};
 
-use super::produce::LOCAL_MS;
+use super::produce::LOCAL_TIMEOUT_MS;
 use super::remote_offsets::RemoteSearch;
 use crate::clients::ClientRequests;
 use crate::context::ShardContext;
 use crate::message::{
-    Call, DeleteItem, EpochAnswer, EpochQuery, Isolation, OffsetAnswer, OffsetQuery, PartitionSize, Reply,
+    Call, DeleteItem, EpochOutcome, EpochQuery, Isolation, OffsetOutcome, OffsetQuery, PartitionSize, Reply,
 };
 use crate::partition::read::check_epoch;
 use crate::partition::{Partition, Waiting};
@@ -23,7 +23,7 @@ use crate::{Job, JobOwner, Timer};
 /// Minimum time allowed for a new log start offset to reach the disks of a quorum, even if the client's
 /// timeout is shorter. This resembles Kafka, where the leader always deletes locally, and the timeout limits
 /// only the wait for the other replicas.
-const QUORUM_MS: u64 = 1_000;
+const QUORUM_TIMEOUT_MIN_MS: u64 = 1_000;
 
 /// Kafka's special timestamps of ListOffsets.
 pub mod special {
@@ -60,7 +60,7 @@ pub struct PendingOffsets {
     queries: Vec<OffsetQuery>,
     /// The result of each query. While a query's file search is running, its element holds the fallback
     /// result, which is used if the search finds nothing.
-    results: Vec<OffsetAnswer>,
+    results: Vec<OffsetOutcome>,
     searching: usize,
 }
 
@@ -74,18 +74,18 @@ pub struct PendingDelete {
 }
 
 enum Lookup {
-    Known(OffsetAnswer),
+    Known(OffsetOutcome),
     /// Search the files for the first record at or after this timestamp, with a fallback result if there is
     /// none.
-    InFiles(i64, OffsetAnswer),
+    InFiles(i64, OffsetOutcome),
 }
 
-impl OffsetAnswer {
+impl OffsetOutcome {
     pub(super) fn rejected(error: ErrorCode) -> Self {
         Self { error, offset: KafkaOffset(-1), timestamp: -1, epoch: LeaderEpoch::UNKNOWN }
     }
 
-    fn nothing() -> Self {
+    fn not_found() -> Self {
         Self::rejected(ErrorCode::None)
     }
 }
@@ -95,7 +95,7 @@ impl ClientRequests {
         if self.is_full(context) {
             return context.reply(call, Reply::Unavailable);
         }
-        let number = context.number();
+        let number = context.allocate_number();
         let mut pending = PendingOffsets {
             call,
             queries: queries.to_vec(),
@@ -122,42 +122,42 @@ impl ClientRequests {
         item: usize,
         query: &OffsetQuery,
         from: KafkaOffset,
-    ) -> (OffsetAnswer, bool) {
+    ) -> (OffsetOutcome, bool) {
         let has_objects = context.leader_partition(query.group).is_ok_and(|(partition, term)| {
             partition.log_start < partition.local_start() && check_epoch(query.current_epoch, term).is_ok()
         });
         if has_objects && query.timestamp >= 0 {
             match self.search_remote(context, request, item, query, from) {
                 RemoteSearch::Known(response) => return (response, false),
-                RemoteSearch::Waits => return (OffsetAnswer::nothing(), true),
+                RemoteSearch::Waits => return (OffsetOutcome::not_found(), true),
                 RemoteSearch::NoMatch => {}
             }
         }
-        let (timestamp, otherwise) = match self.look_up(context, query) {
+        let (timestamp, fallback) = match self.look_up(context, query) {
             Lookup::Known(response) => return (response, false),
-            Lookup::InFiles(timestamp, otherwise) => (timestamp, otherwise),
+            Lookup::InFiles(timestamp, fallback) => (timestamp, fallback),
         };
         let found = context.partitions.get(&query.group);
         let job = found.and_then(|p| p.files.find_time(timestamp, p.log_start, end_of(p, query.isolation)));
-        let Some(job) = job else { return (otherwise, false) };
+        let Some(job) = job else { return (fallback, false) };
         context.start_job(JobOwner::Offsets { request, item }, Job::File(job));
-        (otherwise, true)
+        (fallback, true)
     }
 
     fn look_up(&self, context: &ShardContext, query: &OffsetQuery) -> Lookup {
         let (partition, term) = match context.leader_partition(query.group) {
             Ok(led) => led,
-            Err(error) => return Lookup::Known(OffsetAnswer::rejected(error)),
+            Err(error) => return Lookup::Known(OffsetOutcome::rejected(error)),
         };
         if let Err(code) = check_epoch(query.current_epoch, term) {
-            return Lookup::Known(OffsetAnswer::rejected(code));
+            return Lookup::Known(OffsetOutcome::rejected(code));
         }
         let end = end_of(partition, query.isolation);
         let at = |offset: KafkaOffset| {
-            let otherwise =
+            let fallback =
                 if offset < partition.local_start() { LeaderEpoch::UNKNOWN } else { term.leader_epoch() };
-            let epoch = partition.epochs.epoch_at(offset).unwrap_or(otherwise);
-            Lookup::Known(OffsetAnswer { error: ErrorCode::None, offset, timestamp: -1, epoch })
+            let epoch = partition.epochs.epoch_at(offset).unwrap_or(fallback);
+            Lookup::Known(OffsetOutcome { error: ErrorCode::None, offset, timestamp: -1, epoch })
         };
         match query.timestamp {
             special::LATEST => at(end),
@@ -167,12 +167,12 @@ impl ClientRequests {
                 match partition.objects().filter(|list| list.is_in_use() && !partition.is_compacted()) {
                     Some(list) if query.timestamp == special::LATEST_TIERED => at(list.end().plus(-1)),
                     Some(list) => at(list.end()),
-                    None => Lookup::Known(OffsetAnswer::nothing()),
+                    None => Lookup::Known(OffsetOutcome::not_found()),
                 }
             }
             special::MAX_TIMESTAMP => self.look_up_max_timestamp(context, query.group, partition, end),
             timestamp if timestamp >= 0 => self.look_up_time(context, query.group, partition, timestamp, end),
-            _ => Lookup::Known(OffsetAnswer::rejected(ErrorCode::UnsupportedVersion)),
+            _ => Lookup::Known(OffsetOutcome::rejected(ErrorCode::UnsupportedVersion)),
         }
     }
 
@@ -188,14 +188,14 @@ impl ClientRequests {
             .batches_in_memory(context.driver.tail(group), end)
             .max_by_key(|(info, _)| (info.max_timestamp, -info.base_offset.0));
         let in_memory = newest.map_or(-1, |(info, _)| info.max_timestamp);
-        let otherwise = match newest {
+        let fallback = match newest {
             Some((info, data)) => found(find_in(data, info.max_timestamp, partition.log_start), partition),
-            None => OffsetAnswer::nothing(),
+            None => OffsetOutcome::not_found(),
         };
         if in_files >= 0 && in_files >= in_memory {
-            Lookup::InFiles(in_files, otherwise)
+            Lookup::InFiles(in_files, fallback)
         } else {
-            Lookup::Known(otherwise)
+            Lookup::Known(fallback)
         }
     }
 
@@ -208,11 +208,11 @@ impl ClientRequests {
         end: KafkaOffset,
     ) -> Lookup {
         let record = partition.find_time_in_memory(context.driver.tail(group), timestamp, end);
-        let otherwise = found(record, partition);
+        let fallback = found(record, partition);
         if partition.files.max_timestamp() >= timestamp {
-            Lookup::InFiles(timestamp, otherwise)
+            Lookup::InFiles(timestamp, fallback)
         } else {
-            Lookup::Known(otherwise)
+            Lookup::Known(fallback)
         }
     }
 
@@ -232,7 +232,7 @@ impl ClientRequests {
         let response = match result {
             Ok(Some(record)) => match context.partitions.get(&query.group) {
                 Some(partition) => Some(found(Some(record), partition)),
-                None => Some(OffsetAnswer::rejected(context.absence(query.group))),
+                None => Some(OffsetOutcome::rejected(context.missing_partition_error(query.group))),
             },
             // Keep the fallback that was found in memory when the search began.
             Ok(None) => None,
@@ -242,7 +242,7 @@ impl ClientRequests {
                 if !error.lacks_descriptor() {
                     tracing::error!(%error, "searching a segment by time failed");
                 }
-                Some(OffsetAnswer::rejected(ErrorCode::KafkaStorageError))
+                Some(OffsetOutcome::rejected(ErrorCode::KafkaStorageError))
             }
         };
         self.search_done(context, request, item, response);
@@ -273,7 +273,7 @@ impl ClientRequests {
         context: &mut ShardContext,
         request: u64,
         item: usize,
-        response: Option<OffsetAnswer>,
+        response: Option<OffsetOutcome>,
     ) {
         let Some(pending) = self.offset_requests.get_mut(&request) else { return };
         pending.searching -= 1;
@@ -295,9 +295,9 @@ impl ClientRequests {
         context.reply(call, Reply::EpochEnds(responses));
     }
 
-    fn epoch_end(&self, context: &ShardContext, query: &EpochQuery) -> EpochAnswer {
+    fn epoch_end(&self, context: &ShardContext, query: &EpochQuery) -> EpochOutcome {
         let rejected =
-            |error| EpochAnswer { error, epoch: LeaderEpoch::UNKNOWN, end_offset: KafkaOffset(-1) };
+            |error| EpochOutcome { error, epoch: LeaderEpoch::UNKNOWN, end_offset: KafkaOffset(-1) };
         let (partition, term) = match context.leader_partition(query.group) {
             Ok(led) => led,
             Err(error) => return rejected(error),
@@ -307,7 +307,7 @@ impl ClientRequests {
         }
         let end = context.driver.log_end_offset(query.group).unwrap_or_default();
         let (epoch, end_offset) = partition.epochs.end_offset_for(query.epoch, end);
-        EpochAnswer { error: ErrorCode::None, epoch, end_offset }
+        EpochOutcome { error: ErrorCode::None, epoch, end_offset }
     }
 
     pub(crate) fn delete_records(
@@ -320,20 +320,20 @@ impl ClientRequests {
         if !context.serves() || self.is_full(context) {
             return context.reply(call, Reply::Unavailable);
         }
-        let number = context.number();
-        let is_alone = items.iter().all(|item| context.voter_count(item.group) <= 1);
-        let least_ms = if is_alone { LOCAL_MS } else { QUORUM_MS };
-        let deadline_ms = context.now.mono_ms + u64::from(timeout_ms).max(least_ms);
+        let number = context.allocate_number();
+        let is_sole_voter = items.iter().all(|item| context.voter_count(item.group) <= 1);
+        let min_timeout_ms = if is_sole_voter { LOCAL_TIMEOUT_MS } else { QUORUM_TIMEOUT_MIN_MS };
+        let deadline_ms = context.now.mono_ms + u64::from(timeout_ms).max(min_timeout_ms);
         let mut outcomes = Vec::with_capacity(items.len());
         for (index, item) in items.iter().enumerate() {
-            let who = Waiting::Delete { request: number, item: index as u32 };
+            let waiting_request = Waiting::Delete { request: number, item: index as u32 };
             let compacted = context
                 .partitions
                 .get(&item.group)
                 .is_some_and(|p| p.config.cleanup_compact && !p.config.cleanup_delete);
             outcomes.push(match compacted || context.is_mirror(item.group) {
                 true => Some(Err(ErrorCode::PolicyViolation)),
-                false => context.propose_log_start(item.group, item.before, who),
+                false => context.propose_log_start(item.group, item.before, waiting_request),
             });
         }
         let groups = items.iter().map(|item| item.group).collect();
@@ -343,8 +343,13 @@ impl ClientRequests {
     }
 
     /// Called when the log start entry of a DeleteRecords request is applied or is known to be lost.
-    pub(crate) fn delete_decided(&mut self, context: &mut ShardContext, who: Waiting, applied: bool) {
-        let Waiting::Delete { request, item } = who else { return };
+    pub(crate) fn on_delete_completed(
+        &mut self,
+        context: &mut ShardContext,
+        waiting_request: Waiting,
+        applied: bool,
+    ) {
+        let Waiting::Delete { request, item } = waiting_request else { return };
         let Some(pending) = self.deletes.get_mut(&request) else { return };
         let Some(group) = pending.groups.get(item as usize) else { return };
         let low_watermark = context.partitions.get(group).map(|partition| partition.log_start);
@@ -363,7 +368,7 @@ impl ClientRequests {
         }
     }
 
-    pub(crate) fn finish_delete(&mut self, context: &mut ShardContext, request: u64, time_is_up: bool) {
+    pub(crate) fn finish_delete(&mut self, context: &mut ShardContext, request: u64, has_timed_out: bool) {
         let Some(pending) = self.deletes.get(&request) else { return };
         // A deletion is acknowledged only once a restore would not undo it.
         let outcome = |(outcome, group): (&Option<Result<_, _>>, &RaftGroupId)| match *outcome {
@@ -375,7 +380,7 @@ impl ClientRequests {
             outcome => outcome,
         };
         let outcomes: Vec<_> = pending.outcomes.iter().zip(&pending.groups).map(outcome).collect();
-        if !time_is_up && outcomes.iter().any(Option::is_none) {
+        if !has_timed_out && outcomes.iter().any(Option::is_none) {
             return;
         }
         let Some(pending) = self.deletes.remove(&request) else { return };
@@ -411,14 +416,14 @@ fn find_in(batch: &[u8], timestamp: i64, from: KafkaOffset) -> Option<(KafkaOffs
     find_timestamp(batch, timestamp, from).ok().flatten()
 }
 
-pub(super) fn found(record: Option<(KafkaOffset, i64)>, partition: &Partition) -> OffsetAnswer {
+pub(super) fn found(record: Option<(KafkaOffset, i64)>, partition: &Partition) -> OffsetOutcome {
     match record {
-        Some((offset, timestamp)) => OffsetAnswer {
+        Some((offset, timestamp)) => OffsetOutcome {
             error: ErrorCode::None,
             offset,
             timestamp,
             epoch: partition.epochs.epoch_at(offset).unwrap_or(LeaderEpoch::UNKNOWN),
         },
-        None => OffsetAnswer::nothing(),
+        None => OffsetOutcome::not_found(),
     }
 }

@@ -36,7 +36,7 @@ use crate::shares::DEAD_LETTERS_MS;
 const ENTRY_OVERHEAD_BYTES: u64 = 128;
 
 /// Timeout for requests that wait only for the leader's own disk.
-pub(crate) const LOCAL_MS: u64 = 30_000;
+pub(crate) const LOCAL_TIMEOUT_MS: u64 = 30_000;
 
 /// Minimum timeout, so that even a request with a timeout of zero waits for one disk write.
 const TIMEOUT_MIN_MS: u64 = 100;
@@ -45,7 +45,7 @@ const TIMEOUT_MIN_MS: u64 = 100;
 #[derive(Debug)]
 pub struct PendingProduce {
     writer: Writer,
-    undecided: usize,
+    pending_count: usize,
     deadline_ms: u64,
     outcomes: Vec<Option<ProduceOutcome>>,
 }
@@ -78,7 +78,7 @@ impl ClientRequests {
     }
 
     /// Appends a share group's batch to a partition of its dead-letter topic.
-    pub(crate) fn produce_letters(
+    pub(crate) fn produce_dead_letters(
         &mut self,
         context: &mut ShardContext,
         from: NodeId,
@@ -86,7 +86,7 @@ impl ClientRequests {
         mut message: ShareMessage,
     ) {
         if self.stalled.len() >= context.limits.pending_max || !context.serves() {
-            return context.send_share_response(from, message.answer(ErrorCode::NotLeaderOrFollower));
+            return context.send_share_response(from, message.reply(ErrorCode::NotLeaderOrFollower));
         }
         let records = message.records.take().unwrap_or_default().into();
         let items = vec![ProduceItem { group, records, header: HeaderTrust::Claimed, transaction: None }];
@@ -95,15 +95,15 @@ impl ClientRequests {
     }
 
     fn begin_produce(&mut self, context: &mut ShardContext, writer: Writer, slice: ProduceSlice) {
-        let number = context.number();
+        let number = context.allocate_number();
         let deadline_ms = context.now.mono_ms + timeout_ms(&slice);
-        let undecided = slice.items.len();
-        let outcomes = vec![None; undecided];
-        self.produces.insert(number, PendingProduce { writer, undecided, deadline_ms, outcomes });
+        let pending_count = slice.items.len();
+        let outcomes = vec![None; pending_count];
+        self.produces.insert(number, PendingProduce { writer, pending_count, deadline_ms, outcomes });
         context.set_timer(deadline_ms, Timer::Produce(number));
         let items = (0..).zip(slice.items).collect();
         self.stalled.push_back(Stalled { slice: number, acks: slice.acks, items });
-        if undecided == 0 {
+        if pending_count == 0 {
             self.finish_produce(context, number);
         } else if self.stalled.len() == 1 {
             self.retry_stalled(context);
@@ -128,7 +128,7 @@ impl ClientRequests {
             };
             if let Some(outcome) = context.rejection_for_hung_disk(item.group) {
                 context.expect_gaps(item.group);
-                self.item_decided(context, slice, index, outcome);
+                self.complete_item(context, slice, index, outcome);
                 continue;
             }
             // Call `is_ready_for` before `has_capacity`. If the batch is too large for a standard WAL segment,
@@ -148,19 +148,19 @@ impl ClientRequests {
                 return;
             }
             if let Some(since_ms) = self.stalled_since_ms.take() {
-                context.metrics.pauses.note(Cause::Room, context.now.mono_ms.saturating_sub(since_ms));
+                context.metrics.pauses.record(Cause::Room, context.now.mono_ms.saturating_sub(since_ms));
             }
             let outcome = match has_capacity {
                 true => self.propose_item(context, slice, index, acks, item),
                 // Waiting does not help until disk space is freed. Return an error, which the client retries.
                 false => {
-                    context.limit_hit(Limit::DiskSpace, lacks_space.into());
+                    context.record_limit_hit(Limit::DiskSpace, lacks_space.into());
                     context.expect_gaps(item.group);
-                    Some(ProduceOutcome::refused(ErrorCode::KafkaStorageError))
+                    Some(ProduceOutcome::rejected(ErrorCode::KafkaStorageError))
                 }
             };
             if let Some(outcome) = outcome {
-                self.item_decided(context, slice, index, outcome);
+                self.complete_item(context, slice, index, outcome);
             }
         }
     }
@@ -195,27 +195,27 @@ impl ClientRequests {
 
     /// Proposes one batch. Returns the outcome if it is already known.
     ///
-    /// `is_sure` means that this replica's leadership was confirmed at some time after the batch arrived.
+    /// `is_leadership_confirmed` means that this replica's leadership was confirmed at some time after the batch arrived.
     pub(crate) fn propose_now(
         &mut self,
         context: &mut ShardContext,
         held: WaitingBatch,
-        is_sure: bool,
+        is_leadership_confirmed: bool,
     ) -> Option<ProduceOutcome> {
         let WaitingBatch { slice, index: position, acks, item } = held;
-        let term = match context.leading(item.group) {
+        let term = match context.leader_term(item.group) {
             Ok(term) => term,
             Err(outcome) => return Some(outcome),
         };
         if !matches!(item.header, HeaderTrust::Mirrored(_)) && context.is_mirror(item.group) {
-            return Some(mirrored::closed_to_clients());
+            return Some(mirrored::read_only_rejection());
         }
         let is_restored =
             context.partitions.get(&item.group).is_none_or(|partition| !partition.is_being_restored());
         let restored = if is_restored { Ok(()) } else { Err(ErrorCode::KafkaStorageError) };
-        if let Err(code) = restored.and_then(|()| self.enough_replicas(context, item.group, acks)) {
+        if let Err(code) = restored.and_then(|()| self.check_min_isr(context, item.group, acks)) {
             context.expect_gaps(item.group);
-            return Some(ProduceOutcome::refused(code));
+            return Some(ProduceOutcome::rejected(code));
         }
         let producer = item.transaction.as_ref().and_then(|_| producer_of(&item.records));
         if let Some(producer) = producer.filter(|known| self.must_wait_for_verification(item.group, known.id))
@@ -228,8 +228,10 @@ impl ClientRequests {
         {
             Checked::Append(accepted) => accepted,
             Checked::Refused(outcome) => return Some(outcome),
-            Checked::OutOfSequence { error, .. } if is_sure || context.voter_count(item.group) <= 1 => {
-                return Some(ProduceOutcome::refused(error));
+            Checked::OutOfSequence { error, .. }
+                if is_leadership_confirmed || context.voter_count(item.group) <= 1 =>
+            {
+                return Some(ProduceOutcome::rejected(error));
             }
             Checked::OutOfSequence { records, .. } => {
                 let item = ProduceItem { records, ..item };
@@ -239,7 +241,7 @@ impl ClientRequests {
             Checked::NotAdmitted(records) => {
                 let item = ProduceItem { records, ..item };
                 let Some(producer) = producer else {
-                    return Some(ProduceOutcome::refused(ErrorCode::TransactionalIdAuthorizationFailed));
+                    return Some(ProduceOutcome::rejected(ErrorCode::TransactionalIdAuthorizationFailed));
                 };
                 self.await_verification(
                     context,
@@ -249,11 +251,12 @@ impl ClientRequests {
                 return None;
             }
             Checked::Duplicate { base_offset, log_append_time_ms } => {
-                return Some(self.acknowledged(context, item.group, base_offset, log_append_time_ms));
+                return Some(self.success_outcome(context, item.group, base_offset, log_append_time_ms));
             }
             Checked::InFlight { index, term, base_offset, log_append_time_ms } => {
-                let who = Waiting::Produce { slice, item: position, base_offset, log_append_time_ms };
-                self.wait_for_acks(context, item.group, Waiter { index, term, who }, acks);
+                let waiting_request =
+                    Waiting::Produce { slice, item: position, base_offset, log_append_time_ms };
+                self.wait_for_acks(context, item.group, Waiter { index, term, who: waiting_request }, acks);
                 return None;
             }
         };
@@ -263,8 +266,9 @@ impl ClientRequests {
         context.metrics.batch_in(&accepted.info);
         match self.propose_batch(context, item.group, accepted) {
             Ok((waiter, base_offset, log_append_time_ms)) => {
-                let who = Waiting::Produce { slice, item: position, base_offset, log_append_time_ms };
-                self.wait_for_acks(context, item.group, Waiter { who, ..waiter }, acks);
+                let waiting_request =
+                    Waiting::Produce { slice, item: position, base_offset, log_append_time_ms };
+                self.wait_for_acks(context, item.group, Waiter { who: waiting_request, ..waiter }, acks);
                 None
             }
             Err(outcome) => Some(outcome),
@@ -288,7 +292,7 @@ impl ClientRequests {
             Some(partition) => {
                 partition.check_append(records, header, begins_at_zero, next_offset, term, context.now)
             }
-            None => Checked::Refused(ProduceOutcome::refused(context.absence(group))),
+            None => Checked::Refused(ProduceOutcome::rejected(context.missing_partition_error(group))),
         }
     }
 
@@ -303,27 +307,22 @@ impl ClientRequests {
         match context.driver.propose(group, proposal) {
             Ok((index, term)) => {
                 context.memory.proposed_bytes += info.size_bytes as u64 + ENTRY_OVERHEAD_BYTES;
-                context.space.take(info.size_bytes as u64);
+                context.space.record_accepted(info.size_bytes as u64);
                 if let Some(partition) = context.partitions.get_mut(&group) {
                     partition.producers.propose(&info, index, term);
                     partition.traffic_in.add(info.size_bytes, context.now.mono_ms);
                 }
-                let who = Waiting::Coordinator { token: 0 };
-                Ok((Waiter { index, term, who }, info.base_offset, log_append_time_ms))
+                let waiting_request = Waiting::Coordinator { token: 0 };
+                Ok((Waiter { index, term, who: waiting_request }, info.base_offset, log_append_time_ms))
             }
             Err(ProposeError::NotLeader) => Err(context.not_leader(group)),
-            Err(_) => Err(ProduceOutcome::refused(ErrorCode::NotLeaderOrFollower)),
+            Err(_) => Err(ProduceOutcome::rejected(ErrorCode::NotLeaderOrFollower)),
         }
     }
 
-    fn enough_replicas(
-        &self,
-        context: &ShardContext,
-        group: RaftGroupId,
-        acks: Acks,
-    ) -> Result<(), ErrorCode> {
+    fn check_min_isr(&self, context: &ShardContext, group: RaftGroupId, acks: Acks) -> Result<(), ErrorCode> {
         let Some(partition) = context.partitions.get(&group) else {
-            return Err(context.absence(group));
+            return Err(context.missing_partition_error(group));
         };
         if acks == Acks::All && partition.in_sync.count() < context.required_in_sync(group) {
             return Err(ErrorCode::NotEnoughReplicas);
@@ -331,14 +330,14 @@ impl ClientRequests {
         Ok(())
     }
 
-    fn acknowledged(
+    fn success_outcome(
         &self,
         context: &ShardContext,
         group: RaftGroupId,
         base_offset: KafkaOffset,
         log_append_time_ms: i64,
     ) -> ProduceOutcome {
-        let mut outcome = ProduceOutcome::refused(ErrorCode::None);
+        let mut outcome = ProduceOutcome::rejected(ErrorCode::None);
         outcome.base_offset = base_offset;
         outcome.log_append_time_ms = log_append_time_ms;
         if let Some(partition) = context.partitions.get(&group) {
@@ -348,23 +347,25 @@ impl ClientRequests {
     }
 
     /// Called when a produce item's entry is applied or is known to be lost.
-    pub(crate) fn produce_decided(
+    pub(crate) fn on_produce_completed(
         &mut self,
         context: &mut ShardContext,
         group: RaftGroupId,
-        who: Waiting,
+        waiting_request: Waiting,
         applied: bool,
     ) {
-        let Waiting::Produce { slice, item, base_offset, log_append_time_ms } = who else { return };
+        let Waiting::Produce { slice, item, base_offset, log_append_time_ms } = waiting_request else {
+            return;
+        };
         let outcome = if applied {
-            self.acknowledged(context, group, base_offset, log_append_time_ms)
+            self.success_outcome(context, group, base_offset, log_append_time_ms)
         } else {
             context.not_leader(group)
         };
-        self.item_decided(context, slice, item, outcome);
+        self.complete_item(context, slice, item, outcome);
     }
 
-    pub(crate) fn item_decided(
+    pub(crate) fn complete_item(
         &mut self,
         context: &mut ShardContext,
         slice: u64,
@@ -374,9 +375,9 @@ impl ClientRequests {
         let Some(pending) = self.produces.get_mut(&slice) else { return };
         let Some(index) = pending.outcomes.get_mut(item as usize) else { return };
         if index.replace(outcome).is_none() {
-            pending.undecided -= 1;
+            pending.pending_count -= 1;
         }
-        if pending.undecided == 0 {
+        if pending.pending_count == 0 {
             self.finish_produce(context, slice);
         }
     }
@@ -397,13 +398,13 @@ impl ClientRequests {
     fn finish_produce(&mut self, context: &mut ShardContext, slice: u64) {
         let Some(pending) = self.produces.remove(&slice) else { return };
         context.timers.remove(&(pending.deadline_ms, Timer::Produce(slice)));
-        let timed_out = || ProduceOutcome::refused(ErrorCode::RequestTimedOut);
+        let timed_out = || ProduceOutcome::rejected(ErrorCode::RequestTimedOut);
         let outcomes = pending.outcomes.into_iter().map(|outcome| outcome.unwrap_or_else(timed_out));
         let outcomes: Vec<ProduceOutcome> = outcomes.collect();
         match pending.writer {
             Writer::Client(call) => context.reply(call, Reply::Produce(outcomes)),
             Writer::ShareGroup(node, message) => {
-                context.send_share_response(node, message.answer(outcomes[0].error))
+                context.send_share_response(node, message.reply(outcomes[0].error))
             }
         }
     }
@@ -420,6 +421,6 @@ fn producer_of(records: &[u8]) -> Option<ProducerEpoch> {
 fn timeout_ms(slice: &ProduceSlice) -> u64 {
     match slice.acks {
         Acks::All => u64::from(slice.timeout_ms).max(TIMEOUT_MIN_MS),
-        Acks::None | Acks::Leader => LOCAL_MS,
+        Acks::None | Acks::Leader => LOCAL_TIMEOUT_MS,
     }
 }

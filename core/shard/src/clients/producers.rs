@@ -27,7 +27,7 @@ pub(super) fn rejection_at_limit(
 ) -> Option<ProduceOutcome> {
     let partition = context.partitions.get(&group).filter(|_| info.has_producer_id())?;
     let (table, id) = (&partition.producers, info.producer_id);
-    let limit = if (table.is_full() || context.has_all_producers()) && !table.contains(id) {
+    let limit = if (table.is_full() || context.is_at_producer_limit()) && !table.contains(id) {
         Limit::Producers
     } else if info.is_transactional()
         && table.aborted_count() >= context.limits.aborted_max
@@ -38,8 +38,8 @@ pub(super) fn rejection_at_limit(
         return None;
     };
     tracing::info_span!("partition", topic = &*partition.name.topic, index = partition.name.index)
-        .in_scope(|| context.limit_hit(limit, 1));
+        .in_scope(|| context.record_limit_hit(limit, 1));
     context.expect_gaps(group);
     let message = Some(limit.warning().to_owned());
-    Some(ProduceOutcome { message, ..ProduceOutcome::refused(ErrorCode::ThrottlingQuotaExceeded) })
+    Some(ProduceOutcome { message, ..ProduceOutcome::rejected(ErrorCode::ThrottlingQuotaExceeded) })
 }

@@ -44,13 +44,13 @@ impl Contacts {
 impl ClientRequests {
     /// Delays a request until all its Raft groups have quorum contact. Returns the request if it need not
     /// wait.
-    pub(crate) fn until_contact(
+    pub(crate) fn delay_until_contact(
         &mut self,
         context: &mut ShardContext,
         call: Call,
         request: Request,
     ) -> Option<Request> {
-        let missing = self.without_contact(context, &request);
+        let missing = self.groups_without_contact(context, &request);
         if missing.is_empty() {
             return Some(request);
         }
@@ -69,45 +69,50 @@ impl ClientRequests {
         request: Request,
         missing: BTreeSet<RaftGroupId>,
     ) {
-        let number = context.number();
+        let number = context.allocate_number();
         for group in &missing {
-            self.contacts.by_group.entry(*group).or_default().insert(number);
-            context.driver.ask_quorum(*group);
+            self.quorum_waits.by_group.entry(*group).or_default().insert(number);
+            context.driver.request_quorum_check(*group);
         }
-        self.contacts.waiting.insert(number, Waiting { call, request, missing });
+        self.quorum_waits.waiting.insert(number, Waiting { call, request, missing });
     }
 
-    fn without_contact(&self, context: &ShardContext, request: &Request) -> BTreeSet<RaftGroupId> {
-        let lacks =
-            |group: &RaftGroupId| self.contacts.by_group.contains_key(group) || context.lacks_contact(*group);
+    fn groups_without_contact(&self, context: &ShardContext, request: &Request) -> BTreeSet<RaftGroupId> {
+        let lacks_contact = |group: &RaftGroupId| {
+            self.quorum_waits.by_group.contains_key(group) || context.lacks_contact(*group)
+        };
         match request {
-            Request::ListOffsets(queries) => queries.iter().map(|query| query.group).filter(lacks).collect(),
+            Request::ListOffsets(queries) => {
+                queries.iter().map(|query| query.group).filter(lacks_contact).collect()
+            }
             // A stale leader would return OFFSET_OUT_OF_RANGE for records that only a newer leader has, and
             // clients do not retry that error.
             Request::DeleteRecords { items, .. } => {
-                items.iter().map(|item| item.group).filter(lacks).collect()
+                items.iter().map(|item| item.group).filter(lacks_contact).collect()
             }
-            Request::EpochEnd(queries) => queries.iter().map(|query| query.group).filter(lacks).collect(),
-            Request::Producers(groups) => groups.iter().copied().filter(lacks).collect(),
-            Request::Group { partition, .. } => [*partition].into_iter().filter(lacks).collect(),
+            Request::EpochEnd(queries) => {
+                queries.iter().map(|query| query.group).filter(lacks_contact).collect()
+            }
+            Request::Producers(groups) => groups.iter().copied().filter(lacks_contact).collect(),
+            Request::Group { partition, .. } => [*partition].into_iter().filter(lacks_contact).collect(),
             _ => BTreeSet::new(),
         }
     }
 
     /// Takes the numbers of the requests that wait for this Raft group's quorum.
     pub(crate) fn waiting_for(&mut self, group: RaftGroupId) -> BTreeSet<u64> {
-        self.contacts.by_group.remove(&group).unwrap_or_default()
+        self.quorum_waits.by_group.remove(&group).unwrap_or_default()
     }
 
     /// Records that a request no longer waits for this Raft group. Removes and returns the request if it
     /// waits for no other Raft group.
     pub(crate) fn take_confirmed(&mut self, number: u64, group: RaftGroupId) -> Option<(Call, Request)> {
-        let waiting = self.contacts.waiting.get_mut(&number)?;
+        let waiting = self.quorum_waits.waiting.get_mut(&number)?;
         waiting.missing.remove(&group);
         if !waiting.missing.is_empty() {
             return None;
         }
-        let Waiting { call, request, .. } = self.contacts.waiting.remove(&number)?;
+        let Waiting { call, request, .. } = self.quorum_waits.waiting.remove(&number)?;
         Some((call, request))
     }
 }

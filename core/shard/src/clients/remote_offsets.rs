@@ -12,12 +12,12 @@ use super::ClientRequests;
 use super::offsets::{end_of, found};
 use crate::Timer;
 use crate::context::ShardContext;
-use crate::message::{OffsetAnswer, OffsetQuery};
+use crate::message::{OffsetOutcome, OffsetQuery};
 use crate::remote::Unavailable;
 
 /// The outcome of searching a partition's objects.
 pub(super) enum RemoteSearch {
-    Known(OffsetAnswer),
+    Known(OffsetOutcome),
     /// The search continues when the partition's waiting requests are woken.
     Waits,
     NoMatch,
@@ -41,7 +41,7 @@ impl ClientRequests {
                 RemoteSearch::Known(found(is_visible.then_some(record), partition))
             }
             Err(Unavailable::Failed) => {
-                RemoteSearch::Known(OffsetAnswer::rejected(ErrorCode::KafkaStorageError))
+                RemoteSearch::Known(OffsetOutcome::rejected(ErrorCode::KafkaStorageError))
             }
             Err(Unavailable::Loading) => {
                 self.remote_searches.insert((query.group, request, item), from);
@@ -68,7 +68,12 @@ impl ClientRequests {
         let keys = self.remote_searches.keys().filter(|key| request.is_none_or(|request| key.1 == request));
         for key in keys.copied().collect::<Vec<_>>() {
             self.remote_searches.remove(&key);
-            self.search_done(context, key.1, key.2, Some(OffsetAnswer::rejected(ErrorCode::RequestTimedOut)));
+            self.search_done(
+                context,
+                key.1,
+                key.2,
+                Some(OffsetOutcome::rejected(ErrorCode::RequestTimedOut)),
+            );
         }
     }
 }

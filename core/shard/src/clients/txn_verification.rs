@@ -35,7 +35,7 @@ use crate::message::{
 const TIMEOUT_MS: u64 = 2_000;
 
 /// First TxnOffsetCommit version in which the client relies on the coordinators to add the partition.
-const OFFSETS_ADDED_FROM: i16 = 5;
+const IMPLICIT_ADD_MIN_VERSION: i16 = 5;
 
 /// A write that waits for verification.
 #[derive(Debug)]
@@ -67,7 +67,7 @@ impl Verifications {
 }
 
 /// A verified request that can now be passed to its group coordinator.
-pub(crate) type AdmittedOffsets = (Call, RaftGroupId, Box<GroupRequest>);
+pub(crate) type VerifiedOffsets = (Call, RaftGroupId, Box<GroupRequest>);
 
 impl ClientRequests {
     /// Returns whether earlier batches of the producer are waiting for verification, in which case a new
@@ -90,7 +90,7 @@ impl ClientRequests {
 
     /// Queues a TxnOffsetCommit request whose transaction needs verification, and returns `None`. Returns any
     /// other request unchanged, so that the caller can serve it.
-    pub(crate) fn admit_offsets(
+    pub(crate) fn verify_offset_commit(
         &mut self,
         context: &mut ShardContext,
         call: Call,
@@ -100,11 +100,11 @@ impl ClientRequests {
         let RequestKind::TxnOffsetCommit(commit) = &request.kind else { return Some(request) };
         let producer = ProducerEpoch { id: commit.producer_id.0, epoch: commit.producer_epoch };
         let Ok((partition, _)) = context.leader_partition(group) else { return Some(request) };
-        let is_admitted = partition.producers.is_admitted(producer.id, producer.epoch);
-        if is_admitted && !self.must_wait_for_verification(group, producer.id) {
+        let is_verified = partition.producers.is_verified(producer.id, producer.epoch);
+        if is_verified && !self.must_wait_for_verification(group, producer.id) {
             return Some(request);
         }
-        let adds = request.version >= OFFSETS_ADDED_FROM;
+        let adds = request.version >= IMPLICIT_ADD_MIN_VERSION;
         let id: Arc<str> = commit.transactional_id.as_str().into();
         let transaction = Arc::new(ProduceTransaction { id, adds, knows_abortable: adds });
         self.send_to_coordinator(context, group, producer, transaction, Waiting::Offsets(call, request));
@@ -123,7 +123,7 @@ impl ClientRequests {
             return pending.waiting.push_back(waiting);
         }
         let Some(partition) = context.partitions.get_mut(&group) else { return };
-        let number = partition.producers.ask_admission(producer.id, producer.epoch);
+        let number = partition.producers.start_verification(producer.id, producer.epoch);
         let candidate = Candidate {
             group,
             number,
@@ -154,7 +154,7 @@ impl ClientRequests {
         producer_id: i64,
         number: u64,
         error: ErrorCode,
-    ) -> Vec<AdmittedOffsets> {
+    ) -> Vec<VerifiedOffsets> {
         let key = (group, producer_id);
         if self.verifications.pending.get(&key).is_none_or(|pending| pending.number != number) {
             return Vec::new();
@@ -163,26 +163,26 @@ impl ClientRequests {
         context.timers.remove(&(pending.deadline_ms, Timer::Verification(group, producer_id)));
         let Some(partition) = context.partitions.get_mut(&group) else { return Vec::new() };
         let mut error = error;
-        if error == ErrorCode::None && !partition.producers.grant_admission(producer_id, number) {
+        if error == ErrorCode::None && !partition.producers.complete_verification(producer_id, number) {
             // The transaction ended while it was being verified.
             error = ErrorCode::InvalidTxnState;
         }
         if error != ErrorCode::None {
-            partition.producers.drop_admission(producer_id, number);
+            partition.producers.cancel_verification(producer_id, number);
             self.reject_waiting(context, pending, error);
             return Vec::new();
         }
-        let mut admitted = Vec::new();
+        let mut verified = Vec::new();
         for waiting in pending.waiting {
             match waiting {
                 Waiting::Batch(batch) => {
                     context.memory.held_bytes -= batch.bytes();
                     self.propose_again(context, batch);
                 }
-                Waiting::Offsets(call, request) => admitted.push((call, group, request)),
+                Waiting::Offsets(call, request) => verified.push((call, group, request)),
             }
         }
-        admitted
+        verified
     }
 
     /// Handles a verification that has timed out.
@@ -194,7 +194,7 @@ impl ClientRequests {
     ) {
         let Some(pending) = self.verifications.pending.remove(&(group, producer_id)) else { return };
         if let Some(partition) = context.partitions.get_mut(&group) {
-            partition.producers.drop_admission(producer_id, pending.number);
+            partition.producers.cancel_verification(producer_id, pending.number);
         }
         self.reject_waiting(context, pending, ErrorCode::CoordinatorNotAvailable);
     }
@@ -211,8 +211,8 @@ impl ClientRequests {
     /// Rejects a partition's pending verifications because this replica lost leadership or the partition was
     /// deleted.
     pub(crate) fn reject_verifications(&mut self, context: &mut ShardContext, group: RaftGroupId) {
-        let of_group = self.verifications.pending.range((group, i64::MIN)..=(group, i64::MAX));
-        let producers: Vec<i64> = of_group.map(|((_, producer_id), _)| *producer_id).collect();
+        let group_verifications = self.verifications.pending.range((group, i64::MIN)..=(group, i64::MAX));
+        let producers: Vec<i64> = group_verifications.map(|((_, producer_id), _)| *producer_id).collect();
         for producer_id in producers {
             if let Some(pending) = self.verifications.pending.remove(&(group, producer_id)) {
                 context.timers.remove(&(pending.deadline_ms, Timer::Verification(group, producer_id)));
@@ -228,13 +228,13 @@ impl ClientRequests {
                     context.memory.held_bytes -= batch.bytes();
                     let outcome = match error {
                         ErrorCode::NotLeaderOrFollower => context.not_leader(batch.item.group),
-                        error => ProduceOutcome::refused(for_producer(error, &pending.transaction)),
+                        error => ProduceOutcome::rejected(produce_error(error, &pending.transaction)),
                     };
                     context.expect_gaps(batch.item.group);
-                    self.item_decided(context, batch.slice, batch.index, outcome);
+                    self.complete_item(context, batch.slice, batch.index, outcome);
                 }
                 Waiting::Offsets(call, request) => {
-                    let response = request.refused(for_offsets(error, request.version));
+                    let response = request.rejected(offset_commit_error(error, request.version));
                     context.reply(call, Reply::Group(Box::new(response)));
                 }
             }
@@ -244,7 +244,7 @@ impl ClientRequests {
 
 /// Maps a verification error to the error for the producer. Older clients do not retry on coordinator errors,
 /// but do on NOT_ENOUGH_REPLICAS.
-fn for_producer(error: ErrorCode, transaction: &ProduceTransaction) -> ErrorCode {
+fn produce_error(error: ErrorCode, transaction: &ProduceTransaction) -> ErrorCode {
     match error {
         ErrorCode::CoordinatorLoadInProgress
         | ErrorCode::CoordinatorNotAvailable
@@ -256,14 +256,16 @@ fn for_producer(error: ErrorCode, transaction: &ProduceTransaction) -> ErrorCode
     }
 }
 
-fn for_offsets(error: ErrorCode, version: i16) -> ResponseError {
+fn offset_commit_error(error: ErrorCode, version: i16) -> ResponseError {
     match error {
         ErrorCode::CoordinatorNotAvailable
         | ErrorCode::ConcurrentTransactions
         | ErrorCode::CoordinatorLoadInProgress => ResponseError::CoordinatorLoadInProgress,
         ErrorCode::NotLeaderOrFollower => ResponseError::NotCoordinator,
         ErrorCode::ProducerFenced => ResponseError::InvalidProducerEpoch,
-        ErrorCode::TransactionAbortable if version < OFFSETS_ADDED_FROM => ResponseError::InvalidTxnState,
+        ErrorCode::TransactionAbortable if version < IMPLICIT_ADD_MIN_VERSION => {
+            ResponseError::InvalidTxnState
+        }
         error => ResponseError::try_from_code(error.code()).unwrap_or(ResponseError::UnknownServerError),
     }
 }

@@ -1,7 +1,7 @@
 //! Decompresses and validates ("opens") compressed batches that cannot be validated from their header alone.
 //! This happens before they are proposed. A helper thread does the work, one job at a time.
 //!
-//! `chronik_wal::batch::must_open` selects the batches. The job validates the whole batch and corrects its
+//! `chronik_wal::batch::must_decompress` selects the batches. The job validates the whole batch and corrects its
 //! header, so the shard does not need to read the records. To preserve order, later batches for the same Raft
 //! group queue behind a batch that is being validated.
 //!
@@ -19,7 +19,7 @@ use super::waiting_batches::WaitingBatch;
 use crate::clients::ClientRequests;
 use crate::context::ShardContext;
 use crate::message::{HeaderTrust, ProduceItem, ProduceOutcome};
-use crate::partition::append::refusal;
+use crate::partition::append::rejection;
 use crate::{Job, JobOwner};
 
 /// Batches are added to a job until it has this many bytes.
@@ -30,16 +30,16 @@ const JOB_BATCHES_MAX: usize = 256;
 
 /// The batches that are awaiting or undergoing validation, and those queued behind them.
 #[derive(Debug, Default)]
-pub(crate) struct Opening {
+pub(crate) struct ValidationQueue {
     /// Queued batches in arrival order. Those that need validation carry the limits to check.
     waiting: VecDeque<(WaitingBatch, Option<ProduceLimits>)>,
     /// The batches of the running job, without their bytes.
-    away: Vec<WaitingBatch>,
-    /// Number of batches per Raft group in `waiting` and `away` together.
+    in_flight: Vec<WaitingBatch>,
+    /// Number of batches per Raft group in `waiting` and `in_flight` together.
     groups: BTreeMap<RaftGroupId, usize>,
 }
 
-impl Opening {
+impl ValidationQueue {
     fn push(&mut self, held: WaitingBatch, limits: Option<ProduceLimits>) {
         *self.groups.entry(held.item.group).or_default() += 1;
         self.waiting.push_back((held, limits));
@@ -47,7 +47,7 @@ impl Opening {
 
     /// Returns the next job, or `None` while one is running.
     fn next_job(&mut self) -> Option<ValidateJob> {
-        if !self.away.is_empty() {
+        if !self.in_flight.is_empty() {
             return None;
         }
         let mut batches = Vec::new();
@@ -59,13 +59,13 @@ impl Opening {
             let records = std::mem::take(&mut held.item.records);
             bytes += records.len();
             batches.push((records, limits));
-            self.away.push(held);
+            self.in_flight.push(held);
         }
         (!batches.is_empty()).then_some(ValidateJob(batches))
     }
 
     /// Removes one batch of a finished job from its Raft group's count.
-    fn is_back(&mut self, group: RaftGroupId) {
+    fn finish_batch(&mut self, group: RaftGroupId) {
         if let Some(count) = self.groups.get_mut(&group) {
             *count -= 1;
             if *count == 0 {
@@ -82,7 +82,7 @@ pub struct ValidateJob(Vec<(BytesMut, Option<ProduceLimits>)>);
 
 /// A batch returned by an [`ValidateJob`].
 #[derive(Debug)]
-pub struct Opened {
+pub struct ValidatedBatch {
     records: BytesMut,
     /// The validation result; `None` if the batch needed no validation.
     validated: Option<Result<(), BatchError>>,
@@ -91,14 +91,14 @@ pub struct Opened {
 impl ValidateJob {
     /// Validates the batches and corrects their headers. Can take a long time.
     #[must_use]
-    pub fn run(self) -> Vec<Opened> {
+    pub fn run(self) -> Vec<ValidatedBatch> {
         let open = |(mut records, limits): (BytesMut, Option<ProduceLimits>)| {
             let validated = limits.map(|limits| {
                 let info = validate_produced(&records, &limits)?;
                 store_max_timestamp(&mut records, &info);
                 Ok(())
             });
-            Opened { records, validated }
+            ValidatedBatch { records, validated }
         };
         self.0.into_iter().map(open).collect()
     }
@@ -115,38 +115,38 @@ impl ClientRequests {
         let item = &held.item;
         let limits = match context.partitions.get(&item.group) {
             Some(partition) if matches!(item.header, HeaderTrust::Claimed | HeaderTrust::Known) => {
-                partition.must_open(&item.records, item.header, context.now.wall_ms)
+                partition.must_decompress(&item.records, item.header, context.now.wall_ms)
             }
             _ => None,
         };
-        let is_behind = self.opening.groups.contains_key(&item.group);
-        if !is_behind && (limits.is_none() || !self.may_be_taken(context, item)) {
+        let is_behind = self.validation.groups.contains_key(&item.group);
+        if !is_behind && (limits.is_none() || !self.may_be_accepted(context, item)) {
             return Some(held);
         }
-        context.memory.opening_bytes += held.item.records.len() as u64;
-        self.opening.push(held, limits);
-        self.open_next(context);
+        context.memory.validating_bytes += held.item.records.len() as u64;
+        self.validation.push(held, limits);
+        self.start_next_validation(context);
         None
     }
 
     /// Returns false if the batch will be rejected immediately because this replica is not the leader.
-    fn may_be_taken(&self, context: &ShardContext, item: &ProduceItem) -> bool {
-        context.leading(item.group).is_ok() || self.must_queue(context, item.group, item.records.len())
+    fn may_be_accepted(&self, context: &ShardContext, item: &ProduceItem) -> bool {
+        context.leader_term(item.group).is_ok() || self.must_queue(context, item.group, item.records.len())
     }
 
-    fn open_next(&mut self, context: &mut ShardContext) {
-        if let Some(job) = self.opening.next_job() {
-            context.start_job(JobOwner::Opening, Job::Open(job));
+    fn start_next_validation(&mut self, context: &mut ShardContext) {
+        if let Some(job) = self.validation.next_job() {
+            context.start_job(JobOwner::Validation, Job::Open(job));
         }
     }
 
     /// Continues processing the batches of a finished job.
-    pub(crate) fn opened(&mut self, context: &mut ShardContext, batches: Vec<Opened>) {
-        let away = std::mem::take(&mut self.opening.away);
-        assert_eq!(away.len(), batches.len(), "a validation job returns every batch");
-        for (mut held, Opened { records, validated }) in away.into_iter().zip(batches) {
-            self.opening.is_back(held.item.group);
-            context.memory.opening_bytes -= records.len() as u64;
+    pub(crate) fn on_validated(&mut self, context: &mut ShardContext, batches: Vec<ValidatedBatch>) {
+        let in_flight = std::mem::take(&mut self.validation.in_flight);
+        assert_eq!(in_flight.len(), batches.len(), "a validation job returns every batch");
+        for (mut held, ValidatedBatch { records, validated }) in in_flight.into_iter().zip(batches) {
+            self.validation.finish_batch(held.item.group);
+            context.memory.validating_bytes -= records.len() as u64;
             held.item.records = records;
             if !self.produces.contains_key(&held.slice) {
                 context.expect_gaps(held.item.group);
@@ -162,10 +162,10 @@ impl ClientRequests {
                 None => self.hold_or_propose(context, held),
             };
             if let Some(outcome) = outcome {
-                self.item_decided(context, slice, index, outcome);
+                self.complete_item(context, slice, index, outcome);
             }
         }
-        self.open_next(context);
+        self.start_next_validation(context);
     }
 
     /// Returns the outcome for an invalid batch. A replica that is not the leader reports the leader instead
@@ -176,6 +176,6 @@ impl ClientRequests {
         group: RaftGroupId,
         error: &BatchError,
     ) -> ProduceOutcome {
-        context.leading(group).err().unwrap_or_else(|| refusal(error))
+        context.leader_term(group).err().unwrap_or_else(|| rejection(error))
     }
 }

@@ -77,7 +77,7 @@ impl ClientRequests {
     /// Returns whether a batch must wait, because its Raft group accepts no proposals now or earlier batches
     /// are already waiting.
     pub(super) fn must_queue(&self, context: &ShardContext, group: RaftGroupId, bytes: usize) -> bool {
-        self.held.groups.contains_key(&group) || context.takes_no_proposals(group, bytes)
+        self.held.groups.contains_key(&group) || context.is_proposal_blocked(group, bytes)
     }
 
     /// Holds a batch until its Raft group accepts proposals again.
@@ -103,7 +103,7 @@ impl ClientRequests {
     /// leader.
     pub(crate) fn retry_held_of(&mut self, context: &mut ShardContext, group: RaftGroupId) {
         while let Some(bytes) = self.held.next_bytes(group) {
-            if context.takes_no_proposals(group, bytes) {
+            if context.is_proposal_blocked(group, bytes) {
                 return;
             }
             let Some(batch) = self.held.pop(group) else { return };
@@ -116,11 +116,11 @@ impl ClientRequests {
     pub(super) fn hold_out_of_sequence(&mut self, context: &mut ShardContext, batch: WaitingBatch) {
         let group = batch.item.group;
         context.memory.held_bytes += batch.bytes();
-        let is_new = context.driver.ask_quorum(group);
-        let doubted = self.out_of_sequence.groups.entry(group).or_default();
+        let is_new = context.driver.request_quorum_check(group);
+        let out_of_sequence = self.out_of_sequence.groups.entry(group).or_default();
         match is_new {
-            true => doubted.checked.push(batch),
-            false => doubted.later.push(batch),
+            true => out_of_sequence.checked.push(batch),
+            false => out_of_sequence.later.push(batch),
         }
     }
 
@@ -152,13 +152,18 @@ impl ClientRequests {
     }
 
     /// Proposes a batch that has waited, unless its request has timed out.
-    fn propose_waiting(&mut self, context: &mut ShardContext, batch: WaitingBatch, is_sure: bool) {
+    fn propose_waiting(
+        &mut self,
+        context: &mut ShardContext,
+        batch: WaitingBatch,
+        is_leadership_confirmed: bool,
+    ) {
         let (slice, index) = (batch.slice, batch.index);
         if !self.produces.contains_key(&slice) {
             return context.expect_gaps(batch.item.group);
         }
-        if let Some(outcome) = self.propose_now(context, batch, is_sure) {
-            self.item_decided(context, slice, index, outcome);
+        if let Some(outcome) = self.propose_now(context, batch, is_leadership_confirmed) {
+            self.complete_item(context, slice, index, outcome);
         }
     }
 }

@@ -9,7 +9,7 @@
 
 use std::collections::BTreeMap;
 
-use chronik_core_metadata::forward::{Ask, encode_ask};
+use chronik_core_metadata::forward::{ForwardRequest, encode_request};
 use chronik_core_metadata::snapshot::Snapshot;
 use chronik_wal::types::{NodeId, RaftGroupId};
 use uuid::Uuid;
@@ -69,10 +69,10 @@ impl ControllerHost {
             context.reply(call, Reply::Elected(elections));
             return Vec::new();
         }
-        let number = context.number();
+        let number = context.allocate_number();
         let deadline_ms = context.now.mono_ms + u64::from(timeout_ms);
         self.elections.pending.insert(number, Pending { call, left: elections, deadline_ms });
-        self.proceed_election(context, number)
+        self.advance_election(context, number)
     }
 
     /// Completes the elections whose requested leader appears in the current snapshot.
@@ -80,7 +80,7 @@ impl ControllerHost {
         let snapshot = self.builder.current();
         let mut done = Vec::new();
         for (number, pending) in &mut self.elections.pending {
-            pending.left.retain(|election| !has_come(snapshot, election));
+            pending.left.retain(|election| !is_election_complete(snapshot, election));
             if pending.left.is_empty() {
                 done.push(*number);
             }
@@ -90,7 +90,7 @@ impl ControllerHost {
 
     /// Sends the transfer requests to the current leaders, or replies if the request has timed out. Returns
     /// the leadership transfers that this node must perform.
-    pub(crate) fn proceed_election(
+    pub(crate) fn advance_election(
         &mut self,
         context: &mut ShardContext,
         number: u64,
@@ -131,8 +131,8 @@ impl ControllerHost {
         let own = by_leader.remove(&context.node).unwrap_or_default();
         for (leader, transfers) in by_leader {
             if context.nodes_up.contains(&leader) {
-                let id = context.number();
-                let body = encode_ask(&Ask::Transfer { transfers });
+                let id = context.allocate_number();
+                let body = encode_request(&ForwardRequest::Transfer { transfers });
                 context.out.peer.push(PeerOut { node: leader, message: PeerMessage::Ask { id, body } });
             }
         }
@@ -141,7 +141,7 @@ impl ControllerHost {
 }
 
 /// Returns whether the requested node is the leader, or the partition no longer exists.
-fn has_come(snapshot: &Snapshot, election: &Election) -> bool {
+fn is_election_complete(snapshot: &Snapshot, election: &Election) -> bool {
     let view = snapshot.partition(&election.topic_id, election.partition);
     view.is_none_or(|view| view.leader.is_some_and(|leader| leader.node == election.to))
 }

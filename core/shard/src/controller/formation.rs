@@ -5,9 +5,9 @@
 //! procedure is complete, or nothing has changed.
 
 use bytes::Bytes;
-use chronik_core_metadata::bootstrap::{ASK_EVERY_MS, Bootstrap, BootstrapStatus, Decision, Hello};
+use chronik_core_metadata::bootstrap::{Bootstrap, BootstrapStatus, Decision, Hello, POLL_INTERVAL_MS};
 use chronik_core_metadata::command::MetadataReplica;
-use chronik_core_metadata::forward::{Answer, Ask, decode_ask, encode_ask};
+use chronik_core_metadata::forward::{ForwardReply, ForwardRequest, decode_request, encode_request};
 use chronik_core_metadata::image;
 use chronik_core_metadata::state::{MetadataReplicas, MetadataState};
 use chronik_raft::driver::NewGroup;
@@ -23,7 +23,7 @@ use crate::metrics::limits::Limit;
 use crate::open::OpenError;
 
 /// Delay before the other nodes are polled again after this node has learned something new.
-const SOON_MS: u64 = 20;
+const REPOLL_DELAY_MS: u64 = 20;
 
 impl ControllerHost {
     /// Forms or joins a cluster, unless this node is already a member of one. If `peers` lists no other node,
@@ -32,18 +32,18 @@ impl ControllerHost {
     ///
     /// # Errors
     /// If the initial Raft configuration is invalid.
-    pub(crate) fn begin_cluster(
+    pub(crate) fn form_or_join_cluster(
         &mut self,
         context: &mut ShardContext,
         peers: &[NodeId],
     ) -> Result<(), OpenError> {
         let (node, directory) = (context.node, Uuid::from_bytes(context.directory));
         if context.driver.contains(RaftGroupId::METADATA) {
-            self.name_metadata_members(context);
+            self.update_metadata_members(context);
         } else if peers.iter().all(|peer| *peer == node) {
-            let founder = MetadataReplica { node, peer: PeerId(1), directory };
-            let replicas = MetadataReplicas { replicas: vec![founder], ..MetadataReplicas::default() };
-            self.create_metadata_group(context, founder.peer, replicas)?;
+            let initial_voter = MetadataReplica { node, peer: PeerId(1), directory };
+            let replicas = MetadataReplicas { replicas: vec![initial_voter], ..MetadataReplicas::default() };
+            self.create_metadata_group(context, initial_voter.peer, replicas)?;
         } else {
             self.bootstrap = Some(Bootstrap::new(node, directory, peers.to_vec()));
         }
@@ -54,13 +54,13 @@ impl ControllerHost {
     /// Polls the other nodes for their bootstrap state, and acts on the responses so far.
     pub(crate) fn bootstrap(&mut self, context: &mut ShardContext) {
         let Some(bootstrap) = &self.bootstrap else { return };
-        let body = encode_ask(&Ask::Hello { raft: self.own.raft.clone() });
+        let body = encode_request(&ForwardRequest::Hello { raft: self.local_broker.raft.clone() });
         let requested: Vec<NodeId> = bootstrap.others().intersection(&context.nodes_up).copied().collect();
         for node in requested {
             context.out.peer.push(PeerOut { node, message: PeerMessage::Ask { id: 0, body: body.clone() } });
         }
         self.decide_bootstrap(context);
-        self.run_tasks_within(context, ASK_EVERY_MS);
+        self.run_tasks_within(context, POLL_INTERVAL_MS);
     }
 
     fn decide_bootstrap(&mut self, context: &mut ShardContext) {
@@ -93,7 +93,7 @@ impl ControllerHost {
     fn end_bootstrap(&mut self, context: &mut ShardContext) {
         self.bootstrap = None;
         self.blocked_reason = None;
-        self.leaders.begin();
+        self.leaders.schedule_full_announcement();
         self.run_tasks_within(context, 0);
     }
 
@@ -137,21 +137,24 @@ impl ControllerHost {
         request_id: u64,
         body: &Bytes,
     ) -> Vec<(RaftGroupId, NodeId)> {
-        match decode_ask(body) {
-            Ok(Ask::Hello { raft }) => {
+        match decode_request(body) {
+            Ok(ForwardRequest::Hello { raft }) => {
                 if let Some(raft) = raft {
-                    context.limit_hit(Limit::JoiningNodes, self.builder.has_no_room_for_guest(from).into());
-                    self.builder.guest_known(from, raft);
+                    context.record_limit_hit(
+                        Limit::JoiningNodes,
+                        self.builder.is_joining_node_over_limit(from).into(),
+                    );
+                    self.builder.set_joining_node(from, raft);
                 }
                 let hello = self.hello(context);
-                self.respond_to_node(context, from, request_id, &Answer::Hello(hello));
+                self.respond_to_node(context, from, request_id, &ForwardReply::Hello(hello));
             }
-            Ok(Ask::LogEnd) => self.report_log_end(context, from, request_id),
-            Ok(Ask::Transfer { transfers }) => return transfers,
-            Ok(Ask::Request { id, timeout_ms, request }) => {
-                if !self.leads() || self.has_too_many_plans() {
+            Ok(ForwardRequest::LogEnd) => self.report_log_end(context, from, request_id),
+            Ok(ForwardRequest::Transfer { transfers }) => return transfers,
+            Ok(ForwardRequest::Request { id, timeout_ms, request }) => {
+                if !self.is_active_controller() || self.has_too_many_plans() {
                     let leader = self.metadata_leader(context);
-                    self.respond_to_node(context, from, request_id, &Answer::NotController { leader });
+                    self.respond_to_node(context, from, request_id, &ForwardReply::NotController { leader });
                 } else {
                     let requester = PlanRequester::Node { node: from, ask: request_id };
                     self.plan_request(context, requester, id, &request, timeout_ms);
@@ -172,13 +175,13 @@ impl ControllerHost {
         let leads =
             matches!(context.driver.leadership(RaftGroupId::METADATA), Some(Leadership::Leader { .. }));
         let brokers = self.state.brokers().iter();
-        let standing = BootstrapStatus::Member {
+        let status = BootstrapStatus::Member {
             cluster_id: self.state.cluster_id().map(|id| id.to_string()),
             replicas: (**self.state.metadata_replicas()).clone(),
             leader: if leads { Some(context.node) } else { self.metadata_leader(context) },
             addresses: brokers.filter_map(|(node, broker)| Some((*node, broker.raft.clone()?))).collect(),
         };
-        Hello { node: context.node, directory: Uuid::from_bytes(context.directory), standing }
+        Hello { node: context.node, directory: Uuid::from_bytes(context.directory), standing: status }
     }
 
     /// Handles another node's report of its bootstrap state.
@@ -186,13 +189,13 @@ impl ControllerHost {
         let now_ms = context.now.mono_ms;
         let Some(bootstrap) = &mut self.bootstrap else { return };
         let before = bootstrap.hello(now_ms);
-        bootstrap.heard(from, hello, now_ms);
+        bootstrap.on_status(from, hello, now_ms);
         let has_changes = bootstrap.hello(now_ms) != before;
         self.decide_bootstrap(context);
         if has_changes {
             // This node's state has changed, so exchange states again soon instead of at the next regular
             // poll.
-            self.run_tasks_within(context, SOON_MS);
+            self.run_tasks_within(context, REPOLL_DELAY_MS);
         }
     }
 

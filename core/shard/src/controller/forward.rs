@@ -15,8 +15,10 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use chronik_core_metadata::command::RequestId;
-use chronik_core_metadata::controller::acls::NOT_YET;
-use chronik_core_metadata::forward::{Answer, Ask, decode_answer, encode_answer, encode_ask};
+use chronik_core_metadata::controller::acls::SECURITY_UNSUPPORTED_MESSAGE;
+use chronik_core_metadata::forward::{
+    ForwardReply, ForwardRequest, decode_reply, encode_reply, encode_request,
+};
 use chronik_net_codec::peer_protocol::{GROUPS_FROM, KAFKA_4_4_FROM, SECURITY_FROM};
 use chronik_raft::leadership::Leadership;
 use chronik_wal::types::{NodeId, RaftGroupId, RaftIndex};
@@ -42,10 +44,10 @@ const RETRY_MS: u64 = 50;
 
 /// Minimum time allowed for a change to commit once it has started, even if the client's timeout is shorter.
 /// This resembles Kafka, where the timeout covers only the time until the controller starts the change.
-const CHANGE_MS_MIN: u32 = 1_000;
+const CHANGE_TIMEOUT_MIN_MS: u32 = 1_000;
 
 /// Time that a coordinator waits for the latest metadata before it retries.
-const METADATA_MS: u32 = 5_000;
+const METADATA_TIMEOUT_MS: u32 = 5_000;
 
 /// The originator of a request, which receives the reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -144,7 +146,7 @@ impl ControllerHost {
             let rejected = ControllerReply::Refused(ResponseError::RequestTimedOut, reason);
             return self.reply_to(context, Requester::Client(call), rejected);
         }
-        self.submit(context, Requester::Client(call), request, timeout_ms.max(CHANGE_MS_MIN));
+        self.submit(context, Requester::Client(call), request, timeout_ms.max(CHANGE_TIMEOUT_MIN_MS));
     }
 
     /// Submits a request for the active controller.
@@ -169,14 +171,14 @@ impl ControllerHost {
         let forward = Forward { requester, request: Box::new(request), deadline_ms, stage: Stage::Waiting };
         self.forwards.by_sequence.insert(sequence, forward);
         context.set_timer(deadline_ms, Timer::Forward(sequence));
-        self.proceed(context, sequence);
+        self.dispatch(context, sequence);
     }
 
     /// Plans a waiting request locally, or sends it to the active controller.
-    fn proceed(&mut self, context: &mut ShardContext, sequence: u64) {
+    fn dispatch(&mut self, context: &mut ShardContext, sequence: u64) {
         let (now_ms, too_many) = (context.now.mono_ms, self.has_too_many_plans());
         let leader = self.metadata_leader(context);
-        let leads = self.leads();
+        let leads = self.is_active_controller();
         let id = RequestId { node: context.node, incarnation: self.forwards.incarnation, sequence };
         let number = self.forwards.message_id(sequence);
         let Some(forward) = self.forwards.by_sequence.get_mut(&sequence) else { return };
@@ -184,15 +186,24 @@ impl ControllerHost {
         if leads && !too_many {
             forward.stage = Stage::Planned;
             let request = forward.request.clone();
-            return self.plan_request(context, super::PlanRequester::Own(sequence), id, &request, timeout_ms);
+            return self.plan_request(
+                context,
+                super::PlanRequester::Local(sequence),
+                id,
+                &request,
+                timeout_ms,
+            );
         }
         let reachable = leader.filter(|leader| context.nodes_up.contains(leader));
         let Some(to) = reachable.filter(|_| !leads) else { return self.run_tasks_within(context, RETRY_MS) };
-        if forward.request.is_of_security()
+        if forward.request.is_security_request()
             && !self.state.has_security()
             && context.is_older_than(to, SECURITY_FROM)
         {
-            let rejection = ControllerReply::Refused(ResponseError::UnsupportedVersion, NOT_YET.to_owned());
+            let rejection = ControllerReply::Refused(
+                ResponseError::UnsupportedVersion,
+                SECURITY_UNSUPPORTED_MESSAGE.to_owned(),
+            );
             return self.end_forward(context, sequence, Some(rejection));
         }
         let known_from = match *forward.request {
@@ -204,7 +215,8 @@ impl ControllerHost {
             return self.end_forward(context, sequence, None);
         }
         forward.stage = Stage::Sent { to, at_ms: now_ms };
-        let body = encode_ask(&Ask::Request { id, timeout_ms, request: (*forward.request).clone() });
+        let body =
+            encode_request(&ForwardRequest::Request { id, timeout_ms, request: (*forward.request).clone() });
         context.out.peer.push(PeerOut { node: to, message: PeerMessage::Ask { id: number, body } });
         self.run_tasks_within(context, RESEND_MS);
     }
@@ -222,9 +234,9 @@ impl ControllerHost {
 
     /// Retries the waiting requests, and resends those whose destination is unreachable, is no longer the
     /// leader or has not responded in time.
-    pub(crate) fn proceed_all(&mut self, context: &mut ShardContext) {
+    pub(crate) fn dispatch_all(&mut self, context: &mut ShardContext) {
         let (now_ms, leader) = (context.now.mono_ms, self.metadata_leader(context));
-        let leads = self.leads();
+        let leads = self.is_active_controller();
         let mut due = Vec::new();
         for (sequence, forward) in &mut self.forwards.by_sequence {
             let stale = match &forward.stage {
@@ -240,11 +252,11 @@ impl ControllerHost {
                 due.push(*sequence);
             }
         }
-        due.into_iter().for_each(|sequence| self.proceed(context, sequence));
+        due.into_iter().for_each(|sequence| self.dispatch(context, sequence));
     }
 
     /// Requeues a request for the next active controller, because this node has lost leadership.
-    pub(crate) fn forward_again(&mut self, context: &mut ShardContext, sequence: u64) {
+    pub(crate) fn requeue_forward(&mut self, context: &mut ShardContext, sequence: u64) {
         if let Some(forward) = self.forwards.by_sequence.get_mut(&sequence) {
             forward.stage = Stage::Waiting;
             self.run_tasks_within(context, 0);
@@ -259,21 +271,21 @@ impl ControllerHost {
         number: u64,
         body: &Bytes,
     ) {
-        let response = match decode_answer(body) {
+        let response = match decode_reply(body) {
             Ok(response) => response,
             Err(error) => {
                 return tracing::warn!(node = from.0, %error, "cannot decode a controller response from another node");
             }
         };
         match response {
-            Answer::Hello(hello) => self.on_hello(context, from, hello),
-            Answer::LogEnd { peer, end } => self.on_log_end(context, number, peer, end),
-            Answer::Done { index, reply } => {
+            ForwardReply::Hello(hello) => self.on_hello(context, from, hello),
+            ForwardReply::LogEnd { peer, end } => self.on_log_end(context, number, peer, end),
+            ForwardReply::Done { index, reply } => {
                 let Some(forward) = self.forwards.find_by_message_id(number) else { return };
                 forward.stage = Stage::Responded { index, reply };
                 self.forwards_applied(context);
             }
-            Answer::NotController { leader } => {
+            ForwardReply::NotController { leader } => {
                 let Some(forward) = self.forwards.find_by_message_id(number) else { return };
                 if !matches!(forward.stage, Stage::Sent { to, .. } if to == from) {
                     return;
@@ -289,10 +301,10 @@ impl ControllerHost {
 
     /// Delivers the responses whose changes this node has published.
     pub(crate) fn forwards_applied(&mut self, context: &mut ShardContext) {
-        let joins = !context.driver.contains(RaftGroupId::METADATA);
-        let readable = self.readable();
+        let is_joining = !context.driver.contains(RaftGroupId::METADATA);
+        let readable = self.readable_index();
         let is_due = |(sequence, forward): (&u64, &Forward)| match &forward.stage {
-            Stage::Responded { index, .. } if joins || *index <= readable => Some(*sequence),
+            Stage::Responded { index, .. } if is_joining || *index <= readable => Some(*sequence),
             _ => None,
         };
         let due: Vec<u64> = self.forwards.by_sequence.iter().filter_map(is_due).collect();
@@ -354,7 +366,7 @@ impl ControllerHost {
 
     /// Requests the latest metadata for a coordinator of this node (shard 0 only).
     pub(crate) fn request_metadata(&mut self, context: &mut ShardContext, wait: MetadataWait) {
-        self.submit(context, Requester::Coordinator(wait), ControllerRequest::CATCH_UP, METADATA_MS);
+        self.submit(context, Requester::Coordinator(wait), ControllerRequest::CATCH_UP, METADATA_TIMEOUT_MS);
     }
 
     /// Sends the response to another node's request.
@@ -363,9 +375,9 @@ impl ControllerHost {
         context: &mut ShardContext,
         node: NodeId,
         request_id: u64,
-        response: &Answer,
+        response: &ForwardReply,
     ) {
-        self.send_response(context, node, request_id, encode_answer(response));
+        self.send_response(context, node, request_id, encode_reply(response));
     }
 
     /// Like [`Self::respond_to_node`], for a response that is already encoded.

@@ -7,8 +7,8 @@
 
 use std::sync::Arc;
 
-use chronik_core_metadata::forward::{Answer, Ask, encode_ask};
-use chronik_core_metadata::freshness::{Freshness, Survey};
+use chronik_core_metadata::forward::{ForwardReply, ForwardRequest, encode_request};
+use chronik_core_metadata::freshness::{Freshness, FreshnessCheck};
 use chronik_net_codec::peer_protocol::SECURITY_FROM;
 use chronik_wal::types::{NodeId, PeerId, RaftGroupId, RaftIndex};
 
@@ -19,7 +19,7 @@ use crate::message::{PeerMessage, PeerOut};
 impl ControllerHost {
     /// Sets the shared freshness state, which records how long clients may be authorized with this node's
     /// metadata.
-    pub fn keep(&mut self, freshness: Arc<Freshness>) {
+    pub fn set_freshness(&mut self, freshness: Arc<Freshness>) {
         self.freshness = freshness;
     }
 
@@ -34,14 +34,16 @@ impl ControllerHost {
         let Some(own) = context.driver.state(group).map(|state| state.peer) else { return true };
         // ORDER: a new member is added to the replica assignment before it joins the Raft group. While this
         // node is the only member, nothing can be committed without it, so its metadata is complete.
-        let is_alone = self.state.metadata_replicas().replicas.len() <= 1
+        let is_sole_voter = self.state.metadata_replicas().replicas.len() <= 1
             && context.driver.is_quorum(group, |peer| peer == own);
-        if is_alone {
-            let knows_all = self.leads() && self.readable() == self.applied && context.out.publish.is_none();
-            if knows_all {
+        if is_sole_voter {
+            let is_up_to_date = self.is_active_controller()
+                && self.readable_index() == self.applied
+                && context.out.publish.is_none();
+            if is_up_to_date {
                 freshness.mark_always_fresh();
             }
-            return !knows_all;
+            return !is_up_to_date;
         }
         if freshness.is_always_fresh() {
             freshness.confirm(context.now.mono_ms);
@@ -53,19 +55,20 @@ impl ControllerHost {
 
     fn request_log_ends(&mut self, context: &mut ShardContext, own: PeerId) {
         let now_ms = context.now.mono_ms;
-        if self.freshness_check.as_ref().is_none_or(|survey| survey.is_over(now_ms)) {
+        if self.freshness_check.as_ref().is_none_or(|check| check.is_next_due(now_ms)) {
             let Some(end) = context.driver.last_index(RaftGroupId::METADATA) else { return };
-            self.freshness_check = Some(Survey::new(self.forwards.new_query_id(), now_ms, own, end));
+            self.freshness_check = Some(FreshnessCheck::new(self.forwards.new_query_id(), now_ms, own, end));
         }
-        let Some(survey) = &mut self.freshness_check else { return };
-        if !self.freshness.holds(now_ms) {
-            survey.repeat(now_ms);
+        let Some(check) = &mut self.freshness_check else { return };
+        if !self.freshness.is_fresh(now_ms) {
+            check.repeat(now_ms);
         }
         let members = self.state.metadata_replicas().replicas.iter().map(|member| member.node);
         for node in members.filter(|node| *node != context.node && context.nodes_up.contains(node)) {
             // A node that runs an older chronik does not support this request.
-            if !context.is_older_than(node, SECURITY_FROM) && survey.mark_requested(node) {
-                let message = PeerMessage::Ask { id: survey.number(), body: encode_ask(&Ask::LogEnd) };
+            if !context.is_older_than(node, SECURITY_FROM) && check.mark_requested(node) {
+                let message =
+                    PeerMessage::Ask { id: check.number(), body: encode_request(&ForwardRequest::LogEnd) };
                 context.out.peer.push(PeerOut { node, message });
             }
         }
@@ -75,15 +78,18 @@ impl ControllerHost {
     /// published on this node.
     fn confirm_freshness(&mut self, context: &ShardContext) {
         let group = RaftGroupId::METADATA;
-        let (readable, Some(survey)) = (self.readable(), &self.freshness_check) else { return };
+        let (readable, Some(check)) = (self.readable_index(), &self.freshness_check) else { return };
         let configured = context.driver.state(group).map(|state| state.configuration_index);
         // A snapshot published in this step reaches the shards only at the end of the step, so it does not
         // count yet. The entry that set the current Raft configuration must be published too. Otherwise a
         // majority of the new members could respond, and still lack committed entries that this node has not
         // published.
-        let is_settled = context.out.publish.is_none() && configured.is_some_and(|index| index <= readable);
-        if is_settled && context.driver.is_quorum(group, |peer| survey.ended_by(peer, readable)) {
-            self.freshness.confirm(survey.asked_ms());
+        let is_config_published =
+            context.out.publish.is_none() && configured.is_some_and(|index| index <= readable);
+        if is_config_published
+            && context.driver.is_quorum(group, |peer| check.has_last_index_at_most(peer, readable))
+        {
+            self.freshness.confirm(check.started_ms());
         }
     }
 
@@ -93,22 +99,22 @@ impl ControllerHost {
         let peer = context.driver.state(group).map(|state| state.peer);
         // A node without a replica of the metadata log is not part of any quorum, so it does not respond.
         if let Some((peer, end)) = peer.zip(context.driver.last_index(group)) {
-            self.respond_to_node(context, from, request_id, &Answer::LogEnd { peer, end });
+            self.respond_to_node(context, from, request_id, &ForwardReply::LogEnd { peer, end });
         }
     }
 
     /// Handles another node's report of the end of its metadata log.
     pub(super) fn on_log_end(&mut self, context: &ShardContext, number: u64, peer: PeerId, end: RaftIndex) {
-        if let Some(survey) = &mut self.freshness_check {
-            survey.told(number, peer, end);
+        if let Some(check) = &mut self.freshness_check {
+            check.on_last_index(number, peer, end);
             self.confirm_freshness(context);
         }
     }
 
     /// Records that the peer connection to a node failed, so a request sent there may be lost.
     pub(super) fn on_check_connection_lost(&mut self, node: NodeId) {
-        if let Some(survey) = &mut self.freshness_check {
-            survey.lost(node);
+        if let Some(check) = &mut self.freshness_check {
+            check.on_disconnect(node);
         }
     }
 }

@@ -59,12 +59,12 @@ impl KnownLeaders {
     }
 
     /// Makes a full announcement due, because this node has just become a cluster member.
-    pub(crate) fn begin(&mut self) {
+    pub(crate) fn schedule_full_announcement(&mut self) {
         self.announced_all_at_ms = None;
     }
 
     /// Applies an event, or keeps it until its partition is known.
-    fn take(&mut self, event: LeaderEvent, builder: &mut SnapshotBuilder) {
+    fn apply_event(&mut self, event: LeaderEvent, builder: &mut SnapshotBuilder) {
         let key = (event.topic_id, event.partition);
         if builder.has_partition(&event.topic_id, event.partition) {
             builder.leader_changed(&event.topic_id, event.partition, event.term, event.leader);
@@ -108,14 +108,14 @@ impl KnownLeaders {
 
     /// Applies the kept events of newly created partitions, and drops those of deleted topics.
     pub(crate) fn topics_changed(&mut self, change: &Change, builder: &mut SnapshotBuilder) {
-        let all_of = |id: Uuid| (id, i32::MIN)..=(id, i32::MAX);
+        let topic_range = |id: Uuid| (id, i32::MIN)..=(id, i32::MAX);
         match change {
             Change::TopicCreated(topic) | Change::PartitionsAdded(topic, _) => {
                 let keys: Vec<(Uuid, i32)> =
-                    self.pending.range(all_of(topic.id)).map(|(key, _)| *key).collect();
+                    self.pending.range(topic_range(topic.id)).map(|(key, _)| *key).collect();
                 for key in keys {
                     if let Some(event) = self.pending.remove(&key) {
-                        self.take(event, builder);
+                        self.apply_event(event, builder);
                     }
                 }
             }
@@ -131,7 +131,7 @@ impl KnownLeaders {
 
 impl ControllerHost {
     /// Records the new active controller.
-    pub(crate) fn metadata_leader_known(&mut self, context: &mut ShardContext, leader: NodeId) {
+    pub(crate) fn on_metadata_leader(&mut self, context: &mut ShardContext, leader: NodeId) {
         self.builder.controller_changed(leader);
         self.run_tasks_within(context, 0);
     }
@@ -140,7 +140,7 @@ impl ControllerHost {
     pub(crate) fn leaders_reported(&mut self, context: &ShardContext, events: Vec<LeaderEvent>) {
         for event in events {
             self.leaders.report(&event, context.node);
-            self.leaders.take(event, &mut self.builder);
+            self.leaders.apply_event(event, &mut self.builder);
         }
     }
 
@@ -154,7 +154,7 @@ impl ControllerHost {
         let now_ms = context.now.mono_ms;
         self.leaders.received.insert(from, now_ms);
         for event in events.into_iter().filter(|event| event.leader == from) {
-            self.leaders.take(event, &mut self.builder);
+            self.leaders.apply_event(event, &mut self.builder);
         }
     }
 
@@ -163,9 +163,9 @@ impl ControllerHost {
         if self.leaders.changes.is_empty() {
             return;
         }
-        let news = std::mem::take(&mut self.leaders.changes);
+        let changes = std::mem::take(&mut self.leaders.changes);
         let nodes: Vec<NodeId> = context.nodes_up.iter().copied().collect();
-        nodes.into_iter().for_each(|node| self.announce_to(context, node, &news));
+        nodes.into_iter().for_each(|node| self.announce_to(context, node, &changes));
     }
 
     fn announce_to(&mut self, context: &mut ShardContext, node: NodeId, events: &[LeaderEvent]) {
@@ -204,14 +204,14 @@ impl ControllerHost {
             self.builder.broker_reachable(node, true);
             self.announce_all_to(context, &[node]);
         } else if let Some(bootstrap) = &mut self.bootstrap {
-            bootstrap.lost(node);
+            bootstrap.on_unreachable(node);
         }
         self.run_tasks_within(context, 0);
     }
 
     /// Notes the number of shards of another node, for the assignment of new partitions.
-    pub(crate) fn shard_count_known(&mut self, node: NodeId, count: u16) {
-        self.builder.shard_count_known(node, count);
+    pub(crate) fn on_shard_count(&mut self, node: NodeId, count: u16) {
+        self.builder.set_shard_count(node, count);
     }
 
     /// Repeats the full announcement when it is due, and fences brokers that have been unreachable for too

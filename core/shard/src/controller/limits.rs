@@ -50,12 +50,12 @@ impl ControllerHost {
     }
 
     /// Counts a limit hit if the change that was just applied evicted an entry from the metadata.
-    pub(super) fn note_evictions(&mut self, context: &ShardContext, change: &Change) {
+    pub(super) fn record_evictions(&mut self, context: &ShardContext, change: &Change) {
         match change {
             Change::BrokerUnregistered(_) if self.state.departed_count() == DEPARTED_KEPT_MAX => {
-                context.limit_hit(Limit::RemovedBrokers, 1);
+                context.record_limit_hit(Limit::RemovedBrokers, 1);
             }
-            Change::RequestCompleted(_) if self.leads() => {
+            Change::RequestCompleted(_) if self.is_active_controller() => {
                 let (times, now_ms) = (&mut self.request_times.0, context.now.mono_ms);
                 times.push_back(now_ms);
                 let evicted = if times.len() > REQUESTS_KEPT_MAX { times.pop_front() } else { None };
@@ -63,7 +63,7 @@ impl ControllerHost {
                 if evicted.is_some_and(|at_ms| now_ms < at_ms + RESENT_WITHIN_MS)
                     && !context.nodes_up.is_empty()
                 {
-                    context.limit_hit(Limit::AdminRequestIds, 1);
+                    context.record_limit_hit(Limit::AdminRequestIds, 1);
                 }
             }
             _ => {}

@@ -46,7 +46,7 @@ use std::sync::Arc;
 
 use chronik_core_metadata::bootstrap::Bootstrap;
 use chronik_core_metadata::controller::Controller;
-use chronik_core_metadata::freshness::{Freshness, Survey};
+use chronik_core_metadata::freshness::{Freshness, FreshnessCheck};
 use chronik_core_metadata::producer_ids::ProducerIds;
 pub use chronik_core_metadata::requests::{ControllerReply, ControllerRequest};
 use chronik_core_metadata::security::PasswordChange;
@@ -69,7 +69,7 @@ pub(crate) use crate::controller::proposals::PlanRequester;
 pub use state::{apply_batch, try_apply_batch};
 
 /// Minimum interval between log messages about why this node cannot join its cluster.
-const COMPLAIN_EVERY_MS: u64 = 5_000;
+const JOIN_ERROR_LOG_INTERVAL_MS: u64 = 5_000;
 
 /// A metadata snapshot that waits to be published. It is published once this node has durably stored a commit
 /// index that covers all its entries.
@@ -87,9 +87,9 @@ pub struct ControllerHost {
     pub(super) builder: SnapshotBuilder,
     /// Present while this node is the active controller.
     controller: Option<Controller>,
-    pub(super) own: Broker,
+    pub(super) local_broker: Broker,
     /// The initial users, created if this node is the one that assigns the cluster id.
-    pub(super) first_users: Vec<PasswordChange>,
+    pub(super) initial_users: Vec<PasswordChange>,
     changes: Vec<Change>,
     /// Snapshots still to be published, in order.
     unpublished: VecDeque<Unpublished>,
@@ -119,18 +119,18 @@ pub struct ControllerHost {
     pub(super) registration: Registration,
     pub(super) leaders: KnownLeaders,
     /// The latest freshness check with the members of the metadata quorum.
-    freshness_check: Option<Survey>,
+    freshness_check: Option<FreshnessCheck>,
     /// The result of the freshness checks, shared with all shards.
     pub(super) freshness: Arc<Freshness>,
     /// Present until this node has a replica of the metadata Raft group.
     pub(super) bootstrap: Option<Bootstrap>,
     /// The node that reported that this node was removed from the cluster. Never reset, because the report is
     /// based on committed metadata.
-    pub(super) expelled_by: Option<NodeId>,
+    pub(super) removal_reported_by: Option<NodeId>,
     /// A human-readable reason that this node is not yet, or no longer, a member of a cluster.
     pub(super) blocked_reason: Option<String>,
     /// When `blocked_reason` was last logged.
-    pub(super) complained_at_ms: Option<u64>,
+    pub(super) join_error_logged_at_ms: Option<u64>,
     /// The time at which [`super::Timer::Controller`] fires.
     pub(super) tasks_at_ms: Option<u64>,
 }
@@ -171,18 +171,18 @@ impl ControllerHost {
             freshness_check: None,
             freshness: Arc::default(),
             bootstrap: None,
-            expelled_by: None,
+            removal_reported_by: None,
             blocked_reason: None,
-            complained_at_ms: None,
+            join_error_logged_at_ms: None,
             tasks_at_ms: None,
-            own,
-            first_users: Vec::new(),
+            local_broker: own,
+            initial_users: Vec::new(),
         }
     }
 
     /// Sets the initial users, which are created if this node assigns the cluster id.
-    pub fn greet_first(&mut self, users: Vec<PasswordChange>) {
-        self.first_users = users;
+    pub fn set_initial_users(&mut self, users: Vec<PasswordChange>) {
+        self.initial_users = users;
     }
 
     /// Returns the applied metadata.
@@ -191,24 +191,24 @@ impl ControllerHost {
     }
 
     /// Returns whether this node is the active controller.
-    pub(super) fn leads(&self) -> bool {
+    pub(super) fn is_active_controller(&self) -> bool {
         self.controller.is_some()
     }
 
     /// Records how many bytes of the metadata log were in files at startup.
-    pub(crate) fn found_in_files(&mut self, bytes: u64) {
+    pub(crate) fn record_recovered_bytes(&mut self, bytes: u64) {
         self.bytes_since_image = bytes;
     }
 
     /// Returns the WAL write that must be durable before all applied changes are published. Returns `None` if
     /// the latest changes are not in a snapshot yet.
-    fn published_with(&self) -> Option<WalWriteNumber> {
+    fn publish_wal_write(&self) -> Option<WalWriteNumber> {
         let newest = self.unpublished.back().map_or(WalWriteNumber::default(), |newest| newest.write_number);
         self.changes.is_empty().then_some(newest)
     }
 
     /// The last entry whose changes every shard of this node can read.
-    pub(crate) fn readable(&self) -> RaftIndex {
+    pub(crate) fn readable_index(&self) -> RaftIndex {
         let is_published = self.unpublished.is_empty() && self.changes.is_empty();
         if is_published { self.applied } else { self.published }
     }
@@ -226,21 +226,22 @@ impl ControllerHost {
 
     /// Returns whether this node's registration is up to date.
     pub(super) fn is_registered(&self, node: NodeId) -> bool {
-        self.state.brokers().get(&node) == Some(&self.own)
+        self.state.brokers().get(&node) == Some(&self.local_broker)
     }
 
     /// Rate-limits log messages about why this node cannot join its cluster. If this returns true, the caller
     /// must log.
     pub(super) fn may_log_join_error(&mut self, now_ms: u64) -> bool {
-        let rested = self.complained_at_ms.is_none_or(|at_ms| at_ms + COMPLAIN_EVERY_MS <= now_ms);
-        if rested {
-            self.complained_at_ms = Some(now_ms);
+        let is_due =
+            self.join_error_logged_at_ms.is_none_or(|at_ms| at_ms + JOIN_ERROR_LOG_INTERVAL_MS <= now_ms);
+        if is_due {
+            self.join_error_logged_at_ms = Some(now_ms);
         }
-        rested
+        is_due
     }
 
     /// Returns whether the cluster has, or is about to have, other nodes.
-    pub(super) fn has_others(&self) -> bool {
+    pub(super) fn has_other_nodes(&self) -> bool {
         self.state.brokers().len() > 1
             || self.state.metadata_replicas().replicas.len() > 1
             || self.bootstrap.is_some()

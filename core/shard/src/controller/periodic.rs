@@ -22,7 +22,7 @@ impl ControllerHost {
     /// scheduled to run earlier.
     pub(crate) fn run_tasks_within(&mut self, context: &mut ShardContext, ms: u64) {
         let at_ms = context.now.mono_ms + ms;
-        if self.tasks_at_ms.is_some_and(|set_ms| set_ms <= at_ms) {
+        if self.tasks_at_ms.is_some_and(|scheduled_ms| scheduled_ms <= at_ms) {
             return;
         }
         if let Some(later_ms) = self.tasks_at_ms.replace(at_ms) {
@@ -42,16 +42,16 @@ impl ControllerHost {
         let may_lag = self.check_freshness(context);
         self.bootstrap(context);
         self.register(context);
-        self.proceed_all(context);
+        self.dispatch_all(context);
         self.announce_again(context);
         self.change_metadata_members(context, is_image_in_progress);
         self.grow_internal_topics(context);
         self.allow_features(context);
-        let waits = may_lag
+        let must_wait = may_lag
             || !self.forwards.is_empty()
             || !self.id_waiters.is_empty()
             || !self.is_registered(context.node);
-        if self.has_others() || waits {
+        if self.has_other_nodes() || must_wait {
             self.run_tasks_within(context, RUN_EVERY_MS);
         }
     }
@@ -62,7 +62,8 @@ impl ControllerHost {
         if !self.unproposed.is_empty() {
             return;
         }
-        let plan = controller.plan_growth(self.builder.current()).map(|()| ControllerReply::Done);
+        let plan =
+            controller.plan_replication_increase(self.builder.current()).map(|()| ControllerReply::Done);
         if !plan.commands.is_empty() {
             self.submit_plan(context, PlanRequester::Controller, plan, u32::MAX);
         }
@@ -81,7 +82,7 @@ impl ControllerHost {
         let oldest =
             brokers.keys().filter_map(|node| older.get(node)).min().map_or(VERSION_MAX, |version| *version);
         let policy = self.builder.current().layers.effective("log.cleanup.policy").unwrap_or_default();
-        let mut plan = controller.plan_fewer_features(oldest);
+        let mut plan = controller.plan_feature_revocation(oldest);
         if are_all_up && plan.commands.is_empty() && oldest >= GROUPS_FROM {
             plan = controller.plan_features(oldest, is_compacting(&policy));
         }
@@ -117,7 +118,7 @@ impl ControllerHost {
             own: state.peer,
             replaced: &assigned.replaced(),
             is_caught_up: |peer| context.driver.is_caught_up(group, peer),
-            may_be_filled: |_| true,
+            may_add_learner: |_| true,
         };
         match next_step(configuration, &target, &members) {
             Step::Wait => {}

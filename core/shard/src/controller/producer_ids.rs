@@ -1,7 +1,7 @@
 //! Assigns producer ids one by one from this node's block. The active controller allocates new blocks through
 //! the metadata log.
 
-use chronik_core_metadata::producer_ids::Take;
+use chronik_core_metadata::producer_ids::ProducerIdAllocation;
 use chronik_net_codec::ErrorCode;
 
 use super::ControllerHost;
@@ -30,16 +30,16 @@ impl ControllerHost {
         let now_ms = context.now.mono_ms;
         while let Some((call, deadline_ms)) = self.id_waiters.front().copied() {
             match self.producer_ids.take(self.is_registered(context.node)) {
-                Take::Id(id) => {
+                ProducerIdAllocation::Id(id) => {
                     self.id_waiters.pop_front();
                     context.reply(call, Reply::ProducerId(Ok(id)));
                 }
-                Take::Wait if deadline_ms <= now_ms => {
+                ProducerIdAllocation::Wait if deadline_ms <= now_ms => {
                     self.id_waiters.pop_front();
                     context.reply(call, Reply::ProducerId(Err(ErrorCode::CoordinatorNotAvailable)));
                 }
-                Take::Wait => return,
-                Take::RequestBlock => {
+                ProducerIdAllocation::Wait => return,
+                ProducerIdAllocation::RequestBlock => {
                     let request = ControllerRequest::ProducerIds(context.node);
                     self.submit(context, Requester::ProducerIds, request, ID_WAIT_MS as u32);
                     return;

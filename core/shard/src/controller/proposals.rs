@@ -6,7 +6,7 @@
 
 use chronik_core_metadata::command::{self, Command};
 use chronik_core_metadata::controller::{Plan, is_ready};
-use chronik_core_metadata::forward::{Answer, encode_answer};
+use chronik_core_metadata::forward::{ForwardReply, encode_reply};
 use chronik_raft::driver::Proposal;
 use chronik_raft::error::ProposeError;
 use chronik_raft::leadership::Leadership;
@@ -42,7 +42,7 @@ pub(crate) enum PlanRequester {
     /// No recipient: the controller created the plan itself.
     Controller,
     /// A request that came in on this node, by its sequence number.
-    Own(u64),
+    Local(u64),
     /// A request from another node, with that node's id for it.
     Node { node: NodeId, ask: u64 },
 }
@@ -67,17 +67,17 @@ pub(super) struct PendingPlan {
     depends_on: Option<u64>,
     /// Whether the reply was computed without recent quorum contact, so that a newer leader may have
     /// different state.
-    is_unsure: bool,
+    needs_quorum_check: bool,
     /// The WAL write that must be durable before the snapshot with this plan's changes is published. `None`
     /// until there is such a snapshot.
-    pub(super) published_with: Option<WalWriteNumber>,
+    pub(super) publish_wal_write: Option<WalWriteNumber>,
     deadline_ms: u64,
 }
 
 impl PendingPlan {
     /// Returns whether the reply depends on state that may be lost or outdated.
-    fn may_be_wrong(&self) -> bool {
-        self.is_unsure || self.depends_on.is_some()
+    fn may_be_stale(&self) -> bool {
+        self.needs_quorum_check || self.depends_on.is_some()
     }
 
     /// Returns whether another node waits for the reply.
@@ -95,20 +95,22 @@ impl ControllerHost {
         plan: Plan<ControllerReply>,
         timeout_ms: u32,
     ) {
-        let number = context.number();
+        let number = context.allocate_number();
         let deadline_ms = context.now.mono_ms + u64::from(timeout_ms);
         let applied = plan.commands.is_empty();
         // DescribeQuorum needs no quorum contact. Its response names the leader that produced it, so a
         // response from a former leader is not misleading.
-        let asks_who_leads = matches!(plan.response, ControllerReply::DescribeQuorum(_));
-        let is_unsure = applied && !asks_who_leads && context.lacks_contact(RaftGroupId::METADATA);
-        if is_unsure {
-            context.driver.ask_quorum(RaftGroupId::METADATA);
+        let is_describe_quorum = matches!(plan.response, ControllerReply::DescribeQuorum(_));
+        let needs_quorum_check =
+            applied && !is_describe_quorum && context.lacks_contact(RaftGroupId::METADATA);
+        if needs_quorum_check {
+            context.driver.request_quorum_check(RaftGroupId::METADATA);
         }
         // The reply may depend on changes that are applied but not yet published, for example if an earlier
         // leader already executed the same request.
-        let published = self.published_with();
-        let rests_on = self.plans.iter().rev().find(|(_, before)| !before.applied).map(|(before, _)| *before);
+        let published = self.publish_wal_write();
+        let dependency =
+            self.plans.iter().rev().find(|(_, before)| !before.applied).map(|(before, _)| *before);
         let pending = PendingPlan {
             requester,
             bytes: super::limits::encoded_bytes(&plan.commands),
@@ -118,9 +120,9 @@ impl ControllerHost {
             awaited: plan.awaited,
             awaits_leaders: false,
             applied,
-            depends_on: rests_on.filter(|_| applied),
-            is_unsure,
-            published_with: published.filter(|_| applied),
+            depends_on: dependency.filter(|_| applied),
+            needs_quorum_check,
+            publish_wal_write: published.filter(|_| applied),
             deadline_ms,
         };
         self.plans.insert(number, pending);
@@ -158,7 +160,12 @@ impl ControllerHost {
     }
 
     /// Proposes commands as one batch. Returns false if that is not possible now.
-    fn propose_commands(&mut self, context: &mut ShardContext, commands: &[Command], who: Waiting) -> bool {
+    fn propose_commands(
+        &mut self,
+        context: &mut ShardContext,
+        commands: &[Command],
+        waiting_request: Waiting,
+    ) -> bool {
         let group = RaftGroupId::METADATA;
         let Some(Leadership::Leader { term }) = context.driver.leadership(group) else { return false };
         let mut builder = BatchBuilder::new();
@@ -182,7 +189,7 @@ impl ControllerHost {
         match context.driver.propose(group, Proposal { kind: EntryKind::Batch, data }) {
             Ok((index, term)) => {
                 context.memory.proposed_bytes += size;
-                context.wait_for(group, Waiter { index, term, who });
+                context.wait_for(group, Waiter { index, term, who: waiting_request });
                 true
             }
             // Both conditions end within an election timeout. A transfer either succeeds, and the new leader
@@ -211,7 +218,7 @@ impl ControllerHost {
     /// Called when this node loses leadership. Drops the plans that were not proposed, and those whose reply
     /// may be wrong.
     pub(super) fn drop_unproposed(&mut self, context: &mut ShardContext) {
-        let quiescent = self.plans.iter().filter(|(_, plan)| plan.may_be_wrong()).map(|(number, _)| *number);
+        let quiescent = self.plans.iter().filter(|(_, plan)| plan.may_be_stale()).map(|(number, _)| *number);
         let quiescent: Vec<u64> = quiescent.collect();
         quiescent.into_iter().for_each(|number| self.plan_lost(context, number));
         for number in std::mem::take(&mut self.unproposed) {
@@ -225,9 +232,14 @@ impl ControllerHost {
         context.timers.remove(&(plan.deadline_ms, Timer::Plan(number)));
         match plan.requester {
             PlanRequester::Controller => {}
-            PlanRequester::Own(sequence) => self.forward_again(context, sequence),
+            PlanRequester::Local(sequence) => self.requeue_forward(context, sequence),
             PlanRequester::Node { node, ask: request_id } => {
-                self.respond_to_node(context, node, request_id, &Answer::NotController { leader: None });
+                self.respond_to_node(
+                    context,
+                    node,
+                    request_id,
+                    &ForwardReply::NotController { leader: None },
+                );
             }
         }
     }
@@ -235,33 +247,33 @@ impl ControllerHost {
     /// Called when the metadata quorum has confirmed this node's leadership, which validates the replies
     /// computed without quorum contact.
     pub(crate) fn leadership_confirmed(&mut self, context: &mut ShardContext) {
-        let mut sure = Vec::new();
-        for (number, plan) in self.plans.iter_mut().filter(|(_, plan)| plan.is_unsure) {
-            plan.is_unsure = false;
-            sure.push(*number);
+        let mut confirmed = Vec::new();
+        for (number, plan) in self.plans.iter_mut().filter(|(_, plan)| plan.needs_quorum_check) {
+            plan.needs_quorum_check = false;
+            confirmed.push(*number);
         }
-        sure.into_iter().for_each(|number| self.finish_plan(context, number));
+        confirmed.into_iter().for_each(|number| self.finish_plan(context, number));
     }
 
     /// Answers a plan if it is applied and published, and its partitions have leaders.
     pub(super) fn finish_plan(&mut self, context: &mut ShardContext, number: u64) {
-        let durable = context.wal.durable_turn();
+        let durable = context.wal.durable_write();
         let Some(plan) = self.plans.get(&number) else { return };
         if let Some(last) = plan.depends_on
             && self.plans.range(..=last).any(|(_, before)| !before.applied)
         {
             return;
         }
-        if plan.is_unsure {
+        if plan.needs_quorum_check {
             return;
         }
-        let published = self.published_with();
+        let published = self.publish_wal_write();
         let Some(plan) = self.plans.get_mut(&number) else { return };
         if plan.depends_on.take().is_some() {
             // The plans that this one depends on are applied now.
-            plan.published_with = published;
+            plan.publish_wal_write = published;
         }
-        if !plan.applied || plan.published_with.is_none_or(|write_number| write_number > durable) {
+        if !plan.applied || plan.publish_wal_write.is_none_or(|write_number| write_number > durable) {
             return;
         }
         // A known leader is never forgotten, so each topic is checked only until it is ready.
@@ -286,9 +298,9 @@ impl ControllerHost {
         context.timers.remove(&(plan.deadline_ms, Timer::Plan(number)));
         match plan.requester {
             PlanRequester::Node { node, ask: request_id } if plan.changes_nothing => {
-                let body = encode_answer(&Answer::Done { index: self.applied, reply: plan.reply });
-                let evicted = self.response_cache.note(node, request_id, body.clone(), context.now.mono_ms);
-                context.limit_hit(Limit::AdminRequestIds, evicted);
+                let body = encode_reply(&ForwardReply::Done { index: self.applied, reply: plan.reply });
+                let evicted = self.response_cache.insert(node, request_id, body.clone(), context.now.mono_ms);
+                context.record_limit_hit(Limit::AdminRequestIds, evicted);
                 self.send_response(context, node, request_id, body);
             }
             requester => self.respond_to_plan(context, requester, plan.reply),
@@ -303,7 +315,7 @@ impl ControllerHost {
         let requester = std::mem::replace(&mut plan.requester, PlanRequester::Controller);
         // An empty reply has no place for an error, and would confirm that the asker's metadata is current.
         let is_catch_up = matches!(&plan.reply, ControllerReply::AutoCreate(topics) if topics.is_empty());
-        let mut reply = match plan.may_be_wrong() || is_catch_up {
+        let mut reply = match plan.may_be_stale() || is_catch_up {
             true => ControllerReply::Refused(
                 ResponseError::RequestTimedOut,
                 "the metadata quorum did not respond in time".to_owned(),
@@ -327,9 +339,9 @@ impl ControllerHost {
         let index = self.applied;
         match requester {
             PlanRequester::Controller => {}
-            PlanRequester::Own(sequence) => self.forward_done(context, sequence, reply),
+            PlanRequester::Local(sequence) => self.forward_done(context, sequence, reply),
             PlanRequester::Node { node, ask: request_id } => {
-                self.respond_to_node(context, node, request_id, &Answer::Done { index, reply })
+                self.respond_to_node(context, node, request_id, &ForwardReply::Done { index, reply })
             }
         }
     }

@@ -109,13 +109,13 @@ pub fn for_version(mut response: DescribeQuorumResponse, version: i16) -> Descri
 
 fn replica_state(member: &QuorumMember, view: &QuorumView) -> ReplicaState {
     let time = if member.is_heard { view.now_ms } else { -1 };
-    let is_level = member.is_heard && member.matched >= view.commit;
+    let is_caught_up = member.is_heard && member.matched >= view.commit;
     ReplicaState::default()
         .with_replica_id(BrokerId(member.node.0))
         .with_replica_directory_id(member.directory)
         .with_log_end_offset(offset_after(member.matched))
         .with_last_fetch_timestamp(time)
-        .with_last_caught_up_timestamp(if is_level { time } else { -1 })
+        .with_last_caught_up_timestamp(if is_caught_up { time } else { -1 })
 }
 
 fn offset_after(index: RaftIndex) -> i64 {

@@ -11,13 +11,13 @@ use crate::context::ShardContext;
 use crate::controller::{ControllerReply, ControllerRequest};
 
 /// Timeout of one attempt.
-const TRY_MS: u32 = 3_000;
+const ATTEMPT_TIMEOUT_MS: u32 = 3_000;
 /// Initial and maximum delay between attempts.
 const BACKOFF_MS: (u64, u64) = (100, 5_000);
 
 /// Time without an active controller after which the node logs a warning. A successful election takes less
 /// time than this.
-const LEADER_MS: u64 = 2_000;
+const NO_LEADER_WARN_MS: u64 = 2_000;
 
 /// The state of this node's registration attempts.
 #[derive(Debug, Default)]
@@ -35,13 +35,13 @@ impl ControllerHost {
         let (node, now_ms) = (context.node, context.now.mono_ms);
         let has_group = context.driver.contains(RaftGroupId::METADATA);
         let knows_leader = self.metadata_leader(context).is_some();
-        let says = match self.expelled_by {
+        let reporter_suffix = match self.removal_reported_by {
             Some(by) => Some(format!(" (reported by node {by})")),
-            None => self.state.is_departed(&self.own.directory).then(String::new),
+            None => self.state.is_departed(&self.local_broker.directory).then(String::new),
         };
-        if let Some(says) = says {
+        if let Some(reporter_suffix) = reporter_suffix {
             let reason = format!(
-                "node {node} was removed from the cluster{says}: stop it, or start it on an empty data directory to let \
+                "node {node} was removed from the cluster{reporter_suffix}: stop it, or start it on an empty data directory to let \
                  it join again"
             );
             return self.report_join_error(context, &reason, true);
@@ -54,7 +54,7 @@ impl ControllerHost {
             return;
         }
         let members = self.state.metadata_replicas();
-        let is_member = members.of_node(node).is_some_and(|own| own.directory == self.own.directory);
+        let is_member = members.of_node(node).is_some_and(|own| own.directory == self.local_broker.directory);
         if has_group && !is_member && !members.replicas.is_empty() {
             // This node was unregistered or replaced, so it must not register again automatically.
             if self.state.brokers().len() > 1 && knows_leader {
@@ -63,36 +63,36 @@ impl ControllerHost {
             }
             return;
         }
-        if !self.leads() && !knows_leader {
-            return self.wait_for_leader(context);
+        if !self.is_active_controller() && !knows_leader {
+            return self.warn_no_leader(context);
         }
         self.registration.in_flight = true;
-        let request = ControllerRequest::Register(node, Box::new(self.own.clone()));
-        self.submit(context, Requester::Registration, request, TRY_MS);
+        let request = ControllerRequest::Register(node, Box::new(self.local_broker.clone()));
+        self.submit(context, Requester::Registration, request, ATTEMPT_TIMEOUT_MS);
     }
 
     /// Logs a rate-limited warning that clients are not accepted while there is no active controller.
     /// `/health` reports this with its own message.
-    fn wait_for_leader(&mut self, context: &mut ShardContext) {
+    fn warn_no_leader(&mut self, context: &mut ShardContext) {
         let now_ms = context.now.mono_ms;
         let since_ms = *self.registration.leaderless_since_ms.get_or_insert(now_ms);
-        if now_ms < since_ms + LEADER_MS || !self.may_log_join_error(now_ms) {
+        if now_ms < since_ms + NO_LEADER_WARN_MS || !self.may_log_join_error(now_ms) {
             return;
         }
-        let is_away = |node: &&NodeId| **node != context.node && !context.nodes_up.contains(*node);
-        let away: Vec<String> =
-            self.state.brokers().keys().filter(is_away).map(ToString::to_string).collect();
-        let away = away.join(", ");
+        let is_unreachable = |node: &&NodeId| **node != context.node && !context.nodes_up.contains(*node);
+        let unreachable_nodes: Vec<String> =
+            self.state.brokers().keys().filter(is_unreachable).map(ToString::to_string).collect();
+        let unreachable_nodes = unreachable_nodes.join(", ");
         tracing::warn!(
-            cannot_be_reached = away,
+            cannot_be_reached = unreachable_nodes,
             "the metadata quorum has no leader; clients are accepted once a majority of its nodes can reach \
              each other"
         );
     }
 
     /// Handles another node's report that this node was removed from the cluster.
-    pub(crate) fn expelled(&mut self, context: &mut ShardContext, by: NodeId) {
-        self.expelled_by.get_or_insert(by);
+    pub(crate) fn on_removal_reported(&mut self, context: &mut ShardContext, by: NodeId) {
+        self.removal_reported_by.get_or_insert(by);
         self.register(context);
     }
 

@@ -17,7 +17,7 @@ use crate::metrics::limits::Limit;
 
 /// A node counts as alive for this long after its last message. During that time, no node with the same id
 /// and another data directory can register.
-const ALIVE_MS: u64 = 6_000;
+const LIVENESS_TIMEOUT_MS: u64 = 6_000;
 
 impl ControllerHost {
     /// Plans a request. This node must be the active controller.
@@ -54,9 +54,9 @@ impl ControllerHost {
         });
         let before = self.controller.clone();
         let Some(mut plan) = self.plan(request, id, now_ms, supports_mirrors) else { return };
-        context.limit_hit(Limit::MutationQuotas, self.mutations.take_evicted());
+        context.record_limit_hit(Limit::MutationQuotas, self.mutations.take_evicted());
         if let Some(limit) = self.exceeded_limit(context, &plan.commands) {
-            context.limit_hit(limit, 1);
+            context.record_limit_hit(limit, 1);
             self.controller = before;
             (plan.commands, plan.awaited) = (Vec::new(), Vec::new());
             plan.response.fail(ResponseError::PolicyViolation);
@@ -81,7 +81,8 @@ impl ControllerHost {
         let random = &mut || random_uuid(&mut self.random);
         let (mutator, request) = request.parts();
         let quotas = &self.state.security().quotas;
-        let quota = mutator.and_then(|who| MutationQuota::find(quotas, &mut self.mutations, who, now_ms));
+        let quota =
+            mutator.and_then(|client| MutationQuota::find(quotas, &mut self.mutations, client, now_ms));
         let mut context = PlanContext { snapshot, random, request: Some(id), quota };
         Some(match request {
             ControllerRequest::CreateTopics(request) => {
@@ -162,9 +163,9 @@ impl ControllerHost {
             ControllerRequest::CompletePlacement { topic, partition, reached } => controller
                 .plan_completed_placement(topic, *partition, reached)
                 .map(|()| ControllerReply::Done),
-            ControllerRequest::RenewReplica { topic, partition, replica } => {
-                controller.plan_renewal(topic, *partition, *replica).map(|()| ControllerReply::Done)
-            }
+            ControllerRequest::RenewReplica { topic, partition, replica } => controller
+                .plan_replica_replacement(topic, *partition, *replica)
+                .map(|()| ControllerReply::Done),
         })
     }
 
@@ -179,7 +180,7 @@ impl ControllerHost {
         let known = self.state.brokers().get(&node)?;
         let other = known.directory != broker.directory;
         let is_alive = node == self.builder.current().node
-            || self.leaders.received_at_ms(node).is_some_and(|at_ms| at_ms + ALIVE_MS > now_ms);
+            || self.leaders.received_at_ms(node).is_some_and(|at_ms| at_ms + LIVENESS_TIMEOUT_MS > now_ms);
         (other && is_alive).then(|| {
             let reason = format!(
                 "node {node} is already running with another data directory: give one of the two nodes a \

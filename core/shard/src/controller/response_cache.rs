@@ -16,14 +16,14 @@ use bytes::Bytes;
 use chronik_wal::types::NodeId;
 
 /// Maximum number of remembered responses: enough for several seconds of rejected requests.
-const REMEMBERED_MAX: usize = 1_000;
+const ENTRIES_MAX: usize = 1_000;
 
 /// Maximum total size of the remembered responses.
-const REMEMBERED_BYTES_MAX: usize = 4 << 20;
+const CACHED_BYTES_MAX: usize = 4 << 20;
 
 /// Time for which a response is remembered. A duplicate arrives well within this time, because it was sent
 /// before the response arrived, over the same peer connection as the original.
-const REMEMBERED_MS: u64 = 30_000;
+const TTL_MS: u64 = 30_000;
 
 #[derive(Debug)]
 struct CachedResponse {
@@ -42,31 +42,31 @@ pub(super) struct ResponseCache {
 
 impl ResponseCache {
     /// Remembers the response to request `request_id` of `node`. Returns how many responses this evicts early.
-    pub(super) fn note(&mut self, node: NodeId, request_id: u64, body: Bytes, now_ms: u64) -> usize {
-        self.forget(now_ms);
+    pub(super) fn insert(&mut self, node: NodeId, request_id: u64, body: Bytes, now_ms: u64) -> usize {
+        self.evict(now_ms);
         self.bytes += body.len();
         self.recent.push_back(CachedResponse { node, request_id, at_ms: now_ms, body });
         let before = self.recent.len();
-        self.forget(now_ms);
+        self.evict(now_ms);
         before - self.recent.len()
     }
 
     /// Returns the remembered response to request `request_id` of `node`.
     pub(super) fn find(&mut self, node: NodeId, request_id: u64, now_ms: u64) -> Option<Bytes> {
-        self.forget(now_ms);
+        self.evict(now_ms);
         let cached =
             self.recent.iter().find(|cached| cached.node == node && cached.request_id == request_id)?;
         Some(cached.body.clone())
     }
 
     /// Drops expired responses, and the oldest ones while a limit is exceeded.
-    fn forget(&mut self, now_ms: u64) {
-        while self.recent.front().is_some_and(|oldest| oldest.at_ms + REMEMBERED_MS < now_ms)
-            || self.recent.len() > REMEMBERED_MAX
-            || self.bytes > REMEMBERED_BYTES_MAX
+    fn evict(&mut self, now_ms: u64) {
+        while self.recent.front().is_some_and(|oldest| oldest.at_ms + TTL_MS < now_ms)
+            || self.recent.len() > ENTRIES_MAX
+            || self.bytes > CACHED_BYTES_MAX
         {
-            let gone = self.recent.pop_front();
-            self.bytes -= gone.map_or(0, |gone| gone.body.len());
+            let evicted = self.recent.pop_front();
+            self.bytes -= evicted.map_or(0, |evicted| evicted.body.len());
         }
     }
 }
@@ -81,8 +81,8 @@ mod tests {
     #[test]
     fn response_is_found_by_node_and_id_until_it_expires() {
         let mut rejections = ResponseCache::default();
-        rejections.note(NODE, 7, Bytes::from_static(b"one"), 1_000);
-        rejections.note(OTHER, 7, Bytes::from_static(b"other"), 20_000);
+        rejections.insert(NODE, 7, Bytes::from_static(b"one"), 1_000);
+        rejections.insert(OTHER, 7, Bytes::from_static(b"other"), 20_000);
         assert_eq!(rejections.find(NODE, 7, 31_000).as_deref(), Some(&b"one"[..]));
         assert_eq!(rejections.find(OTHER, 7, 31_000).as_deref(), Some(&b"other"[..]));
         assert_eq!(rejections.find(OTHER, 8, 31_000), None);
@@ -93,18 +93,18 @@ mod tests {
     #[test]
     fn oldest_response_is_evicted_at_the_limits() {
         let mut rejections = ResponseCache::default();
-        let last = REMEMBERED_MAX as u64;
+        let last = ENTRIES_MAX as u64;
         (0..=last).for_each(|request_id| {
             assert_eq!(
-                rejections.note(NODE, request_id, Bytes::from_static(b"no"), 0),
+                rejections.insert(NODE, request_id, Bytes::from_static(b"no"), 0),
                 usize::from(request_id == last)
             )
         });
         assert_eq!(rejections.find(NODE, 0, 0), None);
         assert!(rejections.find(NODE, 1, 0).is_some() && rejections.find(NODE, last, 0).is_some());
-        rejections.note(NODE, last + 1, Bytes::from(vec![0; REMEMBERED_BYTES_MAX]), 0);
+        rejections.insert(NODE, last + 1, Bytes::from(vec![0; CACHED_BYTES_MAX]), 0);
         assert_eq!((rejections.find(NODE, last, 0), rejections.recent.len()), (None, 1));
-        rejections.note(NODE, last + 2, Bytes::from(vec![0; REMEMBERED_BYTES_MAX + 1]), 0);
+        rejections.insert(NODE, last + 2, Bytes::from(vec![0; CACHED_BYTES_MAX + 1]), 0);
         assert_eq!(
             (rejections.recent.len(), rejections.bytes),
             (0, 0),

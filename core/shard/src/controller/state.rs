@@ -56,14 +56,14 @@ impl ControllerHost {
                     | Change::BrokerUnregistered(_)
                     | Change::MetadataReplicasPlaced
             );
-            self.note_evictions(context, &change);
+            self.record_evictions(context, &change);
             if let Change::TopicCreated(topic) = &change {
                 self.warn_of_two_replicas(topic);
             }
             self.changes.push(change);
         }
         if members_changed {
-            self.name_metadata_members(context);
+            self.update_metadata_members(context);
             self.run_tasks_within(context, 0);
         }
     }
@@ -72,7 +72,7 @@ impl ControllerHost {
     /// the loss of one broker. With Raft it does not, because a majority of two replicas is both.
     fn warn_of_two_replicas(&self, topic: &Topic) {
         let has_two = topic.partitions.first().is_some_and(|partition| partition.replicas.len() == 2);
-        if has_two && self.leads() && !topic.is_internal() {
+        if has_two && self.is_active_controller() && !topic.is_internal() {
             tracing::warn!(
                 topic = &*topic.name,
                 "a topic with two replicas is unavailable while either of them is down; use a replication factor of 3"
@@ -82,7 +82,7 @@ impl ControllerHost {
 
     /// Updates the mapping from the members of Raft group 0 to their nodes, which is needed to route the
     /// group's messages.
-    pub(crate) fn name_metadata_members(&mut self, context: &mut ShardContext) {
+    pub(crate) fn update_metadata_members(&mut self, context: &mut ShardContext) {
         let replicas = &self.state.metadata_replicas().replicas;
         let members: Vec<Replica> =
             replicas.iter().map(|member| Replica { node: member.node, peer: member.peer }).collect();
@@ -113,7 +113,7 @@ impl ControllerHost {
         self.state = state;
         self.applied = index;
         self.commit_write = context.wal.filling_turn();
-        self.name_metadata_members(context);
+        self.update_metadata_members(context);
         self.run_tasks_within(context, 0);
     }
 
@@ -126,11 +126,11 @@ impl ControllerHost {
     }
 
     /// Called when this node becomes the active controller.
-    pub(crate) fn lead(&mut self, context: &mut ShardContext, is_image_in_progress: bool) {
+    pub(crate) fn become_active(&mut self, context: &mut ShardContext, is_image_in_progress: bool) {
         self.builder.controller_changed(context.node);
         let mut controller = Controller::new(&self.state);
         let Plan { commands, awaited, .. } =
-            controller.plan_cluster_id(&self.first_users, &mut || random_uuid(&mut self.random));
+            controller.plan_cluster_id(&self.initial_users, &mut || random_uuid(&mut self.random));
         self.controller = Some(controller);
         let plan = Plan { commands, response: ControllerReply::Done, awaited };
         self.submit_plan(context, PlanRequester::Controller, plan, u32::MAX);
@@ -143,7 +143,7 @@ impl ControllerHost {
     /// entries that are known to be committed, and a Raft group that is not in the metadata is treated as
     /// belonging to a deleted topic. Without the commit index, a new partition could therefore be deleted
     /// with its acknowledged records. A sole voter needs no commit index, because its whole log is committed.
-    pub(crate) fn keep_metadata_commit(&mut self, context: &mut ShardContext, entries: &[LogEntry]) {
+    pub(crate) fn persist_metadata_commit(&mut self, context: &mut ShardContext, entries: &[LogEntry]) {
         let group = RaftGroupId::METADATA;
         let voters =
             context.driver.configuration(group).map_or(0, |configuration| configuration.voters.len());
@@ -172,13 +172,13 @@ impl ControllerHost {
             let applied = self.applied;
             self.unpublished.push_back(Unpublished { write_number, snapshot, changes, applied });
             let applied = self.plans.values_mut().filter(|plan| plan.applied);
-            applied.for_each(|plan| plan.published_with = plan.published_with.or(Some(write_number)));
+            applied.for_each(|plan| plan.publish_wal_write = plan.publish_wal_write.or(Some(write_number)));
         }
         if self.publish_durable(context) {
             let waiting: Vec<u64> = self.plans.keys().copied().collect();
             waiting.into_iter().for_each(|number| self.finish_plan(context, number));
             self.check_elections(context);
-            if !self.freshness.holds(context.now.mono_ms) {
+            if !self.freshness.is_fresh(context.now.mono_ms) {
                 // The published changes may complete the freshness check.
                 self.run_tasks_within(context, 0);
             }
@@ -188,7 +188,7 @@ impl ControllerHost {
         self.propose_plans(context);
         self.serve_producer_ids(context);
         let is_image_due = self.wants_image || self.bytes_since_image >= context.limits.metadata_log_bytes;
-        if self.leads() && !is_image_in_progress && is_image_due {
+        if self.is_active_controller() && !is_image_in_progress && is_image_due {
             propose_metadata_image(context);
         }
     }
@@ -207,7 +207,7 @@ impl ControllerHost {
 
     /// Publishes the snapshots whose commit index is durable. Returns false if there were none.
     fn publish_durable(&mut self, context: &mut ShardContext) -> bool {
-        let durable = context.wal.durable_turn();
+        let durable = context.wal.durable_write();
         let mut published = false;
         while self.unpublished.front().is_some_and(|next| next.write_number <= durable)
             && let Some(next) = self.unpublished.pop_front()

@@ -15,7 +15,7 @@ use crate::partition::tiered::restored_state;
 impl ControllerHost {
     /// Lets topics enable tiered storage. Every node must support it.
     pub(super) fn enable_tiering(&mut self, context: &mut ShardContext) {
-        self.submit_own(context, |controller| controller.plan_tiering(1));
+        self.submit_internal_plan(context, |controller| controller.plan_tiering(1));
     }
 
     /// Returns the newest generation of the store that the metadata has recorded.
@@ -31,12 +31,16 @@ impl ControllerHost {
         changes: Vec<StoreChange>,
     ) {
         if is_identified {
-            self.submit_own(context, |controller| controller.plan_tiering(TIERING_IDENTIFIED));
+            self.submit_internal_plan(context, |controller| controller.plan_tiering(TIERING_IDENTIFIED));
         }
-        self.submit_own(context, |controller| controller.plan_store_changes(changes));
+        self.submit_internal_plan(context, |controller| controller.plan_store_changes(changes));
     }
 
-    fn submit_own(&mut self, context: &mut ShardContext, plan: impl FnOnce(&mut Controller) -> Plan<()>) {
+    fn submit_internal_plan(
+        &mut self,
+        context: &mut ShardContext,
+        plan: impl FnOnce(&mut Controller) -> Plan<()>,
+    ) {
         if let Some(plan) = self.controller.as_mut().map(plan).filter(|plan| !plan.commands.is_empty()) {
             self.submit_plan(
                 context,

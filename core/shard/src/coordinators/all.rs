@@ -94,16 +94,16 @@ impl AllCoordinators {
         self.shares.timer_due(context, group);
     }
 
-    pub(crate) fn batch_decided(
+    pub(crate) fn on_batch_completed(
         &mut self,
         context: &ShardContext,
         group: RaftGroupId,
         number: u64,
         is_applied: bool,
     ) {
-        self.groups.batch_decided(context, group, number, is_applied);
-        self.transactions.batch_decided(context, group, number, is_applied);
-        self.shares.batch_decided(context, group, number, is_applied);
+        self.groups.on_batch_completed(context, group, number, is_applied);
+        self.transactions.on_batch_completed(context, group, number, is_applied);
+        self.shares.on_batch_completed(context, group, number, is_applied);
     }
 
     pub(crate) fn log_read(
@@ -120,10 +120,15 @@ impl AllCoordinators {
         }
     }
 
-    pub(crate) fn metadata_known(&mut self, context: &mut ShardContext, wait: MetadataWait, is_known: bool) {
-        self.groups.metadata_known(context, wait, is_known);
-        self.transactions.metadata_known(context, wait, is_known);
-        self.shares.metadata_known(context, wait, is_known);
+    pub(crate) fn on_metadata_available(
+        &mut self,
+        context: &mut ShardContext,
+        wait: MetadataWait,
+        is_known: bool,
+    ) {
+        self.groups.on_metadata_available(context, wait, is_known);
+        self.transactions.on_metadata_available(context, wait, is_known);
+        self.shares.on_metadata_available(context, wait, is_known);
     }
 
     pub(crate) fn configure(&mut self, context: &ShardContext) {
@@ -144,10 +149,10 @@ impl AllCoordinators {
     }
 
     /// Restarts the metadata requests of coordinators that have waited too long.
-    pub(crate) fn wait_again(&mut self, context: &mut ShardContext) -> Vec<MetadataWait> {
-        let mut waits = self.groups.wait_again(context);
-        waits.extend(self.transactions.wait_again(context));
-        waits.extend(self.shares.wait_again(context));
+    pub(crate) fn restart_metadata_waits(&mut self, context: &mut ShardContext) -> Vec<MetadataWait> {
+        let mut waits = self.groups.restart_metadata_waits(context);
+        waits.extend(self.transactions.restart_metadata_waits(context));
+        waits.extend(self.shares.restart_metadata_waits(context));
         waits
     }
 }

@@ -78,7 +78,7 @@ impl<C: Coordinator> Coordinators<C> {
             let Some(next) = host.waiting.front() else { return };
             let bytes: usize = next.records.iter().map(record_bytes).sum();
             let mut must_wait =
-                || !has_capacity(context, bytes as u64) || context.takes_no_proposals(group, bytes);
+                || !has_capacity(context, bytes as u64) || context.is_proposal_blocked(group, bytes);
             if !next.is_too_large() && must_wait() {
                 self.waiting_for_space.insert(group);
                 return;
@@ -95,25 +95,25 @@ impl<C: Coordinator> Coordinators<C> {
 
     fn append(&mut self, context: &mut ShardContext, group: RaftGroupId, wanted: &PendingAppend) {
         let PendingAppend { token, records, producer } = wanted;
-        let number = context.number();
-        let who = Waiting::Coordinator { token: number };
+        let number = context.allocate_number();
+        let waiting_request = Waiting::Coordinator { token: number };
         // A marker may have ended the transaction while this append waited for capacity.
         let partition = context.partitions.get(&group);
         let has_ended = producer.is_some_and(|producer| {
-            !partition.is_some_and(|partition| partition.producers.is_admitted(producer.id, producer.epoch))
+            !partition.is_some_and(|partition| partition.producers.is_verified(producer.id, producer.epoch))
         });
         let (batches, failed) = if has_ended {
             (0, Some(AppendError::TransactionEnded))
         } else if wanted.is_too_large() {
-            context.limit_hit(Limit::CoordinatorRecord, 1);
+            context.record_limit_hit(Limit::CoordinatorRecord, 1);
             (0, Some(AppendError::TooLarge))
         } else {
-            match self.propose_records(context, group, records, *producer, who) {
+            match self.propose_records(context, group, records, *producer, waiting_request) {
                 Ok(batches) => (batches, None),
                 Err(batches) => (batches, Some(AppendError::NotLeader)),
             }
         };
-        context.limit_hit(Limit::CoordinatorBatch, usize::from(batches > 1));
+        context.record_limit_hit(Limit::CoordinatorBatch, usize::from(batches > 1));
         if let Some(host) = self.hosts.get_mut(&group) {
             host.in_flight += 1;
         }
@@ -133,9 +133,9 @@ impl<C: Coordinator> Coordinators<C> {
         group: RaftGroupId,
         records: &[Record],
         producer: Option<ProducerEpoch>,
-        who: Waiting,
+        waiting_request: Waiting,
     ) -> Result<usize, usize> {
-        let is_live_state = matches!(who, Waiting::Coordinator { token: 0 });
+        let is_live_state = matches!(waiting_request, Waiting::Coordinator { token: 0 });
         let bytes_max = if is_live_state { LIVE_BATCH_BYTES_MAX } else { APPEND_BATCH_BYTES_MAX };
         let mut batches = 0;
         let mut rest = records;
@@ -171,7 +171,7 @@ impl<C: Coordinator> Coordinators<C> {
             if let (Some(partition), Ok(info)) = (context.partitions.get_mut(&group), info) {
                 partition.producers.propose(&info, index, term);
             }
-            context.wait_for(group, Waiter { index, term, who });
+            context.wait_for(group, Waiter { index, term, who: waiting_request });
             context.memory.proposed_bytes += size;
             batches += 1;
             if let Some(host) = self.hosts.get_mut(&group) {
@@ -182,7 +182,7 @@ impl<C: Coordinator> Coordinators<C> {
     }
 
     /// Called when one batch of an append is applied or is known to be lost.
-    pub(crate) fn batch_decided(
+    pub(crate) fn on_batch_completed(
         &mut self,
         context: &ShardContext,
         group: RaftGroupId,
@@ -219,7 +219,7 @@ impl<C: Coordinator> Coordinators<C> {
         if host.in_flight > 0 || !host.is_log_long(context.limits.coordinator_log_bytes) {
             return;
         }
-        if host.incomplete || host.coordinator.unreadable_count() > 0 {
+        if host.is_incomplete || host.coordinator.unreadable_count() > 0 {
             // Unreadable records are not in the live state, and must not be lost.
             return;
         }
@@ -237,11 +237,12 @@ impl<C: Coordinator> Coordinators<C> {
         host.live_bytes = live_bytes;
         host.appended_bytes = 0;
         let start = context.driver.log_end_offset(group).unwrap_or_default();
-        let mut is_whole = self.propose_records(context, group, &live, None, NOT_AWAITED).is_ok();
+        let mut is_complete = self.propose_records(context, group, &live, None, NOT_AWAITED).is_ok();
         for (producer, records) in open {
-            is_whole &= self.propose_records(context, group, &records, Some(producer), NOT_AWAITED).is_ok();
+            is_complete &=
+                self.propose_records(context, group, &records, Some(producer), NOT_AWAITED).is_ok();
         }
-        if is_whole {
+        if is_complete {
             context.propose_log_start(group, start, NOT_AWAITED);
         }
     }

@@ -97,7 +97,7 @@ impl Coordinator for GroupCoordinator {
     }
 
     fn has_unknown_topics(&self) -> bool {
-        self.has_strays()
+        self.has_orphaned_offsets()
     }
 
     fn names_unknown_topics(&self, request: &GroupRequest) -> bool {
@@ -105,7 +105,7 @@ impl Coordinator for GroupCoordinator {
     }
 
     fn refuse(request: &GroupRequest, error: ResponseError) -> GroupResponse {
-        request.refused(error)
+        request.rejected(error)
     }
 
     fn reply(response: GroupResponse) -> Reply {
@@ -128,7 +128,7 @@ impl Coordinators<GroupCoordinator> {
         start_seed: u64,
     ) {
         let config = group_config(&context.config);
-        let seed = context.number() ^ (group.0 << 20) ^ start_seed;
+        let seed = context.allocate_number() ^ (group.0 << 20) ^ start_seed;
         let mut random = SmallRng::seed_from_u64(seed);
         let ids = Box::new(move || (u128::from(random.next_u64()) << 64) | u128::from(random.next_u64()));
         let coordinator = GroupCoordinator::new(config, partition, ids, context.snapshot.clone());
@@ -154,7 +154,7 @@ impl Coordinators<GroupCoordinator> {
         response: &ShareMessage,
     ) {
         let Some(host) = self.hosts.get_mut(&group) else { return };
-        host.coordinator.share_answered(response, context.now.mono_ms, context.now.wall_ms);
+        host.coordinator.on_share_reply(response, context.now.mono_ms, context.now.wall_ms);
         self.busy.insert(group);
     }
 
@@ -180,10 +180,10 @@ impl Coordinators<GroupCoordinator> {
     /// Returns a page of the groups of every active coordinator, not sorted across coordinators.
     pub(crate) fn reports(&self, page: &GroupPage) -> Vec<GroupReport> {
         let mut reports = Vec::new();
-        let mut offsets_room = page.offsets_max;
+        let mut offsets_remaining = page.offsets_max;
         for host in self.hosts.values().filter(|host| host.coordinator.is_active()) {
-            let found = host.coordinator.reports(page.after.as_deref(), page.limit, offsets_room);
-            offsets_room -= found.iter().map(|group| group.offsets.len()).sum::<usize>();
+            let found = host.coordinator.reports(page.after.as_deref(), page.limit, offsets_remaining);
+            offsets_remaining -= found.iter().map(|group| group.offsets.len()).sum::<usize>();
             reports.extend(found);
         }
         reports

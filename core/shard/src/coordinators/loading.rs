@@ -102,13 +102,13 @@ impl<C: Coordinator> Coordinators<C> {
     }
 
     /// Replays batches up to offset `reached`.
-    fn replay(&mut self, group: RaftGroupId, pieces: &[Bytes], reached: KafkaOffset) {
+    fn replay(&mut self, group: RaftGroupId, chunks: &[Bytes], reached: KafkaOffset) {
         let Some(host) = self.hosts.get_mut(&group) else { return };
         let Phase::Loading { next, .. } = host.phase else { return };
-        for (info, batch) in pieces.iter().flat_map(|piece| batch::batches(piece)).flatten() {
+        for (info, batch) in chunks.iter().flat_map(|chunk| batch::batches(chunk)).flatten() {
             host.appended_bytes += batch.len() as u64;
             if let Err(error) = load_batch(&mut host.coordinator, batch) {
-                host.incomplete = true;
+                host.is_incomplete = true;
                 tracing::warn!(group = group.0, offset = info.base_offset.0, %error, "a batch of a coordinator's partition was skipped");
             }
         }

@@ -144,14 +144,14 @@ struct Host<C: Coordinator> {
     /// Bytes of the live state when it was written last.
     live_bytes: u64,
     /// Requests that refer to topics which are not in the local metadata but may exist.
-    doubtful: BTreeMap<u64, (Requester, C::Request)>,
+    awaiting_metadata: BTreeMap<u64, (Requester, C::Request)>,
     /// Whether some batch of the log could not be read. If so, the live state is incomplete and must not
     /// replace the log.
-    incomplete: bool,
+    is_incomplete: bool,
 }
 
 /// A request to all coordinators of the shard.
-struct RequestToAll<R> {
+struct BroadcastRequest<R> {
     call: Call,
     missing: usize,
     responses: Vec<R>,
@@ -174,7 +174,7 @@ pub(super) enum Requester {
 pub(super) struct Coordinators<C: Coordinator> {
     hosts: BTreeMap<RaftGroupId, Host<C>>,
     requesters: BTreeMap<u64, Requester>,
-    to_all: BTreeMap<u64, RequestToAll<C::Response>>,
+    broadcasts: BTreeMap<u64, BroadcastRequest<C::Response>>,
     appends: BTreeMap<u64, Append>,
     /// Coordinators with pending work.
     busy: BTreeSet<RaftGroupId>,
@@ -187,7 +187,7 @@ impl<C: Coordinator> Default for Coordinators<C> {
         Self {
             hosts: BTreeMap::new(),
             requesters: BTreeMap::new(),
-            to_all: BTreeMap::new(),
+            broadcasts: BTreeMap::new(),
             appends: BTreeMap::new(),
             busy: BTreeSet::new(),
             waiting_for_space: BTreeSet::new(),
@@ -199,7 +199,7 @@ impl<C: Coordinator> Coordinators<C> {
     /// Returns the number of pending requests and appends.
     #[cfg(test)]
     pub(super) fn waiting_count(&self) -> usize {
-        self.requesters.len() + self.to_all.len() + self.appends.len()
+        self.requesters.len() + self.broadcasts.len() + self.appends.len()
     }
 
     /// Returns whether any coordinator has pending work.
@@ -226,8 +226,8 @@ impl<C: Coordinator> Coordinators<C> {
             waiting: VecDeque::new(),
             appended_bytes: 0,
             live_bytes: 0,
-            doubtful: BTreeMap::new(),
-            incomplete: false,
+            awaiting_metadata: BTreeMap::new(),
+            is_incomplete: false,
         };
         self.hosts.insert(group, host);
         if matches!(context.driver.leadership(group), Some(Leadership::Leader { .. })) {
@@ -257,18 +257,18 @@ impl<C: Coordinator> Coordinators<C> {
         if host.coordinator.names_unknown_topics(&request) {
             return self.wait_with_request(context, requester, partition, request);
         }
-        self.hand_over(context, requester, partition, request);
+        self.dispatch(context, requester, partition, request);
         None
     }
 
-    fn hand_over(
+    fn dispatch(
         &mut self,
         context: &mut ShardContext,
         requester: Requester,
         partition: RaftGroupId,
         request: C::Request,
     ) {
-        let number = context.number();
+        let number = context.allocate_number();
         let Some(host) = self.hosts.get_mut(&partition) else { return };
         self.requesters.insert(number, requester);
         host.coordinator.handle(CallId(number), request, context.now);
@@ -276,18 +276,18 @@ impl<C: Coordinator> Coordinators<C> {
     }
 
     /// Handles a request for all coordinators of the shard.
-    pub(super) fn request_to_all(&mut self, context: &mut ShardContext, call: Call, request: &C::Request) {
-        let number_of_all = context.number();
+    pub(super) fn broadcast(&mut self, context: &mut ShardContext, call: Call, request: &C::Request) {
+        let broadcast_number = context.allocate_number();
         let hosts = self.hosts.iter().filter(|(_, host)| !matches!(host.phase, Phase::Idle));
-        let answering: Vec<RaftGroupId> = hosts.map(|(group, _)| *group).collect();
-        if answering.is_empty() {
+        let responders: Vec<RaftGroupId> = hosts.map(|(group, _)| *group).collect();
+        if responders.is_empty() {
             return context.reply(call, C::reply_of_all(Vec::new()));
         }
-        let missing = answering.len();
-        self.to_all.insert(number_of_all, RequestToAll { call, missing, responses: Vec::new() });
-        for group in answering {
-            let number = context.number();
-            self.requesters.insert(number, Requester::All(number_of_all));
+        let missing = responders.len();
+        self.broadcasts.insert(broadcast_number, BroadcastRequest { call, missing, responses: Vec::new() });
+        for group in responders {
+            let number = context.allocate_number();
+            self.requesters.insert(number, Requester::All(broadcast_number));
             if let Some(host) = self.hosts.get_mut(&group) {
                 host.coordinator.handle(CallId(number), request.clone(), context.now);
             }
@@ -304,7 +304,7 @@ impl<C: Coordinator> Coordinators<C> {
             (host.loading_since_ms, host.has_read_failed) = (context.now.mono_ms, false);
             host.appended_bytes = 0;
             host.in_flight = 0;
-            host.incomplete = false;
+            host.is_incomplete = false;
             self.busy.insert(group);
         }
     }
@@ -318,7 +318,7 @@ impl<C: Coordinator> Coordinators<C> {
         host.phase = Phase::Idle;
         host.waiting.clear();
         host.coordinator.deactivate();
-        for (requester, request) in std::mem::take(&mut host.doubtful).into_values() {
+        for (requester, request) in std::mem::take(&mut host.awaiting_metadata).into_values() {
             self.deliver(context, requester, C::refuse(&request, ResponseError::NotCoordinator));
         }
         self.busy.insert(group);
@@ -408,7 +408,7 @@ impl<C: Coordinator> Coordinators<C> {
                         host.waiting.push_back(PendingAppend { token, records, producer });
                     }
                 }
-                Action::Mark(order) => order_marker(context, group, &order),
+                Action::Mark(order) => request_marker(context, group, &order),
                 Action::Share(message) => context.send_share_request(group, message),
             }
         }
@@ -430,13 +430,13 @@ impl<C: Coordinator> Coordinators<C> {
             }
             Requester::Node(node) => C::tell_node(context, node, response),
             Requester::All(number) => {
-                let Some(to_all) = self.to_all.get_mut(&number) else { return };
+                let Some(to_all) = self.broadcasts.get_mut(&number) else { return };
                 to_all.responses.push(response);
                 to_all.missing -= 1;
                 if to_all.missing > 0 {
                     return;
                 }
-                if let Some(to_all) = self.to_all.remove(&number) {
+                if let Some(to_all) = self.broadcasts.remove(&number) {
                     context.reply(to_all.call, C::reply_of_all(to_all.responses));
                 }
             }
@@ -446,7 +446,7 @@ impl<C: Coordinator> Coordinators<C> {
 
 /// Asks a partition's leader to write a marker. If there is no leader, the coordinator gets an error and
 /// retries soon.
-fn order_marker(context: &mut ShardContext, coordinator: RaftGroupId, order: &WriteMarkerRequest) {
+fn request_marker(context: &mut ShardContext, coordinator: RaftGroupId, order: &WriteMarkerRequest) {
     let WriteMarkerRequest { token, partition, producer, marker, version } = order;
     let view = match partition.topic_id.is_nil() {
         true => {

@@ -86,7 +86,7 @@ impl Coordinator for ShareCoordinator {
     }
 
     fn refuse(request: &ShareMessage, error: ResponseError) -> ShareMessage {
-        request.answer(ErrorCode::from_wire(error.code()))
+        request.reply(ErrorCode::from_wire(error.code()))
     }
 
     fn reply(_: ShareMessage) -> Reply {

@@ -67,7 +67,7 @@ impl<C: Coordinator> Coordinators<C> {
     }
 
     fn wait_for_metadata(&mut self, context: &mut ShardContext, group: RaftGroupId) -> Option<MetadataWait> {
-        let number = context.number();
+        let number = context.allocate_number();
         let host = self.hosts.get_mut(&group)?;
         host.phase = Phase::CatchingUp { number, asked_at_ms: context.now.mono_ms };
         Some(MetadataWait { shard: context.id, group, number })
@@ -82,18 +82,23 @@ impl<C: Coordinator> Coordinators<C> {
         group: RaftGroupId,
         request: C::Request,
     ) -> Option<MetadataWait> {
-        let number = context.number();
-        self.hosts.get_mut(&group)?.doubtful.insert(number, (requester, request));
+        let number = context.allocate_number();
+        self.hosts.get_mut(&group)?.awaiting_metadata.insert(number, (requester, request));
         Some(MetadataWait { shard: context.id, group, number })
     }
 
     /// Called when this shard has the requested metadata. `is_known` is false if the active controller could
     /// not be reached.
-    pub(crate) fn metadata_known(&mut self, context: &mut ShardContext, wait: MetadataWait, is_known: bool) {
+    pub(crate) fn on_metadata_available(
+        &mut self,
+        context: &mut ShardContext,
+        wait: MetadataWait,
+        is_known: bool,
+    ) {
         let Some(host) = self.hosts.get_mut(&wait.group) else { return };
-        if let Some((requester, request)) = host.doubtful.remove(&wait.number) {
+        if let Some((requester, request)) = host.awaiting_metadata.remove(&wait.number) {
             if is_known {
-                return self.hand_over(context, requester, wait.group, request);
+                return self.dispatch(context, requester, wait.group, request);
             }
             let rejected = C::refuse(&request, ResponseError::CoordinatorNotAvailable);
             return self.deliver(context, requester, rejected);
@@ -106,7 +111,7 @@ impl<C: Coordinator> Coordinators<C> {
     }
 
     /// Restarts the metadata requests of coordinators that have waited too long.
-    pub(crate) fn wait_again(&mut self, context: &mut ShardContext) -> Vec<MetadataWait> {
+    pub(crate) fn restart_metadata_waits(&mut self, context: &mut ShardContext) -> Vec<MetadataWait> {
         let now_ms = context.now.mono_ms;
         let is_due = |phase: &Phase| match phase {
             Phase::CatchingUp { asked_at_ms: requested_at_ms, .. } => requested_at_ms + RETRY_MS <= now_ms,

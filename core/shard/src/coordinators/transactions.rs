@@ -102,7 +102,9 @@ impl Coordinator for TransactionCoordinator {
     fn word(response: &TransactionResponse) -> ErrorCode {
         match response {
             TransactionResponse::Added => ErrorCode::None,
-            TransactionResponse::Verified(parts) if parts.iter().all(|takes_part| *takes_part) => {
+            TransactionResponse::Verified(parts)
+                if parts.iter().all(|is_in_transaction| *is_in_transaction) =>
+            {
                 ErrorCode::None
             }
             TransactionResponse::Verified(_) => ErrorCode::TransactionAbortable,
@@ -126,7 +128,7 @@ impl Coordinators<TransactionCoordinator> {
     }
 
     /// Handles a partition leader's request to verify a producer's transaction.
-    pub(crate) fn may_begin(
+    pub(crate) fn verify_transaction(
         &mut self,
         context: &mut ShardContext,
         node: NodeId,
@@ -176,7 +178,7 @@ impl Coordinators<TransactionCoordinator> {
 
     /// Returns the statistics of all transactions that this shard coordinates.
     pub(crate) fn stats(&self, wall_ms: i64) -> TransactionStats {
-        let stats = self.hosts.values().map(|host| host.coordinator.figures(wall_ms));
+        let stats = self.hosts.values().map(|host| host.coordinator.stats(wall_ms));
         stats.fold(TransactionStats::default(), TransactionStats::and)
     }
 }

@@ -92,7 +92,7 @@ impl DiskWatch {
     pub(super) fn check(&mut self, context: &ShardContext) -> DiskSample {
         use JobOwner::{CatchUp, Fetch, Files, Load, Offsets, ReadAhead};
         let (wal, timing) = (&context.wal, context.limits.timing);
-        let write = (wal.has_pending() || wal.in_flight().is_some()).then_some(wal.durable_turn().0);
+        let write = (wal.has_pending() || wal.in_flight().is_some()).then_some(wal.durable_write().0);
         let (waited_ms, wal_ms) = (self.wal.check(write), self.wal_progress.check(write));
         let job = context.jobs.iter().find(|(_, owner)| {
             matches!(

@@ -112,7 +112,7 @@ pub(crate) struct Fitness {
 }
 
 /// Extends or resets the time for which something has been true, and returns it.
-fn lasted(duration_ms: &mut u64, holds: bool) -> u64 {
+fn update_duration(duration_ms: &mut u64, holds: bool) -> u64 {
     *duration_ms = if holds { *duration_ms + CHECK_MS } else { 0 };
     *duration_ms
 }
@@ -134,7 +134,7 @@ impl Fitness {
         let status = ShardStatus { disk, nodes_up: context.nodes_up.clone(), age_ms: 0 };
         let is_clustered = context.snapshot.brokers.len() > 1;
         if context.id != ShardId(0) {
-            self.adopt_received(context);
+            self.apply_received(context);
             let update = FitnessUpdate(Update::FromShard(context.id, status));
             return context.out.messages.extend(is_clustered.then_some((ShardId(0), Event::Fitness(update))));
         }
@@ -155,13 +155,13 @@ impl Fitness {
             Update::FromShard(shard, status) => drop(self.shards.insert(shard, status)),
             Update::ToShards(fitness) => {
                 self.received = fitness;
-                self.adopt_received(context);
+                self.apply_received(context);
             }
         }
     }
 
     /// Adds a stall that shard 0 has failed to confirm, because its own thread waits for the disk.
-    fn adopt_received(&self, context: &mut ShardContext) {
+    fn apply_received(&self, context: &mut ShardContext) {
         context.fitness = self.received.clone();
         if self.disk.last.is_stalled
             && self.disk.is_long_stalled()
@@ -200,10 +200,11 @@ impl Fitness {
         for node in brokers.keys().filter(|node| **node != context.node) {
             let peer = self.peers.entry(*node).or_default();
             let is_silent =
-                lasted(&mut peer.silent_ms, !context.is_older_than(*node, SELF_REPAIR_FROM)) >= silent_ms;
+                update_duration(&mut peer.silent_ms, !context.is_older_than(*node, SELF_REPAIR_FROM))
+                    >= silent_ms;
             peer.status.take_if(|_| is_silent);
             let is_dialled = self.shards.values().all(|shard| shard.nodes_up.contains(node));
-            lasted(&mut peer.connected_ms, is_dialled && !is_silent);
+            update_duration(&mut peer.connected_ms, is_dialled && !is_silent);
         }
         let stable = self.peers.iter().filter(|(_, peer)| peer.connected_ms >= STABLE_MS);
         self.own.connected = stable.map(|(node, _)| *node).collect();
@@ -234,7 +235,7 @@ impl Fitness {
             self.own.latency_ms = latency_ms.max(backlog_ms);
         }
         // A stall says nothing about the disk's speed after it.
-        if lasted(&mut self.idle_ms, latency_ms.is_none()) >= IDLE_MS
+        if update_duration(&mut self.idle_ms, latency_ms.is_none()) >= IDLE_MS
             || self.shards.values().any(|shard| shard.disk.is_stalled)
         {
             self.slow_ms = 0;
@@ -249,11 +250,11 @@ impl Fitness {
         let is_full = self.shards.values().any(|shard| shard.disk.is_full);
         let found = [
             (Impairment::DiskStalled, self.shards.values().any(is_stalled)),
-            (Impairment::DiskFull, lasted(&mut self.full_ms, is_full) >= PERSISTENT_MS),
+            (Impairment::DiskFull, update_duration(&mut self.full_ms, is_full) >= PERSISTENT_MS),
             (Impairment::DiskSlow, self.slow_ms >= SLOW_FOR_MS),
             (
                 Impairment::PartialNetwork,
-                lasted(&mut self.partial_ms, is_partial) >= timing.scaled(PERSISTENT_MS),
+                update_duration(&mut self.partial_ms, is_partial) >= timing.scaled(PERSISTENT_MS),
             ),
         ];
         found.into_iter().find_map(|(impairment, holds)| holds.then_some(impairment))
@@ -293,14 +294,14 @@ impl Fitness {
     /// Sends the result to the other shards, if it has changed.
     fn publish(&self, context: &mut ShardContext) {
         let silent_ms = context.limits.timing.scaled(SILENT_MS);
-        let of_peers =
+        let peer_fitness =
             self.peers.iter().filter_map(|(node, peer)| Some((*node, peer.status.as_ref()?.fitness)));
         let silent = self
             .peers
             .iter()
             .filter(|(node, peer)| peer.silent_ms >= silent_ms && context.nodes_up.contains(node));
         let fitness = ClusterFitness {
-            nodes: of_peers
+            nodes: peer_fitness
                 .chain([(context.node, self.own.fitness)])
                 .filter(|(_, fitness)| *fitness != NodeFitness::default())
                 .collect(),

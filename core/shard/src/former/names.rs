@@ -1,14 +1,51 @@
 //! Names that earlier releases exported, kept for existing callers. Each module here is mounted in the module whose
 //! path it spells. Only re-exports and wrappers, which chronik's own code does not use.
 
+pub(crate) mod root {
+    pub use crate::TieringStats as TieringFigures;
+}
+
+pub(crate) mod clients {
+    pub use crate::clients::ValidatedBatch as Opened;
+}
+
 pub(crate) mod controller {
     pub use crate::controller::{ControllerReply as AdminReply, ControllerRequest as AdminRequest};
 }
 
 pub(crate) mod message {
-    pub use crate::message::{SharedFetch as FoundElsewhere, SharedFetch as SharedFetchBytes};
+    pub use crate::message::{
+        EpochOutcome as EpochAnswer, OffsetOutcome as OffsetAnswer, SharedFetch as FoundElsewhere,
+        SharedFetch as SharedFetchBytes,
+    };
 }
 
 pub(crate) mod open {
     pub use crate::open::ShardParams as ShardSeed;
+}
+
+pub(crate) mod report {
+    pub use crate::report::ReportRequest as Inquiry;
+}
+
+pub(crate) mod shares {
+    pub use crate::shares::{ShareFetchParams as Wish, ShareStats as ShareFigures};
+}
+
+mod methods {
+    use crate::controller::ControllerHost;
+    use chronik_core_metadata::freshness::Freshness;
+    use chronik_core_metadata::security::PasswordChange;
+    use std::sync::Arc;
+
+    #[doc(hidden)]
+    impl ControllerHost {
+        pub fn keep(&mut self, freshness: Arc<Freshness>) {
+            self.set_freshness(freshness);
+        }
+
+        pub fn greet_first(&mut self, users: Vec<PasswordChange>) {
+            self.set_initial_users(users);
+        }
+    }
 }

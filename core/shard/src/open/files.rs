@@ -1,7 +1,7 @@
 //! Opens a Raft group's partition files and reads its WAL entries at startup. Blocks, and does all I/O
 //! through [`Disk`].
 
-use chronik_wal::direct_write::{Placed, PlacedBehind};
+use chronik_wal::direct_write::{DirectBatch, PendingDirectBatches};
 use chronik_wal::disk::{Disk, is_unreadable_data};
 use chronik_wal::entry::{EntryKind, FlushPoint, GroupState, LogEntry};
 use chronik_wal::partition::{
@@ -29,13 +29,13 @@ pub(super) struct OpenedGroup {
     pub(super) snapshot: Option<chronik_wal::partition::ProducerSnapshot>,
     pub(super) state: GroupState,
     pub(super) entries: Vec<LogEntry>,
-    pub(super) direct_writes: Vec<Placed>,
+    pub(super) direct_writes: Vec<DirectBatch>,
 }
 
 impl OpenedGroup {
     /// Deducts the size of the entries from `budget`. If they do not fit, first writes the committed entries
     /// to the files.
-    pub(super) fn fit(
+    pub(super) fn fit_to_budget(
         mut self,
         disk: &dyn Disk,
         policy: &RollPolicy,
@@ -57,7 +57,7 @@ impl OpenedGroup {
 }
 
 /// Why a replica cannot be opened.
-pub(super) struct Fault {
+pub(super) struct OpenFailure {
     pub(super) reason: String,
     /// Whether its data is missing or wrong. Any other fault ends the startup, and leaves the replica as it is.
     pub(super) is_corruption: bool,
@@ -65,7 +65,7 @@ pub(super) struct Fault {
     pub(super) is_foreign: bool,
 }
 
-impl Fault {
+impl OpenFailure {
     pub(super) fn new(reason: String, is_corruption: bool) -> Self {
         Self { reason, is_corruption, is_foreign: false }
     }
@@ -86,7 +86,7 @@ impl Fault {
     }
 }
 
-impl From<FilesError> for Fault {
+impl From<FilesError> for OpenFailure {
     fn from(error: FilesError) -> Self {
         Self {
             is_foreign: matches!(error, FilesError::Identity { .. }),
@@ -95,7 +95,7 @@ impl From<FilesError> for Fault {
     }
 }
 
-impl From<WalError> for Fault {
+impl From<WalError> for OpenFailure {
     fn from(error: WalError) -> Self {
         let is_corruption = !matches!(&error, WalError::Io { source, .. } if !is_unreadable_data(source));
         Self::new(error.to_string(), is_corruption)
@@ -104,7 +104,7 @@ impl From<WalError> for Fault {
 
 /// Returns the WAL entries of a Raft group whose files are corrupt. Returns an empty list if the entries are
 /// too large to keep in memory.
-pub(super) fn few_entries(
+pub(super) fn entries_if_small(
     disk: &dyn Disk,
     seed: &ShardParams,
     group: RaftGroupId,
@@ -133,13 +133,13 @@ pub(super) fn open_group(
     recovered: RecoveredGroup,
     policy: &RollPolicy,
     budget: &mut usize,
-) -> Result<OpenedGroup, Fault> {
-    let direct = recovered.placed();
-    let state = recovered
-        .state
-        .ok_or_else(|| Fault::new("the WAL has entries for this Raft group but no state".to_owned(), true))?;
+) -> Result<OpenedGroup, OpenFailure> {
+    let direct = recovered.direct_writes();
+    let state = recovered.state.ok_or_else(|| {
+        OpenFailure::new("the WAL has entries for this Raft group but no state".to_owned(), true)
+    })?;
     let start = state.log_start;
-    let behind = PlacedBehind::new(direct.clone(), 0);
+    let behind = PendingDirectBatches::new(direct.clone(), 0);
     let opened = PartitionLog::open(disk, store, identity, recovered.flushed, behind, start, limits);
     let Opened { log: mut files, snapshot, replay_from: _ } = opened?;
     let sole = is_sole_voter(&state);

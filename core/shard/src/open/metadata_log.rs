@@ -58,7 +58,7 @@ impl MetadataLog {
             &metadata_policy(),
             &mut budget,
         )
-        .map_err(|fault| fault.into_error(RaftGroupId::METADATA))?;
+        .map_err(|failure| failure.into_error(RaftGroupId::METADATA))?;
         let mut state = match opened.state.snapshot_data.is_empty() {
             true => MetadataState::default(),
             false => image::decode(&opened.state.snapshot_data)

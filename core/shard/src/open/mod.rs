@@ -175,7 +175,7 @@ impl Shard {
         if recovered.has_lost_cache {
             shard.warn_of_lost_cache();
         }
-        shard.tiering.opened(&shard.context);
+        shard.tiering.on_opened(&shard.context);
         shard.context.set_timer(0, Timer::Periodic);
         shard.context.set_timer(0, Timer::Balance);
         Ok(shard)
@@ -184,7 +184,7 @@ impl Shard {
     /// Returns the newest WAL write that is durable.
     #[must_use]
     pub fn durable_wal_write(&self) -> WalWriteNumber {
-        self.context.wal.durable_turn()
+        self.context.wal.durable_write()
     }
 
     fn empty(seed: &ShardParams, wal: ShardWal, snapshot: Arc<Snapshot>) -> Self {
@@ -247,14 +247,14 @@ impl Shard {
             caching: Default::default(),
             controller: None,
             start_seed: seed.seed,
-            closings: 0,
+            closing_mark_count: 0,
         }
     }
 
     fn load_metadata(&mut self, part: MetadataPart) -> Result<(), OpenError> {
         let MetadataPart { log, mut host } = part;
         if let Some(opened) = &log.opened {
-            host.found_in_files(opened.files.bytes());
+            host.record_recovered_bytes(opened.files.bytes());
         }
         self.controller = Some(host);
         let group = RaftGroupId::METADATA;
@@ -275,7 +275,7 @@ impl Shard {
         let partition =
             Partition::recovered(name, group, config, opened.files, &opened.state, &self.context.config);
         self.add_recovered(partition, opened.state, opened.entries)?;
-        self.on_controller(|controller, context| controller.name_metadata_members(context));
+        self.with_controller(|controller, context| controller.update_metadata_members(context));
         Ok(())
     }
 

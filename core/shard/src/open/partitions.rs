@@ -11,7 +11,7 @@ use chronik_wal::planted::{Bug, is_planted};
 use chronik_wal::recovery::{Recovered, RecoveredGroup};
 use chronik_wal::tiered::FormatError;
 
-use super::files::{Fault, few_entries, is_sole_voter, open_group};
+use super::files::{OpenFailure, entries_if_small, is_sole_voter, open_group};
 use super::{CorruptReplica, OpenError, ShardParams};
 use crate::partition::{Partition, producer_limits};
 use crate::{Shard, topics};
@@ -19,7 +19,7 @@ use crate::{Shard, topics};
 /// The inputs and memory budgets of the replicas that are being opened.
 struct Loader<'a> {
     disk: &'a dyn Disk,
-    seed: &'a ShardParams,
+    params: &'a ShardParams,
     tail_bytes: usize,
     recovery_bytes: u64,
 }
@@ -33,7 +33,8 @@ impl Shard {
     ) -> Result<(), OpenError> {
         let snapshot = self.context.snapshot.clone();
         let tail_bytes = usize::try_from(seed.limits.tail_bytes_max / 4).unwrap_or(usize::MAX);
-        let mut loader = Loader { disk, seed, tail_bytes, recovery_bytes: seed.limits.recovery_bytes_max };
+        let mut loader =
+            Loader { disk, params: seed, tail_bytes, recovery_bytes: seed.limits.recovery_bytes_max };
         for topic in snapshot.topics.values() {
             for number in 0..topic.partitions.len() {
                 self.load_partition(&mut loader, topic, number, recovered)?;
@@ -55,8 +56,8 @@ impl Shard {
         let (group, identity) = (view.group, topics::identity(topic, number as i32, view.group));
         let (found, in_wal) = (recovered.groups.remove(&group), recovered.damage.reason(group));
         let is_current = |found: &RecoveredGroup| found.state.as_ref().is_none_or(|state| state.peer == own);
-        let fault = match (in_wal, &found) {
-            (Some(reason), _) => Fault::new(reason.to_owned(), true),
+        let failure = match (in_wal, &found) {
+            (Some(reason), _) => OpenFailure::new(reason.to_owned(), true),
             (None, Some(found)) if is_current(found) => match self.open_replica(loader, topic, number, found)
             {
                 Ok((partition, state, entries)) => {
@@ -64,8 +65,8 @@ impl Shard {
                     self.add_coordinator(&topic.name, group, number as i32);
                     return Ok(());
                 }
-                Err(fault) if fault.is_corruption || is_planted(Bug::UnopenedReplicaDeleted) => fault,
-                Err(fault) => return Err(fault.into_error(group)),
+                Err(failure) if failure.is_corruption || is_planted(Bug::UnopenedReplicaDeleted) => failure,
+                Err(failure) => return Err(failure.into_error(group)),
             },
             // This node's replica is new and starts empty (rule 8). Any files belong to an earlier one.
             (None, earlier) => {
@@ -81,25 +82,28 @@ impl Shard {
                 if !is_planted(Bug::MissingWalIsEmpty)
                     && let FileDone::Moved(Err(error)) = files.set_aside(own, true).run(loader.disk)
                 {
-                    return Err(Fault::from(error).into_error(group));
+                    return Err(OpenFailure::from(error).into_error(group));
                 }
                 self.add_partition(topic, number);
                 return Ok(());
             }
         };
         let found = found.unwrap_or_default();
-        let entries =
-            if in_wal.is_some() { Vec::new() } else { few_entries(loader.disk, loader.seed, group, &found) };
+        let entries = if in_wal.is_some() {
+            Vec::new()
+        } else {
+            entries_if_small(loader.disk, loader.params, group, &found)
+        };
         let corrupt = CorruptReplica {
             identity,
-            reason: fault.reason,
+            reason: failure.reason,
             peer: own,
             // Entries that are not in memory cannot be written again, so their WAL segments must be kept.
             in_wal: in_wal.is_some() || entries.len() < found.entries.len(),
             state: found.state,
             flushed: found.flushed,
             entries,
-            is_foreign: fault.is_foreign,
+            is_foreign: failure.is_foreign,
             leader: Default::default(),
         };
         self.mark_corrupt(corrupt, view.target().len() > 1);
@@ -113,14 +117,14 @@ impl Shard {
         topic: &TopicView,
         number: usize,
         found: &RecoveredGroup,
-    ) -> Result<(Partition, GroupState, Vec<LogEntry>), Fault> {
+    ) -> Result<(Partition, GroupState, Vec<LogEntry>), OpenFailure> {
         let (context, view, disk) = (&mut self.context, &topic.partitions[number], loader.disk);
         let (group, identity) = (view.group, topics::identity(topic, number as i32, view.group));
         let (policy, limits) =
             (topics::roll_policy(&context.snapshot, &topic.config, &topic.name), topics::file_limits(topic));
         let opened = open_group(
             disk,
-            loader.seed,
+            loader.params,
             &context.store,
             identity,
             limits,
@@ -129,7 +133,7 @@ impl Shard {
             &policy,
             &mut loader.tail_bytes,
         )?
-        .fit(disk, &policy, &mut loader.recovery_bytes)?;
+        .fit_to_budget(disk, &policy, &mut loader.recovery_bytes)?;
         let (name, state) = (topics::partition_name(topic, number as i32), opened.state);
         let log_end = opened.entries.last().map_or(opened.files.written().next_offset, LogEntry::next_offset);
         let mut partition =
@@ -139,7 +143,7 @@ impl Shard {
             partition.restore_tiered(&state.snapshot_data, state.log_start.base_offset).map_err(|error| {
                 let reason =
                     format!("the list of the objects of {}-{number} in tiered storage: {error}", topic.name);
-                Fault::new(reason, !matches!(error, FormatError::Level(_)))
+                OpenFailure::new(reason, !matches!(error, FormatError::Level(_)))
             })?;
         partition.replay_tiered();
         let limits = producer_limits(&context.config);
@@ -149,14 +153,14 @@ impl Shard {
             &producers,
             log_end,
             limits,
-            loader.seed.wall_ms,
+            loader.params.wall_ms,
         )?;
         if is_sole_voter(&state) {
             // A producer snapshot beyond the log end covers entries that a repair discarded. No other replica can
             // restore them, so remove such snapshots.
             partition.files.remove_snapshots_above(disk, log_end)?;
         }
-        context.wal.restore_placed(group, opened.direct_writes);
+        context.wal.restore_direct_writes(group, opened.direct_writes);
         Ok((partition, state, opened.entries))
     }
 

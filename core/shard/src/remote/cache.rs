@@ -16,13 +16,13 @@ use chronik_wal::tiered::{Footer, ObjectId};
 use chronik_wal::types::{KafkaOffset, RaftGroupId};
 
 /// Time for which loaded data is safe from eviction while it waits for its first read.
-const UNREAD_KEPT_MS: u64 = 5_000;
+const UNREAD_TTL_MS: u64 = 5_000;
 
 /// Time after which evictable data is dropped even if its memory is not needed.
-const UNUSED_KEPT_MS: u64 = 30_000;
+const UNUSED_TTL_MS: u64 = 30_000;
 
 /// Time for which a failed load is not repeated.
-const FAILURE_KEPT_MS: u64 = 500;
+const FAILURE_TTL_MS: u64 = 500;
 
 /// The two kinds of cached data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -146,11 +146,11 @@ impl Cache {
         if matches!(slot.content, Content::Failed(_)) {
             let bytes = std::mem::take(&mut slot.bytes);
             (self.bytes, self.unread_bytes) = (self.bytes - bytes, self.unread_bytes - bytes);
-            self.failed.insert((now_ms + FAILURE_KEPT_MS, key));
+            self.failed.insert((now_ms + FAILURE_TTL_MS, key));
             self.wake_starved();
         } else {
-            slot.evictable_at_ms = Some(now_ms + UNREAD_KEPT_MS);
-            self.evictable.insert((now_ms + UNREAD_KEPT_MS, key));
+            slot.evictable_at_ms = Some(now_ms + UNREAD_TTL_MS);
+            self.evictable.insert((now_ms + UNREAD_TTL_MS, key));
         }
         self.woken.insert(key.group);
     }
@@ -170,7 +170,7 @@ impl Cache {
     /// Drops unused data and old failures. Called every second.
     pub(crate) fn expire(&mut self, now_ms: u64) {
         while let Some((at_ms, key)) = self.evictable.first().copied()
-            && at_ms + UNUSED_KEPT_MS <= now_ms
+            && at_ms + UNUSED_TTL_MS <= now_ms
         {
             self.remove(key);
         }
@@ -225,7 +225,7 @@ mod tests {
         cache.begin_load(key(1), KafkaOffset(0), 80);
         assert!(!cache.evict_for(80, 100, 0), "a load in flight counts");
         cache.end_load(key(1), block(), 0);
-        assert!(!cache.evict_for(80, 100, UNREAD_KEPT_MS - 1), "the block has not been read");
+        assert!(!cache.evict_for(80, 100, UNREAD_TTL_MS - 1), "the block has not been read");
         cache.wait_for_memory(RaftGroupId(2));
         cache.mark_read(key(1), 7);
         assert!(cache.woken.contains(&RaftGroupId(2)) && cache.evict_for(80, 100, 7));
@@ -240,9 +240,9 @@ mod tests {
             cache.end_load(key(group), content, 0);
         }
         assert!(cache.usage() == (10, 1) && cache.get(&key(2)).is_some());
-        cache.expire(FAILURE_KEPT_MS);
+        cache.expire(FAILURE_TTL_MS);
         assert!(cache.usage() == (10, 1) && cache.get(&key(2)).is_none());
-        cache.expire(UNREAD_KEPT_MS + UNUSED_KEPT_MS);
+        cache.expire(UNREAD_TTL_MS + UNUSED_TTL_MS);
         assert_eq!((cache.usage(), cache.unread_bytes()), ((0, 0), 0));
     }
 }

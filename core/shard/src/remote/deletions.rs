@@ -12,7 +12,7 @@ use crate::context::ShardContext;
 use crate::tiering::Task;
 
 /// Time without deletions after a restart of all nodes. A running original evicts its copy within half of it.
-const PROBATION_MS: i64 = 12_000;
+const RESTART_GRACE_MS: i64 = 12_000;
 
 /// Why objects may be deleted.
 #[derive(Clone, Copy, Debug)]
@@ -77,7 +77,7 @@ impl ShardContext {
             since_ms == i64::MAX || elapsed_ms < restore_grace_ms(&self.snapshot.layers).min(limit_ms)
         };
         since_ms.is_some_and(|since_ms| is_within(since_ms, i64::MAX))
-            || restarted_ms.is_some_and(|since_ms| is_within(since_ms, PROBATION_MS))
+            || restarted_ms.is_some_and(|since_ms| is_within(since_ms, RESTART_GRACE_MS))
     }
 
     /// Sends a deletion whose check has succeeded. Gives it back during a grace period.

@@ -85,7 +85,7 @@ impl ShardContext {
     }
 
     /// Handles the result of a load.
-    pub(crate) fn loaded(&mut self, load: Load, result: Result<StoreResponse, StoreError>) {
+    pub(crate) fn on_load_done(&mut self, load: Load, result: Result<StoreResponse, StoreError>) {
         let now_ms = self.now.mono_ms;
         let group = match &load.0 {
             LoadRequest::Footer(key, _) | LoadRequest::Blocks { first: key, .. } => key.group,
@@ -96,7 +96,7 @@ impl ShardContext {
                 let content =
                     data.map_or_else(Content::Failed, |data| match Footer::decode(&data, &object) {
                         Ok(footer) => Content::Footer(Arc::new(footer)),
-                        Err(error) => self.corrupt(group, &object, error),
+                        Err(error) => self.report_corrupt_object(group, &object, error),
                     });
                 self.remote.cache.end_load(key, content, now_ms);
             }
@@ -116,7 +116,7 @@ impl ShardContext {
                                 Ok(()) => {
                                     Content::Block(Arc::new(CachedBlock { data, aborted, is_read_ahead }))
                                 }
-                                Err(error) => self.corrupt(group, &footer.row.key, error),
+                                Err(error) => self.report_corrupt_object(group, &footer.row.key, error),
                             }
                         }
                     };
@@ -169,7 +169,12 @@ impl ShardContext {
         Err(since_ms + failure_ms <= now_ms)
     }
 
-    fn corrupt(&mut self, group: RaftGroupId, object: &ObjectKey, error: FormatError) -> Content {
+    fn report_corrupt_object(
+        &mut self,
+        group: RaftGroupId,
+        object: &ObjectKey,
+        error: FormatError,
+    ) -> Content {
         self.store_failed(
             group,
             "read an object",

@@ -178,7 +178,7 @@ impl Remote {
 impl ShardContext {
     /// Sends a request to the store. The result comes back as an event.
     pub(crate) fn send_to_store(&mut self, owner: StoreOwner, request: StoreRequest) {
-        let id = JobId(self.number());
+        let id = JobId(self.allocate_number());
         let put_bytes = match &request {
             StoreRequest::Put(_, body) => body.iter().map(|part| part.len() as u64).sum(),
             _ => 0,
@@ -207,7 +207,7 @@ impl ShardContext {
     }
 
     /// Returns whether a compacted partition's records are copied to the store, so that it can be restored.
-    pub(crate) fn backs_up(&self, partition: &Partition) -> bool {
+    pub(crate) fn is_backup_enabled(&self, partition: &Partition) -> bool {
         self.limits.tiering.is_some()
             && self.snapshot.tiering_level > 0
             && partition.is_compacted()
@@ -222,15 +222,15 @@ impl ShardContext {
     }
 
     /// Returns whether a partition's new records go to the store.
-    pub(crate) fn uploads(&self, partition: &Partition) -> bool {
+    pub(crate) fn is_upload_enabled(&self, partition: &Partition) -> bool {
         let tiering = &partition.config.tiering;
-        (tiering.is_enabled && !tiering.is_copy_disabled) || self.backs_up(partition)
+        (tiering.is_enabled && !tiering.is_copy_disabled) || self.is_backup_enabled(partition)
     }
 
     /// Returns whether a restore could bring back records of a partition.
     pub(crate) fn is_in_store(&self, partition: &Partition) -> bool {
         self.limits.tiering.is_some()
-            && (self.uploads(partition) || partition.objects().is_some_and(ObjectList::is_in_use))
+            && (self.is_upload_enabled(partition) || partition.objects().is_some_and(ObjectList::is_in_use))
     }
 
     /// Returns whether a restore could still bring back records below `log_start`.
@@ -252,7 +252,7 @@ impl ShardContext {
     }
 
     /// Shares the newest generation in the metadata with all shards of the node.
-    pub(crate) fn note_recorded_generation(&mut self, generation: u64) {
+    pub(crate) fn publish_recorded_generation(&mut self, generation: u64) {
         if std::mem::replace(&mut self.remote.ownership.recorded, generation) != generation {
             self.remote.budgets.recorded_generation.store(generation, Ordering::Relaxed);
         }

@@ -57,14 +57,14 @@ pub(super) struct Balance {
     up_since_ms: BTreeMap<NodeId, u64>,
     /// Partitions led by this shard whose preferred replica is on another node, each with the time at which
     /// that became so.
-    misplaced: BTreeMap<RaftGroupId, u64>,
+    non_preferred: BTreeMap<RaftGroupId, u64>,
     attempts: BTreeMap<RaftGroupId, Attempt>,
     /// Partitions that the current check has yet to examine.
     to_check: Vec<RaftGroupId>,
     in_progress: BTreeSet<RaftGroupId>,
     next_check_ms: u64,
     /// Number of transfers because of an impairment.
-    given_up: usize,
+    impairment_transfers: usize,
 }
 
 impl Replication {
@@ -81,7 +81,7 @@ impl Replication {
         group: RaftGroupId,
         leadership: Leadership,
     ) {
-        self.balance.misplaced.remove(&group);
+        self.balance.non_preferred.remove(&group);
         if matches!(leadership, Leadership::Leader { .. }) {
             self.preference_changed(context, group);
         }
@@ -89,14 +89,15 @@ impl Replication {
 
     /// Rechecks a partition whose preferred replica may have changed.
     pub(crate) fn preference_changed(&mut self, context: &ShardContext, group: RaftGroupId) {
-        if context.config.auto_leader_rebalance_enable && self.preferred_elsewhere(context, group).is_some() {
-            self.balance.misplaced.entry(group).or_insert(context.now.mono_ms);
+        if context.config.auto_leader_rebalance_enable && self.remote_preferred_node(context, group).is_some()
+        {
+            self.balance.non_preferred.entry(group).or_insert(context.now.mono_ms);
         }
     }
 
     /// Returns the node of the preferred replica, if this shard leads the partition and the preferred replica
     /// is on another node.
-    fn preferred_elsewhere(&self, context: &ShardContext, group: RaftGroupId) -> Option<NodeId> {
+    fn remote_preferred_node(&self, context: &ShardContext, group: RaftGroupId) -> Option<NodeId> {
         context.leader_partition(group).ok()?;
         self.preferred(context, group).filter(|node| *node != context.node)
     }
@@ -113,11 +114,11 @@ impl Replication {
         if context.serves() && balance.to_check.is_empty() && now_ms >= balance.next_check_ms {
             let every_s = u64::try_from(context.config.leader_imbalance_check_interval_seconds).unwrap_or(1);
             balance.next_check_ms = now_ms.saturating_add(every_s.saturating_mul(1_000));
-            balance.to_check = balance.misplaced.keys().rev().copied().collect();
-            let misplaced = &balance.misplaced;
+            balance.to_check = balance.non_preferred.keys().rev().copied().collect();
+            let non_preferred = &balance.non_preferred;
             balance
                 .attempts
-                .retain(|group, last| misplaced.contains_key(group) || now_ms < last.at_ms + FLAP_MS);
+                .retain(|group, last| non_preferred.contains_key(group) || now_ms < last.at_ms + FLAP_MS);
         }
         let is_transferring = |group: &RaftGroupId| {
             matches!(context.driver.may_propose(*group, 0), Err(ProposeError::Transferring))
@@ -129,7 +130,7 @@ impl Replication {
         {
             match impairment {
                 Some(impairment) => self.give_up_leadership(context, group, impairment),
-                None => self.return_leadership(context, group),
+                None => self.transfer_to_preferred(context, group),
             }
         }
         let step_ms = if self.balance.to_check.is_empty() { IDLE_STEP_MS } else { BUSY_STEP_MS };
@@ -140,7 +141,7 @@ impl Replication {
     fn give_up_leadership(&mut self, context: &mut ShardContext, group: RaftGroupId, impairment: Impairment) {
         let fitness_of = |peer| {
             let node =
-                context.reachable(group, peer).filter(|node| !context.fitness.silent.contains(node))?;
+                context.reachable_node(group, peer).filter(|node| !context.fitness.silent.contains(node))?;
             Some(context.fitness.of(node)).filter(|fitness| {
                 !fitness.is_overdue && fitness.impairment < Some(impairment) && !context.space.is_low_on(node)
             })
@@ -157,8 +158,8 @@ impl Replication {
             member.is_voter && member.matched >= commit && fitness_of(member.peer).is_some()
         });
         // Equally good replicas take turns, so that one node does not get all leaderships.
-        self.balance.given_up += usize::from(!voters.is_empty());
-        let first = self.balance.given_up % voters.len().max(1);
+        self.balance.impairment_transfers += usize::from(!voters.is_empty());
+        let first = self.balance.impairment_transfers % voters.len().max(1);
         voters.rotate_left(first);
         let best = voters.iter().min_by_key(|member| {
             (fitness_of(member.peer).map(|fitness| fitness.impairment), std::cmp::Reverse(member.matched))
@@ -168,14 +169,14 @@ impl Replication {
         }
     }
 
-    fn return_leadership(&mut self, context: &mut ShardContext, group: RaftGroupId) {
+    fn transfer_to_preferred(&mut self, context: &mut ShardContext, group: RaftGroupId) {
         let now_ms = context.now.mono_ms;
-        let Some(node) = self.preferred_elsewhere(context, group) else {
-            self.balance.misplaced.remove(&group);
+        let Some(node) = self.remote_preferred_node(context, group) else {
+            self.balance.non_preferred.remove(&group);
             return;
         };
         let (Some(&since_ms), Some(&up_ms)) =
-            (self.balance.misplaced.get(&group), self.balance.up_since_ms.get(&node))
+            (self.balance.non_preferred.get(&group), self.balance.up_since_ms.get(&node))
         else {
             return;
         };
@@ -188,7 +189,7 @@ impl Replication {
         {
             return;
         }
-        self.refresh_in_sync(context, group);
+        self.refresh_isr(context, group);
         let Some((_, peer)) = self.successors(context, group).into_iter().find(|(other, _)| *other == node)
         else {
             return;

@@ -33,69 +33,69 @@ const UNREACHABLE_MS: u64 = 6_000;
 #[derive(Debug, Default)]
 pub struct Watch {
     groups: BTreeSet<RaftGroupId>,
-    is_timed: bool,
+    is_timer_set: bool,
 }
 
 impl Replication {
     /// Initializes the ISR when this replica becomes leader. Reachable replicas are assumed to be in sync at
     /// first.
-    pub(crate) fn in_sync_begins(&mut self, context: &mut ShardContext, group: RaftGroupId) {
+    pub(crate) fn init_isr(&mut self, context: &mut ShardContext, group: RaftGroupId) {
         let members = context.driver.progress(group);
         let now_ms = context.now.mono_ms;
-        let reached = |peer: PeerId| context.reachable(group, peer).map(|_| now_ms);
+        let reached = |peer: PeerId| context.reachable_node(group, peer).map(|_| now_ms);
         let follower = |member: &MemberProgress| (member.peer, Follower::caught_up_at(reached(member.peer)));
         let followers = members.iter().map(follower).collect();
         let Some(partition) = context.partitions.get_mut(&group) else { return };
         partition.in_sync = InSync { followers, ..InSync::default() };
-        self.refresh_in_sync(context, group);
+        self.refresh_isr(context, group);
     }
 
     /// Clears the ISR when this replica loses leadership.
-    pub(crate) fn in_sync_ends(&mut self, context: &mut ShardContext, group: RaftGroupId) {
+    pub(crate) fn clear_isr(&mut self, context: &mut ShardContext, group: RaftGroupId) {
         self.in_sync.groups.remove(&group);
-        self.throttle_ends(context, group);
+        self.stop_throttling(context, group);
         if let Some(partition) = context.partitions.get_mut(&group) {
             partition.in_sync = InSync::default();
         }
     }
 
     /// Schedules an ISR check for a Raft group in which a follower may have fallen behind.
-    pub(crate) fn watch_in_sync(&mut self, context: &mut ShardContext, group: RaftGroupId) {
+    pub(crate) fn schedule_isr_check(&mut self, context: &mut ShardContext, group: RaftGroupId) {
         let has_followers =
             context.partitions.get(&group).is_some_and(|p| p.in_sync.count() > 0 && p.members.len() > 1);
         if has_followers {
             self.in_sync.groups.insert(group);
-            self.time_in_sync(context);
+            self.set_isr_timer(context);
         }
     }
 
-    fn time_in_sync(&mut self, context: &mut ShardContext) {
-        if !std::mem::replace(&mut self.in_sync.is_timed, true) {
+    fn set_isr_timer(&mut self, context: &mut ShardContext) {
+        if !std::mem::replace(&mut self.in_sync.is_timer_set, true) {
             context.set_timer(context.now.mono_ms + CHECK_EVERY_MS, Timer::InSync);
         }
     }
 
     /// Runs the scheduled ISR checks.
-    pub(crate) fn in_sync_due(&mut self, context: &mut ShardContext) {
-        self.in_sync.is_timed = false;
+    pub(crate) fn run_isr_checks(&mut self, context: &mut ShardContext) {
+        self.in_sync.is_timer_set = false;
         for group in std::mem::take(&mut self.in_sync.groups) {
-            self.refresh_in_sync(context, group);
+            self.refresh_isr(context, group);
         }
     }
 
     /// Removes a replica from the ISR until it has caught up again, because its node's process is known to be
     /// down.
-    pub(crate) fn out_of_sync(&mut self, context: &mut ShardContext, group: RaftGroupId, peer: PeerId) {
+    pub(crate) fn remove_from_isr(&mut self, context: &mut ShardContext, group: RaftGroupId, peer: PeerId) {
         let Some(partition) = context.partitions.get_mut(&group) else { return };
         if let Some(follower) = partition.in_sync.followers.get_mut(&peer) {
             *follower = Follower::default();
-            self.refresh_in_sync(context, group);
+            self.refresh_isr(context, group);
         }
     }
 
     /// Recomputes a Raft group's ISR, reports any change to shard 0, and schedules another check while a
     /// follower lags.
-    pub(crate) fn refresh_in_sync(&mut self, context: &mut ShardContext, group: RaftGroupId) {
+    pub(crate) fn refresh_isr(&mut self, context: &mut ShardContext, group: RaftGroupId) {
         let Some(Leadership::Leader { .. }) = context.driver.leadership(group) else { return };
         let members = context.driver.progress(group);
         let end = context.driver.last_index(group).unwrap_or_default();
@@ -136,16 +136,16 @@ impl Replication {
         in_sync.nodes = nodes;
         in_sync.voter_count = members.iter().filter(|member| member.is_voter).count();
         if has_changed {
-            self.report_in_sync(context, group);
+            self.report_isr(context, group);
             context.changed.progressed.insert(group);
         }
         if lags {
-            self.watch_in_sync(context, group);
+            self.schedule_isr_check(context, group);
         }
         self.throttle_members(context, group);
     }
 
-    fn report_in_sync(&mut self, context: &mut ShardContext, group: RaftGroupId) {
+    fn report_isr(&mut self, context: &mut ShardContext, group: RaftGroupId) {
         let (Some(partition), Some(Leadership::Leader { term })) =
             (context.partitions.get(&group), context.driver.leadership(group))
         else {

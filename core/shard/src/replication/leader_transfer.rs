@@ -98,7 +98,7 @@ impl Replication {
         to: Option<NodeId>,
         is_full: bool,
     ) -> Result<PeerId, ErrorCode> {
-        context.leading(group).map_err(|outcome| outcome.error)?;
+        context.leader_term(group).map_err(|outcome| outcome.error)?;
         if is_full {
             return Err(ErrorCode::PreferredLeaderNotAvailable);
         }
@@ -124,7 +124,7 @@ impl Replication {
     pub(super) fn successors(&self, context: &ShardContext, group: RaftGroupId) -> Vec<(NodeId, PeerId)> {
         let Some(partition) = context.partitions.get(&group) else { return Vec::new() };
         let in_sync = partition.in_sync.nodes();
-        let may = |node: NodeId| {
+        let is_eligible = |node: NodeId| {
             node != context.node
                 && in_sync.contains(&node)
                 && context.nodes_up.contains(&node)
@@ -136,7 +136,7 @@ impl Replication {
             .filter_map(|member| {
                 let index = partition.members.iter().position(|assigned| assigned.peer == member.peer)?;
                 let node = partition.members[index].node;
-                may(node).then_some((std::cmp::Reverse(member.matched), index, node, member.peer))
+                is_eligible(node).then_some((std::cmp::Reverse(member.matched), index, node, member.peer))
             })
             .collect();
         successors.sort_unstable();
@@ -144,7 +144,7 @@ impl Replication {
     }
 
     /// Transfers the leadership of a replica that has a corrupt segment. Returns the target.
-    pub(crate) fn leave_corrupt(
+    pub(crate) fn transfer_from_corrupt(
         &self,
         context: &mut ShardContext,
         group: RaftGroupId,
@@ -173,14 +173,14 @@ impl Replication {
     // --- at shutdown
 
     /// Starts the transfers of a shutdown. Returns false if there is nothing to transfer.
-    pub(crate) fn begin_stop(&mut self, context: &mut ShardContext) -> bool {
+    pub(crate) fn begin_shutdown(&mut self, context: &mut ShardContext) -> bool {
         self.transfers.stop_deadline_ms = context.now.mono_ms + context.limits.timing.scaled(STOP_MS);
-        !self.led_with_others(context).is_empty()
+        !self.groups_to_transfer(context).is_empty()
     }
 
     /// Returns the Raft groups that a shutdown must transfer: this replica is their leader or has just won
     /// their election, and they have other voters.
-    fn led_with_others(&self, context: &ShardContext) -> Vec<RaftGroupId> {
+    fn groups_to_transfer(&self, context: &ShardContext) -> Vec<RaftGroupId> {
         let leads = |group: &RaftGroupId| {
             let leadership = context.driver.leadership(*group);
             matches!(leadership, Some(Leadership::Leader { .. } | Leadership::Elected { .. }))
@@ -193,8 +193,8 @@ impl Replication {
     }
 
     /// Starts more transfers. Returns true when none is left or the deadline has passed.
-    pub(crate) fn proceed_stop(&mut self, context: &mut ShardContext) -> bool {
-        let mut led = self.led_with_others(context);
+    pub(crate) fn advance_shutdown(&mut self, context: &mut ShardContext) -> bool {
+        let mut led = self.groups_to_transfer(context);
         if led.is_empty() || context.now.mono_ms >= self.transfers.stop_deadline_ms {
             if !led.is_empty() {
                 tracing::warn!(

@@ -22,7 +22,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use chronik_core_metadata::command::Replica;
-use chronik_core_metadata::requests::Reached;
+use chronik_core_metadata::requests::ReassignmentReport;
 use chronik_core_metadata::snapshot::PartitionView;
 use chronik_raft::driver::MemberChange;
 use chronik_raft::error::ProposeError;
@@ -47,7 +47,7 @@ const CHECK_EVERY_MS: u64 = 200;
 const CATCHING_UP_MAX: usize = 4;
 
 /// Timeout of a request for a new peer id.
-const RENEWAL_MS: u32 = 5_000;
+const RENEWAL_TIMEOUT_MS: u32 = 5_000;
 /// Interval between requests for new peer ids, while corrupt replicas still need one.
 const RENEWAL_EVERY_MS: u64 = 5_000;
 /// Maximum number of new peer ids requested at a time.
@@ -108,7 +108,7 @@ pub struct Membership {
     groups: BTreeSet<RaftGroupId>,
     /// When the last request about each Raft group was sent to the controller.
     reported_ms: BTreeMap<RaftGroupId, u64>,
-    is_timed: bool,
+    is_timer_set: bool,
     /// The request to send to the controller next.
     request: Option<TimedRequest>,
     /// When new peer ids for corrupt replicas may be requested again.
@@ -126,11 +126,11 @@ impl Replication {
             return;
         }
         self.membership.groups.insert(group);
-        self.time_membership(context, DRIVE_EVERY_MS);
+        self.set_membership_timer(context, DRIVE_EVERY_MS);
     }
 
-    fn time_membership(&mut self, context: &mut ShardContext, ms: u64) {
-        if !std::mem::replace(&mut self.membership.is_timed, true) {
+    fn set_membership_timer(&mut self, context: &mut ShardContext, ms: u64) {
+        if !std::mem::replace(&mut self.membership.is_timer_set, true) {
             context.set_timer(context.now.mono_ms + ms, Timer::Membership);
         }
     }
@@ -144,9 +144,9 @@ impl Replication {
         let view = context.placement(group)?;
         let target = view.target();
         let configuration = context.driver.configuration(group)?;
-        let lacks = |replica: &Replica| !configuration.get_voters().contains(&replica.peer.0);
+        let is_not_voter = |replica: &Replica| !configuration.get_voters().contains(&replica.peer.0);
         let differs = view.is_reassigning()
-            || target.iter().any(lacks)
+            || target.iter().any(is_not_voter)
             || !configuration.get_learners().is_empty()
             || context.driver.is_changing_members(group);
         differs.then_some(target)
@@ -154,16 +154,16 @@ impl Replication {
 
     /// Starts a round over the Raft groups that are being reassigned.
     pub(crate) fn begin_round(&mut self, context: &ShardContext) -> Round {
-        self.membership.is_timed = false;
+        self.membership.is_timer_set = false;
         let groups = self.membership.groups.clone();
-        let filling = groups.iter().map(|group| self.catching_up(context, *group)).sum();
-        Round { groups, catching_up: filling, made_progress: false }
+        let catching_up_count = groups.iter().map(|group| self.catching_up_count(context, *group)).sum();
+        Round { groups, catching_up: catching_up_count, made_progress: false }
     }
 
     /// Takes the next reassignment step for the remaining Raft groups of the round. Returns early with a
     /// request for the controller, after which the caller calls this again. Returns `None` at the end of the
     /// round.
-    pub(crate) fn proceed_round(
+    pub(crate) fn advance_round(
         &mut self,
         context: &mut ShardContext,
         round: &mut Round,
@@ -178,7 +178,10 @@ impl Replication {
             }
         }
         if !self.membership.groups.is_empty() {
-            self.time_membership(context, if round.made_progress { DRIVE_EVERY_MS } else { CHECK_EVERY_MS });
+            self.set_membership_timer(
+                context,
+                if round.made_progress { DRIVE_EVERY_MS } else { CHECK_EVERY_MS },
+            );
         }
         None
     }
@@ -187,7 +190,7 @@ impl Replication {
     /// only to partitions that have a healthy leader, because a new id cannot be undone (rule 37).
     /// A replica that lost part of its log must neither vote nor
     /// acknowledge under its old id (core/docs/safety.md, rule 8).
-    pub(crate) fn renew_corrupt(&mut self, context: &ShardContext) -> Vec<TimedRequest> {
+    pub(crate) fn request_new_peer_ids(&mut self, context: &ShardContext) -> Vec<TimedRequest> {
         let now_ms = context.now.mono_ms;
         let has_leader = |group: &RaftGroupId| {
             let leader = context
@@ -205,7 +208,7 @@ impl Replication {
         // A running replica holds up its WAL and keeps its Raft group awake.
         self.membership.renewal_at_ms =
             now_ms + if context.lost_files.is_empty() { RENEWAL_EVERY_MS } else { 0 };
-        let mut asks = Vec::new();
+        let mut requests = Vec::new();
         for topic in context.snapshot.topics.values() {
             for (number, view) in (0i32..).zip(&topic.partitions) {
                 if !has_leader(&view.group) || view.replicas.len() < 2 {
@@ -215,20 +218,20 @@ impl Replication {
                     let replica = Replica { node: context.node, peer };
                     let request =
                         ControllerRequest::RenewReplica { topic: topic.id, partition: number, replica };
-                    asks.push((request, RENEWAL_MS));
+                    requests.push((request, RENEWAL_TIMEOUT_MS));
                 }
             }
         }
-        asks.truncate(RENEWALS_MAX);
-        asks
+        requests.truncate(RENEWALS_MAX);
+        requests
     }
 
     /// Returns the number of a Raft group's learners that are catching up. A learner on an unreachable node
     /// is not counted, because it costs nothing and must not delay others.
-    fn catching_up(&self, context: &ShardContext, group: RaftGroupId) -> usize {
+    fn catching_up_count(&self, context: &ShardContext, group: RaftGroupId) -> usize {
         let Some(configuration) = context.driver.configuration(group) else { return 0 };
         let learners = configuration.get_learners().iter().copied().map(PeerId);
-        learners.filter(|learner| context.reachable(group, *learner).is_some()).count()
+        learners.filter(|learner| context.reachable_node(group, *learner).is_some()).count()
     }
 
     /// Takes the next reassignment step for a Raft group.
@@ -251,8 +254,8 @@ impl Replication {
             own: state.peer,
             replaced: &partition.gone,
             is_caught_up: |peer| context.driver.is_caught_up(group, peer),
-            may_be_filled: |peer| {
-                round.catching_up < CATCHING_UP_MAX && context.reachable(group, peer).is_some()
+            may_add_learner: |peer| {
+                round.catching_up < CATCHING_UP_MAX && context.reachable_node(group, peer).is_some()
             },
         };
         let is_to_change = context.placement(group).is_some_and(PartitionView::is_reassigning);
@@ -301,7 +304,7 @@ impl Replication {
                     tracing::debug!(group = group.0, ?change, %error, "the replicas of a partition cannot be changed now")
                 }
             },
-            Step::Reached => self.report_reached(context, group, target),
+            Step::Reached => self.report_target_reached(context, group, target),
         }
     }
 
@@ -309,11 +312,11 @@ impl Replication {
     fn may_report(&mut self, context: &mut ShardContext, group: RaftGroupId) -> bool {
         let now_ms = context.now.mono_ms;
         let reported_ms = self.membership.reported_ms.get(&group);
-        let may = reported_ms.is_none_or(|at_ms| now_ms >= at_ms + REPORT_EVERY_MS);
-        if may {
+        let is_allowed = reported_ms.is_none_or(|at_ms| now_ms >= at_ms + REPORT_EVERY_MS);
+        if is_allowed {
             self.membership.reported_ms.insert(group, now_ms);
         }
-        may
+        is_allowed
     }
 
     fn request_return(&mut self, context: &mut ShardContext, group: RaftGroupId, peer: PeerId) {
@@ -324,21 +327,21 @@ impl Replication {
         if self.may_report(context, group) {
             let (topic, partition, replica) = (name.topic_id, name.index, Replica { node, peer });
             let request = ControllerRequest::RenewReplica { topic, partition, replica };
-            self.membership.request = Some((request, RENEWAL_MS));
+            self.membership.request = Some((request, RENEWAL_TIMEOUT_MS));
         }
     }
 
-    fn report_reached(&mut self, context: &mut ShardContext, group: RaftGroupId, target: &[Replica]) {
+    fn report_target_reached(&mut self, context: &mut ShardContext, group: RaftGroupId, target: &[Replica]) {
         if !self.may_report(context, group) {
             return;
         }
         // A replica that joins later starts with these members as its configuration, and skips the
         // configuration entries up to this index.
         let index = context.driver.state(group).map_or(RaftIndex(0), |state| state.configuration_index);
-        let going = context.placement(group).map(|view| view.removing.to_vec());
+        let removing = context.placement(group).map(|view| view.removing.to_vec());
         let Some(name) = context.partitions.get(&group).map(|partition| &partition.name) else { return };
         let (topic, partition) = (name.topic_id, name.index);
-        let reached = Reached { replicas: target.to_vec(), index, going };
+        let reached = ReassignmentReport { replicas: target.to_vec(), index, going: removing };
         let request = ControllerRequest::CompletePlacement { topic, partition, reached };
         let timeout_ms = u32::try_from(REPORT_EVERY_MS).unwrap_or(u32::MAX);
         self.membership.request = Some((request, timeout_ms));

@@ -11,7 +11,7 @@
 use std::collections::VecDeque;
 
 use chronik_core_metadata::command::Replica;
-use chronik_raft::driver::{Outgoing, Room, entry_bytes};
+use chronik_raft::driver::{MemoryCapacity, Outgoing, entry_bytes};
 use chronik_raft::eraftpb::{Message, MessageType};
 use chronik_raft::error::StepError;
 use chronik_wal::frame::BATCH_HEADER;
@@ -75,16 +75,16 @@ impl Replication {
         let taken = match group {
             RaftGroupId::METADATA => context.driver.step(peer, group, message),
             _ => {
-                let throttled = self.takes_throttled(context, group, &message);
+                let throttled = self.may_accept_throttled(context, group, &message);
                 let capacity = match throttled {
-                    Some(false) => Room { bytes: 0, takes_one: false },
+                    Some(false) => MemoryCapacity { bytes: 0, takes_one: false },
                     _ => capacity_for(context, &message),
                 };
                 let before = context.driver.taken_bytes();
                 let taken = context.driver.step_within(peer, group, message, capacity);
-                context.space.take((context.driver.taken_bytes() - before) as u64);
+                context.space.record_accepted((context.driver.taken_bytes() - before) as u64);
                 if throttled.is_some() {
-                    context.driver.hold_leader(group, true);
+                    context.driver.throttle_leader(group, true);
                 }
                 taken
             }
@@ -100,7 +100,7 @@ impl Replication {
 
     /// Keeps a message for a Raft group that is not known yet. If memory is short, drops its entries, which
     /// the leader sends again.
-    pub(crate) fn keep_early(
+    pub(crate) fn buffer_early_message(
         &mut self,
         context: &mut ShardContext,
         from: NodeId,
@@ -108,7 +108,7 @@ impl Replication {
         mut message: Message,
     ) {
         if self.early.len() >= EARLY_MAX {
-            context.limit_hit(Limit::EarlyRaftMessages, 1);
+            context.record_limit_hit(Limit::EarlyRaftMessages, 1);
             let oldest = self.early.pop_front();
             context.memory.early_bytes -= oldest.map_or(0, |(_, _, message)| message_bytes(&message));
         }
@@ -123,7 +123,11 @@ impl Replication {
     /// Called when the metadata contains all Raft groups up to `newest`. Returns the messages that arrived
     /// early for these groups. The others stay queued: a node whose metadata lags has thousands of them, and
     /// would fall further behind if it handled them all again for each new topic.
-    pub(crate) fn take_early(&mut self, context: &mut ShardContext, newest: RaftGroupId) -> EarlyMessages {
+    pub(crate) fn take_early_messages(
+        &mut self,
+        context: &mut ShardContext,
+        newest: RaftGroupId,
+    ) -> EarlyMessages {
         self.newest_group = self.newest_group.max(newest);
         let mut known = EarlyMessages::new();
         self.early.retain_mut(|(from, group, message)| {
@@ -142,10 +146,10 @@ impl Replication {
         context.nodes_up.insert(node);
         self.node_changed(context, node, true);
         for (group, peer) in context.replicas_on(node) {
-            if context.reachable(group, peer).is_some() {
+            if context.reachable_node(group, peer).is_some() {
                 context.driver.peer_found(group, peer);
             }
-            self.watch_in_sync(context, group);
+            self.schedule_isr_check(context, group);
         }
     }
 
@@ -155,7 +159,7 @@ impl Replication {
         for (group, _) in context.replicas_on(node) {
             // Refresh the ISR before marking the node as down. Quiescent Raft groups are not checked
             // regularly, so this records that their replicas on that node were caught up until now.
-            self.refresh_in_sync(context, group);
+            self.refresh_isr(context, group);
         }
         context.nodes_up.remove(&node);
         context.older_nodes.remove(&node);
@@ -166,8 +170,8 @@ impl Replication {
             let rank = others.take_while(|member| member.node != context.node).count();
             context.driver.peer_lost(group, peer, rank, rejected);
             match rejected {
-                true => self.out_of_sync(context, group, peer),
-                false => self.watch_in_sync(context, group),
+                true => self.remove_from_isr(context, group, peer),
+                false => self.schedule_isr_check(context, group),
             }
         }
     }
@@ -199,17 +203,17 @@ impl Replication {
         heartbeats: Vec<Outgoing>,
     ) {
         for Outgoing { to, group, message } in messages {
-            match context.reachable(group, to) {
+            match context.reachable_node(group, to) {
                 Some(node) => {
                     self.throttled_sent(context, group, to, &message);
                     context.out.peer.push(PeerOut { node, message: PeerMessage::Raft { group, message } });
                 }
-                None => context.not_sent(group, to, message.get_msg_type()),
+                None => context.on_send_failed(group, to, message.get_msg_type()),
             }
         }
         let mut by_node: Vec<(NodeId, Vec<(RaftGroupId, Message)>)> = Vec::new();
         for Outgoing { to, group, message } in heartbeats {
-            let Some(node) = context.reachable(group, to) else { continue };
+            let Some(node) = context.reachable_node(group, to) else { continue };
             match by_node.iter_mut().find(|(other, _)| *other == node) {
                 Some((_, list)) => list.push((group, message)),
                 None => by_node.push((node, vec![(group, message)])),
@@ -223,13 +227,16 @@ impl Replication {
 
 /// Returns how much of an append may be accepted. Entries that are not batches, such as those that move the
 /// log start, are accepted even if disk space is low.
-fn capacity_for(context: &ShardContext, message: &Message) -> Room {
+fn capacity_for(context: &ShardContext, message: &Message) -> MemoryCapacity {
     let capacity = context.follower_capacity(message_bytes(message));
     if !context.space.is_low() {
         return capacity;
     }
     let small = message.entries.iter().take_while(|entry| entry.data.len() < BATCH_HEADER);
-    Room { bytes: capacity.bytes.max(small.map(|entry| entry_bytes(entry) as u64).sum()), ..capacity }
+    MemoryCapacity {
+        bytes: capacity.bytes.max(small.map(|entry| entry_bytes(entry) as u64).sum()),
+        ..capacity
+    }
 }
 
 /// Reports that the data directory is an outdated copy (core/docs/safety.md, rule 8). The commit index in a
@@ -274,8 +281,8 @@ fn is_replica_on(context: &mut ShardContext, group: RaftGroupId, peer: PeerId, n
 /// (core/docs/safety.md, rule 8).
 pub(crate) fn replaced_replicas(assigned: &[Replica]) -> Vec<PeerId> {
     let is_newer = |other: &Replica, one: &Replica| other.node == one.node && other.peer > one.peer;
-    let gone = assigned.iter().filter(|one| assigned.iter().any(|other| is_newer(other, one)));
-    gone.map(|replica| replica.peer).collect()
+    let replaced = assigned.iter().filter(|one| assigned.iter().any(|other| is_newer(other, one)));
+    replaced.map(|replica| replica.peer).collect()
 }
 
 /// Returns the memory used by the entries of an append, in bytes.

@@ -37,7 +37,7 @@ const APPEND_BYTES: u64 = 1 << 20;
 
 /// Interval at which paused leaders are resumed. They are resumed one at a time, because the first append
 /// that arrives uses up the budget that they all share.
-const NEXT_LEADER_MS: u64 = 5;
+const RESUME_INTERVAL_MS: u64 = 5;
 
 /// A rate limit on bytes, shared by the shards of a node.
 #[derive(Debug, Default)]
@@ -62,8 +62,8 @@ impl Budget {
 
     /// Charges `bytes` at `rate` bytes per second.
     pub fn charge(&self, bytes: u64, rate: u64, now_ms: u64) {
-        let owed = |paid_at_us: u64| paid_at_us.max(now_ms * 1_000).saturating_add(cost_us(bytes, rate));
-        self.change(owed);
+        let add_cost = |paid_at_us: u64| paid_at_us.max(now_ms * 1_000).saturating_add(cost_us(bytes, rate));
+        self.change(add_cost);
     }
 
     /// Refunds `bytes` that were charged but not transferred.
@@ -96,7 +96,7 @@ pub struct Budgets {
     /// The budget for bytes sent as a leader.
     sent: Budget,
     /// The budget for bytes received as a follower.
-    taken: Budget,
+    received: Budget,
     /// The budget for uploads to the object store.
     pub(crate) uploaded: Budget,
     /// The budget for reads from the object store.
@@ -111,7 +111,7 @@ pub struct Budgets {
 #[derive(Clone, Copy, Debug, Default)]
 struct ThrottledMember {
     /// Bytes charged in advance for the next append.
-    paid_bytes: u64,
+    precharged_bytes: u64,
     is_queued: bool,
 }
 
@@ -125,7 +125,7 @@ pub(crate) struct Throttle {
     queue: VecDeque<(RaftGroupId, PeerId)>,
     /// Raft groups whose leaders on other nodes are paused.
     held: VecDeque<RaftGroupId>,
-    timed_for_ms: Option<u64>,
+    timer_at_ms: Option<u64>,
 }
 
 impl Throttle {
@@ -148,7 +148,7 @@ impl Replication {
         let known: Vec<PeerId> = known.map(|((_, peer), _)| *peer).collect();
         for peer in known.iter().filter(|peer| !throttled.contains(peer)) {
             let member = self.throttle.members.remove(&(group, *peer));
-            self.refund_unsent(context, member.map_or(0, |member| member.paid_bytes));
+            self.refund_unsent(context, member.map_or(0, |member| member.precharged_bytes));
             context.driver.set_paced(group, *peer, false);
         }
         for peer in throttled.iter().filter(|peer| !known.contains(peer)) {
@@ -161,7 +161,7 @@ impl Replication {
     fn throttled_members(&self, context: &ShardContext, group: RaftGroupId) -> Vec<PeerId> {
         let Some(partition) = context.partitions.get(&group) else { return Vec::new() };
         if context.config.leader_replication_throttled_rate.is_none()
-            || !self.is_named(context, partition, &partition.config.leader_throttled)
+            || !self.is_replica_listed(context, partition, &partition.config.leader_throttled)
         {
             return Vec::new();
         }
@@ -180,22 +180,28 @@ impl Replication {
     }
 
     /// Returns whether `replicas` includes this node's replica of the partition.
-    fn is_named(&self, context: &ShardContext, partition: &Partition, replicas: &ThrottledReplicas) -> bool {
+    fn is_replica_listed(
+        &self,
+        context: &ShardContext,
+        partition: &Partition,
+        replicas: &ThrottledReplicas,
+    ) -> bool {
         replicas.covers(partition.name.index, context.node)
     }
 
     /// Stops throttling a Raft group's members, because this replica lost leadership or was removed.
-    pub(crate) fn throttle_ends(&mut self, context: &mut ShardContext, group: RaftGroupId) {
+    pub(crate) fn stop_throttling(&mut self, context: &mut ShardContext, group: RaftGroupId) {
         let members = self.throttle.members.range((group, PeerId(0))..=(group, PeerId(u64::MAX)));
-        self.refund_unsent(context, members.map(|(_, member)| member.paid_bytes).sum());
+        self.refund_unsent(context, members.map(|(_, member)| member.precharged_bytes).sum());
         self.throttle.members.retain(|(other, _), _| *other != group);
     }
 
     /// Refunds the advance charge of appends that will not be sent, so that the queued members do not wait for it.
-    fn refund_unsent(&mut self, context: &mut ShardContext, paid_bytes: u64) {
-        if let Some(rate) = context.config.leader_replication_throttled_rate.filter(|_| paid_bytes > 0) {
-            self.throttle.budgets.sent.refund(paid_bytes, rate);
-            self.time_throttle(context, self.throttle.budgets.sent.free_at_ms());
+    fn refund_unsent(&mut self, context: &mut ShardContext, precharged_bytes: u64) {
+        if let Some(rate) = context.config.leader_replication_throttled_rate.filter(|_| precharged_bytes > 0)
+        {
+            self.throttle.budgets.sent.refund(precharged_bytes, rate);
+            self.set_throttle_timer(context, self.throttle.budgets.sent.free_at_ms());
         }
     }
 
@@ -206,37 +212,37 @@ impl Replication {
         group: RaftGroupId,
         peer: PeerId,
     ) {
-        let Some(feeding) = self.throttle.members.get_mut(&(group, peer)) else { return };
-        if !feeding.is_queued && context.driver.is_hungry(group, peer) {
-            feeding.is_queued = true;
+        let Some(throttled_member) = self.throttle.members.get_mut(&(group, peer)) else { return };
+        if !throttled_member.is_queued && context.driver.needs_paced_append(group, peer) {
+            throttled_member.is_queued = true;
             self.throttle.queue.push_back((group, peer));
-            self.feed_throttled(context);
+            self.send_throttled_appends(context);
         }
     }
 
     /// Sends appends to the waiting members in round-robin order, while the budget allows.
-    fn feed_throttled(&mut self, context: &mut ShardContext) {
+    fn send_throttled_appends(&mut self, context: &mut ShardContext) {
         let now_ms = context.now.mono_ms;
         while let Some((group, peer)) = self.throttle.queue.front().copied() {
             let rate = context.config.leader_replication_throttled_rate;
             let budget = &self.throttle.budgets.sent;
             let free_at_ms = budget.free_at_ms();
             if rate.is_some() && free_at_ms > now_ms {
-                return self.time_throttle(context, free_at_ms);
+                return self.set_throttle_timer(context, free_at_ms);
             }
             self.throttle.queue.pop_front();
-            let Some(feeding) = self.throttle.members.get_mut(&(group, peer)) else { continue };
-            feeding.is_queued = false;
-            if !context.driver.is_hungry(group, peer) {
+            let Some(throttled_member) = self.throttle.members.get_mut(&(group, peer)) else { continue };
+            throttled_member.is_queued = false;
+            if !context.driver.needs_paced_append(group, peer) {
                 continue;
             }
             if let Some(rate) = rate {
                 // Refund the advance charge of an append that was never sent.
-                budget.refund(feeding.paid_bytes, rate);
+                budget.refund(throttled_member.precharged_bytes, rate);
                 budget.charge(APPEND_BYTES, rate, now_ms);
-                feeding.paid_bytes = APPEND_BYTES;
+                throttled_member.precharged_bytes = APPEND_BYTES;
             }
-            context.driver.feed(group, peer);
+            context.driver.send_paced_append(group, peer);
         }
     }
 
@@ -248,25 +254,25 @@ impl Replication {
         to: PeerId,
         message: &Message,
     ) {
-        let Some(feeding) = self.throttle.members.get_mut(&(group, to)) else { return };
+        let Some(throttled_member) = self.throttle.members.get_mut(&(group, to)) else { return };
         let (Some(rate), bytes) = (context.config.leader_replication_throttled_rate, payload_bytes(message))
         else {
             return;
         };
         // A snapshot may take the place of the append that was charged in advance.
-        if bytes > 0 || (message.has_snapshot() && feeding.paid_bytes > 0) {
+        if bytes > 0 || (message.has_snapshot() && throttled_member.precharged_bytes > 0) {
             let budget = &self.throttle.budgets.sent;
-            budget.refund(std::mem::take(&mut feeding.paid_bytes), rate);
+            budget.refund(std::mem::take(&mut throttled_member.precharged_bytes), rate);
             budget.charge(bytes, rate, context.now.mono_ms);
             // The append is usually smaller than the advance charge, so other members may proceed sooner.
-            self.feed_throttled(context);
+            self.send_throttled_appends(context);
         }
     }
 
     /// Returns whether an append from a leader on another node may be accepted now, or `None` if it is not
     /// throttled. An accepted append is charged, and the caller must pause the leader
-    /// ([`chronik_raft::Driver::hold_leader`]).
-    pub(crate) fn takes_throttled(
+    /// ([`chronik_raft::Driver::throttle_leader`]).
+    pub(crate) fn may_accept_throttled(
         &mut self,
         context: &mut ShardContext,
         group: RaftGroupId,
@@ -274,7 +280,7 @@ impl Replication {
     ) -> Option<bool> {
         let rate = context.config.follower_replication_throttled_rate?;
         let bytes = payload_bytes(message);
-        if bytes == 0 || !self.follows_throttled(context, group) {
+        if bytes == 0 || !self.is_follower_throttled(context, group) {
             return None;
         }
         if message.entries.last().is_some_and(|entry| entry.index >= message.commit) {
@@ -282,10 +288,10 @@ impl Replication {
             // already have been promoted to a voter that commits depend on, and the promotion may be among
             // these very entries.
             self.throttle.held.retain(|other| *other != group);
-            context.driver.hold_leader(group, false);
+            context.driver.throttle_leader(group, false);
             return None;
         }
-        let budget = &self.throttle.budgets.taken;
+        let budget = &self.throttle.budgets.received;
         let is_free = budget.is_free(context.now.mono_ms);
         if is_free {
             budget.charge(bytes, rate, context.now.mono_ms);
@@ -294,25 +300,25 @@ impl Replication {
         if !self.throttle.held.contains(&group) {
             self.throttle.held.push_back(group);
         }
-        self.time_throttle(context, free_at_ms);
+        self.set_throttle_timer(context, free_at_ms);
         Some(is_free)
     }
 
     /// Resumes the paused leaders of Raft groups that need this replica for their quorum. Called when an ISR
     /// may have changed.
-    pub(crate) fn free_needed_leaders(&mut self, context: &mut ShardContext) {
+    pub(crate) fn resume_needed_leaders(&mut self, context: &mut ShardContext) {
         for _ in 0..self.throttle.held.len() {
             let Some(group) = self.throttle.held.pop_front() else { return };
-            match self.follows_throttled(context, group) {
+            match self.is_follower_throttled(context, group) {
                 true => self.throttle.held.push_back(group),
-                false => context.driver.hold_leader(group, false),
+                false => context.driver.throttle_leader(group, false),
             }
         }
     }
 
-    fn follows_throttled(&self, context: &ShardContext, group: RaftGroupId) -> bool {
+    fn is_follower_throttled(&self, context: &ShardContext, group: RaftGroupId) -> bool {
         let Some(partition) = context.partitions.get(&group) else { return false };
-        if !self.is_named(context, partition, &partition.config.follower_throttled) {
+        if !self.is_replica_listed(context, partition, &partition.config.follower_throttled) {
             return false;
         }
         let (Some(configuration), Some(state)) =
@@ -329,21 +335,21 @@ impl Replication {
         context.placement(group).is_some_and(is_spare)
     }
 
-    fn time_throttle(&mut self, context: &mut ShardContext, at_ms: u64) {
+    fn set_throttle_timer(&mut self, context: &mut ShardContext, at_ms: u64) {
         let at_ms = at_ms.max(context.now.mono_ms);
-        match self.throttle.timed_for_ms {
+        match self.throttle.timer_at_ms {
             Some(before_ms) if before_ms <= at_ms => return,
             Some(before_ms) => context.timers.remove(&(before_ms, Timer::Throttle)),
             None => true,
         };
-        self.throttle.timed_for_ms = Some(at_ms);
+        self.throttle.timer_at_ms = Some(at_ms);
         context.set_timer(at_ms, Timer::Throttle);
     }
 
     /// Resumes the members and leaders whose wait for the budget is over.
     pub(crate) fn throttle_due(&mut self, context: &mut ShardContext) {
-        self.throttle.timed_for_ms = None;
-        self.feed_throttled(context);
+        self.throttle.timer_at_ms = None;
+        self.send_throttled_appends(context);
         self.resume_paused_leaders(context);
     }
 
@@ -351,14 +357,14 @@ impl Replication {
         let now_ms = context.now.mono_ms;
         while !self.throttle.held.is_empty() {
             let is_throttled = context.config.follower_replication_throttled_rate.is_some();
-            let free_at_ms = self.throttle.budgets.taken.free_at_ms();
+            let free_at_ms = self.throttle.budgets.received.free_at_ms();
             if is_throttled && free_at_ms > now_ms {
-                return self.time_throttle(context, free_at_ms);
+                return self.set_throttle_timer(context, free_at_ms);
             }
             let Some(group) = self.throttle.held.pop_front() else { return };
-            context.driver.hold_leader(group, false);
+            context.driver.throttle_leader(group, false);
             if is_throttled && !self.throttle.held.is_empty() {
-                return self.time_throttle(context, now_ms + NEXT_LEADER_MS);
+                return self.set_throttle_timer(context, now_ms + RESUME_INTERVAL_MS);
             }
         }
     }
@@ -366,7 +372,7 @@ impl Replication {
     /// Applies changed or removed throttle rates.
     pub(crate) fn throttle_changed(&mut self, context: &mut ShardContext) {
         self.throttle.budgets.sent.forget();
-        self.throttle.budgets.taken.forget();
+        self.throttle.budgets.received.forget();
         let led: Vec<RaftGroupId> = context.partitions.keys().copied().collect();
         led.into_iter().for_each(|group| self.throttle_members(context, group));
         self.throttle_due(context);

@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use chronik_core_coordinator::modern::DeadLetterSettings;
-use chronik_core_coordinator::share::dead_letters::{DeadRun, LetterJob, Letters};
+use chronik_core_coordinator::share::dead_letters::{DeadLetterBatch, DeadLetterJob, DeadLetterRange};
 use chronik_core_coordinator::share::{Operation, ShareMessage};
 use chronik_core_metadata::snapshot::TopicView;
 use chronik_net_codec::messages::CreateTopicsRequest;
@@ -22,8 +22,8 @@ use chronik_net_codec::{ErrorCode, StrBytes};
 use chronik_wal::planted::{Bug, is_planted};
 use chronik_wal::types::{KafkaOffset, ShardId};
 
-use super::ShareFigures;
-use super::state::SharedPartition;
+use super::ShareStats;
+use super::state::SharePartition;
 use crate::context::ShardContext;
 use crate::controller::ControllerRequest;
 use crate::message::{Call, PeerMessage, Request};
@@ -32,13 +32,13 @@ use crate::{Event, Job, JobOwner};
 /// Maximum number of windows per shard that hold a batch for a dead-letter topic.
 const WRITERS_MAX: usize = 16;
 /// Maximum number of offset ranges in one batch.
-const RUNS_MAX: usize = 2_000;
+const RANGES_MAX: usize = 2_000;
 /// Pause before a failed write is repeated.
-const AGAIN_MS: u64 = 500;
+const RETRY_MS: u64 = 500;
 /// Pause of a window that waits for other windows or for a read.
 const PAUSE_MS: u64 = 20;
 /// Timeout of a write at the dead-letter topic's leader.
-pub(crate) const WRITE_MS: u32 = 5_000;
+pub(crate) const WRITE_TIMEOUT_MS: u32 = 5_000;
 /// Number of failed file reads after which records are written without their keys and values.
 const READS_MAX: u32 = 20;
 /// Time for which writes must have failed before a warning.
@@ -50,10 +50,10 @@ const WARN_EVERY_MS: u64 = 60_000;
 #[derive(Default)]
 pub(super) struct Outbox {
     /// The records to write next, and the window version that must be committed before.
-    chosen: Option<(Vec<DeadRun>, u64)>,
+    chosen: Option<(Vec<DeadLetterRange>, u64)>,
     stage: Stage,
     /// The time of the next attempt, or the deadline of the write in flight.
-    pub again_ms: u64,
+    pub due_ms: u64,
     /// Whether the window's file read is for the dead letters.
     is_reading: bool,
     /// Number of consecutive such reads that have failed.
@@ -85,31 +85,31 @@ pub(super) struct Writers {
 
 impl Outbox {
     /// Called when a file job of the window has ended.
-    pub(crate) fn read_has_ended(&mut self, is_ok: bool, now_ms: u64) {
+    pub(crate) fn on_read_done(&mut self, is_ok: bool, now_ms: u64) {
         if std::mem::take(&mut self.is_reading) {
-            (self.failed_reads, self.again_ms) =
-                if is_ok { (0, 0) } else { (self.failed_reads + 1, now_ms + AGAIN_MS) };
+            (self.failed_reads, self.due_ms) =
+                if is_ok { (0, 0) } else { (self.failed_reads + 1, now_ms + RETRY_MS) };
         }
     }
 }
 
-impl SharedPartition {
+impl SharePartition {
     /// Takes the next step for the records that wait for the dead-letter topic.
-    pub(crate) fn post_letters(
+    pub(crate) fn advance_dead_letters(
         &mut self,
         context: &mut ShardContext,
         writers: &mut Writers,
-        stats: &mut ShareFigures,
+        stats: &mut ShareStats,
     ) {
         let now_ms = context.now.mono_ms;
-        if matches!(self.outbox.stage, Stage::Sent { .. }) && self.outbox.again_ms <= now_ms {
+        if matches!(self.outbox.stage, Stage::Sent { .. }) && self.outbox.due_ms <= now_ms {
             self.retry_later(context, "its leader does not respond");
         }
         if self.outbox.stage != Stage::Idle {
             return;
         }
         writers.active.remove(&self.number);
-        if now_ms < self.outbox.again_ms || self.outbox.is_reading {
+        if now_ms < self.outbox.due_ms || self.outbox.is_reading {
             return;
         }
         let has_topic = context.snapshot.groups.settings(&self.key.group).dead_letters.is_some();
@@ -118,7 +118,7 @@ impl SharedPartition {
             (self.outbox.chosen, self.outbox.failing_since_ms) = (None, None);
             return;
         };
-        let choose = || (window.dead_runs().take(RUNS_MAX).collect(), window.version());
+        let choose = || (window.dead_runs().take(RANGES_MAX).collect(), window.version());
         if self.durable < self.outbox.chosen.get_or_insert_with(choose).1 && !is_planted(Bug::DeadLetterEarly)
         {
             return;
@@ -127,15 +127,15 @@ impl SharedPartition {
         let Some(settings) = &snapshot.groups.settings(&self.key.group).dead_letters else { return };
         let topic = snapshot.topic(&settings.topic);
         if let Some(reason) = blocked_reason(settings, topic.map(|topic| &**topic)) {
-            return self.give_up(context, i64::MAX, &reason, stats);
+            return self.archive_without_dead_letters(context, i64::MAX, &reason, stats);
         }
-        self.outbox.again_ms = now_ms + PAUSE_MS;
+        self.outbox.due_ms = now_ms + PAUSE_MS;
         let Some(topic) = topic else {
             self.retry_later(context, "it cannot be created; create it with `chronik-server topic create`");
             return writers.create_topic(context, &settings.topic);
         };
         if writers.active.len() < WRITERS_MAX
-            && let Some(job) = self.letter_job(context, settings.copies_records, topic)
+            && let Some(job) = self.dead_letter_job(context, settings.copies_records, topic)
         {
             writers.active.insert(self.number);
             self.outbox.stage = Stage::Building;
@@ -144,12 +144,12 @@ impl SharedPartition {
     }
 
     /// Returns the job for the first chosen records, or `None` while their batches are being read.
-    fn letter_job(
+    fn dead_letter_job(
         &mut self,
         context: &mut ShardContext,
         copies: bool,
         topic: &TopicView,
-    ) -> Option<LetterJob> {
+    ) -> Option<DeadLetterJob> {
         let mut runs = self.outbox.chosen.as_ref()?.0.clone();
         let partition = context.partitions.get(&self.partition)?;
         let (name, log_start, end) = (partition.name.clone(), partition.log_start, partition.high_watermark);
@@ -157,13 +157,13 @@ impl SharedPartition {
         let (originals, below) = match copies && self.outbox.failed_reads < READS_MAX {
             false => (Vec::new(), end),
             true if first < log_start => (Vec::new(), log_start),
-            true => self.originals(context, first, end)?,
+            true => self.source_batches(context, first, end)?,
         };
         self.outbox.failed_reads = 0;
         let below = below.0.max(first.0 + 1);
         runs.retain(|run| run.first < below);
         runs.iter_mut().for_each(|run| run.end = run.end.min(below));
-        Some(LetterJob {
+        Some(DeadLetterJob {
             group: self.key.group.clone(),
             source: (name.topic, name.index),
             runs,
@@ -174,7 +174,7 @@ impl SharedPartition {
     }
 
     /// Returns the batches from `first` on and the offset after them, or starts to read them.
-    fn originals(
+    fn source_batches(
         &mut self,
         context: &mut ShardContext,
         first: KafkaOffset,
@@ -185,7 +185,7 @@ impl SharedPartition {
         }
         // The flag is for fetches, which must not fail because of this read.
         let was_unreadable = std::mem::take(&mut self.is_unreadable);
-        let found = self.at_hand(context, first, end, true);
+        let found = self.batches_in_memory(context, first, end, true);
         self.outbox.is_reading = self.reading.is_some();
         if std::mem::replace(&mut self.is_unreadable, was_unreadable) {
             self.retry_later(context, "they cannot be read from the object store");
@@ -194,8 +194,12 @@ impl SharedPartition {
     }
 
     /// Sends a finished batch to the leader of the dead-letter partition.
-    pub(crate) fn letters_built(&mut self, context: &mut ShardContext, letters: Letters) {
-        (self.outbox.stage, self.outbox.again_ms) = (Stage::Idle, 0);
+    pub(crate) fn on_dead_letters_built(
+        &mut self,
+        context: &mut ShardContext,
+        dead_letters: DeadLetterBatch,
+    ) {
+        (self.outbox.stage, self.outbox.due_ms) = (Stage::Idle, 0);
         let snapshot = context.snapshot.clone();
         // The group's configs may have changed while the batch was built.
         let Some(settings) = &snapshot.groups.settings(&self.key.group).dead_letters else { return };
@@ -210,11 +214,11 @@ impl SharedPartition {
             number: self.request_number(context),
             operation: Operation::DeadLetters,
             key: self.key.clone(),
-            records: Some(letters.batch),
+            records: Some(dead_letters.batch),
             ..ShareMessage::default()
         };
-        self.outbox.stage = Stage::Sent { number: message.number, end: letters.end };
-        self.outbox.again_ms = context.now.mono_ms + u64::from(WRITE_MS) + AGAIN_MS;
+        self.outbox.stage = Stage::Sent { number: message.number, end: dead_letters.end };
+        self.outbox.due_ms = context.now.mono_ms + u64::from(WRITE_TIMEOUT_MS) + RETRY_MS;
         context.send_to_node(node, PeerMessage::Share { group: view.group, message });
     }
 
@@ -223,27 +227,38 @@ impl SharedPartition {
         &mut self,
         context: &ShardContext,
         response: &ShareMessage,
-        stats: &mut ShareFigures,
+        stats: &mut ShareStats,
     ) {
         let Stage::Sent { number, end } = self.outbox.stage else { return };
         if number != response.number {
             return;
         }
-        (self.outbox.stage, self.outbox.again_ms) = (Stage::Idle, 0);
+        (self.outbox.stage, self.outbox.due_ms) = (Stage::Idle, 0);
         match response.code() {
             ErrorCode::None => stats.dead_letters += self.archive_chosen(end),
             error if error.retriable() && !is_planted(Bug::DeadLetterNotRepeated) => {
                 self.retry_later(context, error.name());
             }
-            error => self.give_up(context, end, &format!("the topic responds with {}", error.name()), stats),
+            error => self.archive_without_dead_letters(
+                context,
+                end,
+                &format!("the topic responds with {}", error.name()),
+                stats,
+            ),
         }
     }
 
     /// Archives the chosen records below `end` without dead letters, as Kafka does.
-    fn give_up(&mut self, context: &ShardContext, end: i64, reason: &str, stats: &mut ShareFigures) {
+    fn archive_without_dead_letters(
+        &mut self,
+        context: &ShardContext,
+        end: i64,
+        reason: &str,
+        stats: &mut ShareStats,
+    ) {
         let records = self.archive_chosen(end);
         stats.dead_letters_dropped += records;
-        self.outbox.again_ms = context.now.mono_ms + 1;
+        self.outbox.due_ms = context.now.mono_ms + 1;
         if self.may_warn(context) {
             let group = &*self.key.group;
             tracing::warn!(
@@ -257,7 +272,7 @@ impl SharedPartition {
     /// Pauses after a temporary failure, and warns if the failures persist.
     fn retry_later(&mut self, context: &ShardContext, reason: &str) {
         let now_ms = context.now.mono_ms;
-        (self.outbox.stage, self.outbox.again_ms) = (Stage::Idle, now_ms + AGAIN_MS);
+        (self.outbox.stage, self.outbox.due_ms) = (Stage::Idle, now_ms + RETRY_MS);
         if *self.outbox.failing_since_ms.get_or_insert(now_ms) + WARN_AFTER_MS <= now_ms
             && self.may_warn(context)
         {
@@ -333,7 +348,7 @@ impl Writers {
             .with_configs(configs.into());
         let request =
             ControllerRequest::CreateTopics(CreateTopicsRequest::default().with_topics(vec![topic]));
-        let request = Request::Controller { request: Box::new(request), timeout_ms: WRITE_MS };
+        let request = Request::Controller { request: Box::new(request), timeout_ms: WRITE_TIMEOUT_MS };
         // Id 0 means that no caller waits for the reply.
         let call = Call { origin: context.id, id: 0 };
         context.out.messages.push((ShardId(0), Event::Request { call, request }));

@@ -33,7 +33,7 @@ pub struct ShareSlice {
     /// The partitions in the order in which they are served, without duplicates.
     pub items: Vec<ShareItem>,
     /// The fetch parameters; `None` if the request only acknowledges.
-    pub wish: Option<Wish>,
+    pub wish: Option<ShareFetchParams>,
 }
 
 /// One partition of a [`ShareSlice`].
@@ -51,7 +51,7 @@ pub struct ShareItem {
 
 /// The parameters of a share fetch.
 #[derive(Clone, Debug)]
-pub struct Wish {
+pub struct ShareFetchParams {
     /// Minimum bytes to wait for.
     pub min_bytes: usize,
     /// Maximum time to wait for `min_bytes`.
@@ -98,7 +98,7 @@ impl Budget {
 
 /// The share group statistics of a shard.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct ShareFigures {
+pub struct ShareStats {
     /// Number of windows (pairs of a share group and a partition) in memory.
     pub windows: u64,
     /// Records currently acquired by members.

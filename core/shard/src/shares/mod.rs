@@ -24,38 +24,38 @@ use chronik_net_codec::ErrorCode;
 use chronik_wal::partition::FileDone;
 use chronik_wal::types::{NodeId, RaftGroupId};
 
-pub use self::message::{Budget, ShareFigures, ShareItem, ShareRequest, ShareSlice, Wish};
+pub use self::message::{Budget, ShareFetchParams, ShareItem, ShareRequest, ShareSlice, ShareStats};
 use chronik_core_coordinator::Name;
-use chronik_core_coordinator::share::dead_letters::Letters;
+use chronik_core_coordinator::share::dead_letters::DeadLetterBatch;
 use chronik_core_coordinator::share::{Operation, ShareMessage};
 use chronik_core_metadata::names::SHARE_STATE;
 
-pub(crate) use self::dead_letters::WRITE_MS as DEAD_LETTERS_MS;
+pub(crate) use self::dead_letters::WRITE_TIMEOUT_MS as DEAD_LETTERS_MS;
 use self::dead_letters::Writers;
 use self::requests::Pending;
-use self::state::SharedPartition;
+use self::state::SharePartition;
 use super::context::ShardContext;
 use super::message::PeerMessage;
 
 /// Maximum number of windows per shard. An idle window takes a few hundred bytes.
 const WINDOWS_MAX: usize = 100_000;
 /// Maximum number of windows that cache a chunk of a partition's files for their next fetches.
-const PIECES_MAX: usize = 64;
+const CHUNKS_MAX: usize = 64;
 
 /// The share groups of one shard.
 #[derive(Default)]
 pub(super) struct ShareLeaders {
     /// The windows, by a number that is never reused. Timers, jobs and requests refer to a window by this
     /// number.
-    partitions: BTreeMap<u64, SharedPartition>,
+    partitions: BTreeMap<u64, SharePartition>,
     numbers: BTreeMap<(RaftGroupId, Name), u64>,
     pending: BTreeMap<u64, Pending>,
     /// Windows that have pending work in this step.
     busy: BTreeSet<u64>,
     /// Windows that cache a chunk read from files, most recent last.
-    with_piece: VecDeque<u64>,
+    with_chunk: VecDeque<u64>,
     writers: Writers,
-    stats: ShareFigures,
+    stats: ShareStats,
 }
 
 impl ShareLeaders {
@@ -77,8 +77,8 @@ impl ShareLeaders {
         if !context.serves() || self.partitions.len() >= WINDOWS_MAX {
             return Err(ErrorCode::NotLeaderOrFollower);
         }
-        let number = context.number();
-        self.partitions.insert(number, SharedPartition::open(context, number, partition, group)?);
+        let number = context.allocate_number();
+        self.partitions.insert(number, SharePartition::open(context, number, partition, group)?);
         self.numbers.insert(key, number);
         Ok(number)
     }
@@ -88,7 +88,7 @@ impl ShareLeaders {
         let Some(shared) = self.partitions.remove(&number) else { return };
         self.writers.active.remove(&number);
         self.numbers.remove(&(shared.partition, shared.key.group.clone()));
-        shared.waiting.iter().for_each(|request| self.window_is_gone(context, *request, &shared, error));
+        shared.waiting.iter().for_each(|request| self.on_window_closed(context, *request, &shared, error));
     }
 
     /// Called when a partition has new records, a new log start or a new leader, or was removed.
@@ -108,7 +108,7 @@ impl ShareLeaders {
     /// Handles the expired timer of a window or a request.
     pub(super) fn timer_due(&mut self, context: &mut ShardContext, number: u64) {
         self.busy.insert(number);
-        self.proceed(context, number, true);
+        self.advance(context, number, true);
     }
 
     /// Serves the requests that wait on changed windows, and persists those windows. Called once per step.
@@ -121,10 +121,10 @@ impl ShareLeaders {
             }
             shared.catch_up(context);
             // ORDER: before the fetches, which would discard a chunk that was read for the dead letters.
-            shared.post_letters(context, &mut self.writers, &mut self.stats);
+            shared.advance_dead_letters(context, &mut self.writers, &mut self.stats);
             for request in shared.waiting.clone() {
                 let has_records = self.partitions[&number].next_offset(context).is_some();
-                self.proceed(context, request, has_records);
+                self.advance(context, request, has_records);
             }
             let Some(shared) = self.partitions.get_mut(&number) else { continue };
             self.stats.exhausted +=
@@ -153,10 +153,15 @@ impl ShareLeaders {
     }
 
     /// Handles a batch that a helper thread has built for a dead-letter topic.
-    pub(super) fn letters_built(&mut self, context: &mut ShardContext, number: u64, letters: Letters) {
+    pub(super) fn on_dead_letters_built(
+        &mut self,
+        context: &mut ShardContext,
+        number: u64,
+        dead_letters: DeadLetterBatch,
+    ) {
         let Some(shared) = self.partitions.get_mut(&number) else { return };
         self.busy.insert(number);
-        shared.letters_built(context, letters);
+        shared.on_dead_letters_built(context, dead_letters);
     }
 
     /// Handles a completed file read or file search.
@@ -164,18 +169,18 @@ impl ShareLeaders {
         let Some(shared) = self.partitions.get_mut(&number) else { return };
         self.busy.insert(number);
         let outcome = shared.job_done(context, done);
-        shared.outbox.read_has_ended(outcome.is_ok(), context.now.mono_ms);
+        shared.outbox.on_read_done(outcome.is_ok(), context.now.mono_ms);
         if let Err(error) = outcome {
             let waiting = shared.waiting.clone();
-            return waiting.into_iter().for_each(|request| self.cannot_read(request, number, error));
+            return waiting.into_iter().for_each(|request| self.on_read_failed(request, number, error));
         }
-        self.with_piece.retain(|other| *other != number);
-        self.with_piece.push_back(number);
-        if self.with_piece.len() > PIECES_MAX
+        self.with_chunk.retain(|other| *other != number);
+        self.with_chunk.push_back(number);
+        if self.with_chunk.len() > CHUNKS_MAX
             && let Some(oldest) =
-                self.with_piece.pop_front().and_then(|oldest| self.partitions.get_mut(&oldest))
+                self.with_chunk.pop_front().and_then(|oldest| self.partitions.get_mut(&oldest))
         {
-            oldest.piece = None;
+            oldest.chunk = None;
         }
     }
 
@@ -188,18 +193,18 @@ impl ShareLeaders {
     ) {
         let response = match context.leader_partition(partition) {
             Ok((partition, _)) => {
-                ShareMessage { end_offset: partition.high_watermark.0, ..requested.answer(ErrorCode::None) }
+                ShareMessage { end_offset: partition.high_watermark.0, ..requested.reply(ErrorCode::None) }
             }
-            Err(error) => requested.answer(error),
+            Err(error) => requested.reply(error),
         };
         context.send_share_response(to, response);
     }
 
     /// Returns the statistics for the admin endpoint.
-    pub(super) fn stats(&self) -> ShareFigures {
+    pub(super) fn stats(&self) -> ShareStats {
         let locks =
             self.partitions.values().flat_map(|shared| &shared.window).flat_map(|window| window.locks());
-        ShareFigures {
+        ShareStats {
             windows: self.partitions.len() as u64,
             locked: locks.map(|(count, _)| count.unsigned_abs()).sum(),
             ..self.stats
@@ -221,7 +226,7 @@ impl ShardContext {
         };
         match view.and_then(|view| Some((view.group, self.reachable_leader(view)?))) {
             Some((group, node)) => self.send_to_node(node, PeerMessage::Share { group, message }),
-            None => self.send_share_response(self.node, message.answer(ErrorCode::CoordinatorNotAvailable)),
+            None => self.send_share_response(self.node, message.reply(ErrorCode::CoordinatorNotAvailable)),
         }
     }
 
@@ -237,3 +242,6 @@ impl ShardContext {
         );
     }
 }
+
+#[doc(hidden)]
+pub use crate::former::names::shares::*;

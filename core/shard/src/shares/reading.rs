@@ -14,18 +14,18 @@ use chronik_wal::producer_state::AbortedTransaction;
 use chronik_wal::tail::TailRead;
 use chronik_wal::types::KafkaOffset;
 
-use super::state::SharedPartition;
+use super::state::SharePartition;
 use crate::context::ShardContext;
 use crate::remote::Unavailable;
 use crate::{Job, JobOwner};
 
 /// Bytes read from files at a time: enough for several fetches.
-const PIECE_BYTES: usize = 1 << 20;
+const CHUNK_BYTES: usize = 1 << 20;
 /// Bytes of the tail inspected at a time. Small, because a fetch may want a single record.
 const STEP_BYTES: usize = 32 << 10;
 
 /// A chunk of the partition files with the offsets `from..below`.
-pub(super) struct Piece {
+pub(super) struct Chunk {
     from: i64,
     below: i64,
     data: Bytes,
@@ -34,14 +34,14 @@ pub(super) struct Piece {
 /// A file job in flight.
 pub(super) enum Reading {
     /// A read of the chunk that starts at this offset.
-    Piece(i64),
+    Chunk(i64),
     /// A search by timestamp for the share group's start offset, with the fallback to use if nothing is
     /// found.
     Start(i64),
 }
 
 /// The batches of one partition in a response.
-pub(super) struct Load<'a> {
+pub(super) struct ResponseBatches<'a> {
     pub batches: &'a mut Vec<Bytes>,
     /// Bytes left for all partitions of the response.
     pub bytes_left: &'a mut usize,
@@ -49,7 +49,7 @@ pub(super) struct Load<'a> {
     pub is_first: bool,
 }
 
-impl SharedPartition {
+impl SharePartition {
     /// Determines the start offset of a share group that has never read this partition. The offset is
     /// persisted before any response is sent, so that the next leader does not resolve "latest" to a
     /// different offset.
@@ -78,12 +78,12 @@ impl SharedPartition {
                 let since_ms = context.now.wall_ms.saturating_sub(age_ms).max(0);
                 let in_memory =
                     partition.find_time_in_memory(context.driver.tail(self.partition), since_ms, end);
-                let otherwise = in_memory.map_or(end, |(offset, _)| offset);
+                let fallback = in_memory.map_or(end, |(offset, _)| offset);
                 if let Some(job) = partition.files.find_time(since_ms, partition.log_start, end) {
-                    self.reading = Some(Reading::Start(otherwise.0));
+                    self.reading = Some(Reading::Start(fallback.0));
                     return context.start_job(JobOwner::Share(self.number), Job::File(job));
                 }
-                otherwise
+                fallback
             }
         };
         self.window = Some(Window::new(settings, start.0, &[]));
@@ -101,32 +101,33 @@ impl SharedPartition {
         Some((KafkaOffset(window.next_offset()?), below)).filter(|(next, below)| next < below)
     }
 
-    /// Returns the bytes available from the next deliverable offset, counted up to `enough`.
-    pub(crate) fn bytes_ready(&self, context: &ShardContext, enough: usize) -> usize {
+    /// Returns the bytes available from the next deliverable offset, counted up to `wanted_bytes`.
+    pub(crate) fn bytes_ready(&self, context: &ShardContext, wanted_bytes: usize) -> usize {
         let Some(((next, below), tail)) = self.next_offset(context).zip(context.driver.tail(self.partition))
         else {
             return 0;
         };
-        match tail.read(next, below, enough, true) {
+        match tail.read(next, below, wanted_bytes, true) {
             TailRead::Batches(found, reached) if reached >= below => found.iter().map(Bytes::len).sum(),
-            _ => enough,
+            _ => wanted_bytes,
         }
     }
 
     /// Acquires records whose batches are in memory. If `may_read` is set, starts a file read for the next
     /// batches that are not in memory.
-    pub(crate) fn take(
+    pub(crate) fn acquire(
         &mut self,
         context: &mut ShardContext,
-        taking: &mut Acquisition<'_>,
-        load: &mut Load<'_>,
+        acquisition: &mut Acquisition<'_>,
+        response_batches: &mut ResponseBatches<'_>,
         may_read: bool,
     ) {
         let mut last = None;
-        while taking.left > 0
+        while acquisition.left > 0
             && let Some((next, below)) =
                 self.next_offset(context).filter(|(next, _)| last.replace(*next) != Some(*next))
-            && let Some((pieces, reached, remote_aborted)) = self.at_hand(context, next, below, may_read)
+            && let Some((chunks, reached, remote_aborted)) =
+                self.batches_in_memory(context, next, below, may_read)
             && let (Some(window), Some(partition)) =
                 (&mut self.window, context.partitions.get(&self.partition))
         {
@@ -137,28 +138,32 @@ impl SharedPartition {
                 Vec::new()
             };
             let is_aborted = |info: &BatchInfo| {
-                let mut of_producer = aborted.iter().filter(|one| one.producer_id == info.producer_id);
+                let mut producer_aborts = aborted.iter().filter(|one| one.producer_id == info.producer_id);
                 info.is_transactional()
-                    && of_producer.any(|one| (one.first_offset..=one.last_offset).contains(&info.base_offset))
+                    && producer_aborts
+                        .any(|one| (one.first_offset..=one.last_offset).contains(&info.base_offset))
             };
-            let all = pieces
+            let all = chunks
                 .iter()
-                .flat_map(|piece| batches(piece).flatten().map(move |(info, bytes)| (info, piece, bytes)));
+                .flat_map(|chunk| batches(chunk).flatten().map(move |(info, bytes)| (info, chunk, bytes)));
             let mut passed = next;
-            for (info, piece, bytes) in
+            for (info, chunk, bytes) in
                 all.filter(|(info, ..)| info.next_offset() > next && info.base_offset < reached)
             {
                 if info.is_control() || info.record_count == 0 || is_aborted(&info) {
                     continue;
                 }
                 window.skip(passed.0, info.base_offset.0);
-                if taking.left <= 0 || (bytes.len() > *load.bytes_left && !load.is_first) {
+                if acquisition.left <= 0
+                    || (bytes.len() > *response_batches.bytes_left && !response_batches.is_first)
+                {
                     return;
                 }
                 passed = info.next_offset();
-                if window.acquire(info.base_offset.0, passed.0, taking) {
-                    load.batches.push(piece.slice_ref(bytes));
-                    (*load.bytes_left, load.is_first) = (load.bytes_left.saturating_sub(bytes.len()), false);
+                if window.acquire(info.base_offset.0, passed.0, acquisition) {
+                    response_batches.batches.push(chunk.slice_ref(bytes));
+                    (*response_batches.bytes_left, response_batches.is_first) =
+                        (response_batches.bytes_left.saturating_sub(bytes.len()), false);
                 }
             }
             window.skip(passed.0, reached.0);
@@ -167,7 +172,7 @@ impl SharedPartition {
 
     /// Returns the batches in memory from offset `from`, and the offset up to which they cover the log.
     /// For batches from the object store, also returns their aborted transactions.
-    pub(crate) fn at_hand(
+    pub(crate) fn batches_in_memory(
         &mut self,
         context: &mut ShardContext,
         from: KafkaOffset,
@@ -175,15 +180,15 @@ impl SharedPartition {
         may_read: bool,
     ) -> Option<(Vec<Bytes>, KafkaOffset, Option<Vec<AbortedTransaction>>)> {
         if context.partitions.get(&self.partition).is_some_and(|partition| partition.is_remote(from)) {
-            self.piece = None;
-            let read = context.read_remote(self.partition, from, below, PIECE_BYTES, true);
+            self.chunk = None;
+            let read = context.read_remote(self.partition, from, below, CHUNK_BYTES, true);
             self.is_unreadable = matches!(read, Err(Unavailable::Failed));
             return read.ok().map(|read| (vec![read.data], read.next, Some(read.aborted)));
         }
-        if let Some(piece) = self.piece.as_ref().filter(|piece| (piece.from..piece.below).contains(&from.0)) {
-            return Some((vec![piece.data.clone()], KafkaOffset(piece.below), None));
+        if let Some(chunk) = self.chunk.as_ref().filter(|chunk| (chunk.from..chunk.below).contains(&from.0)) {
+            return Some((vec![chunk.data.clone()], KafkaOffset(chunk.below), None));
         }
-        self.piece = None;
+        self.chunk = None;
         match context.driver.tail(self.partition)?.read(from, below, STEP_BYTES, true) {
             TailRead::Batches(found, reached) => return Some((found, reached, None)),
             TailRead::BelowTail if may_read && self.reading.is_none() => {}
@@ -191,8 +196,8 @@ impl SharedPartition {
         }
         let partition = context.partitions.get_mut(&self.partition)?;
         partition.files_read_at_ms = Some(context.now.mono_ms);
-        let job = partition.files.read(from, below, PIECE_BYTES, true)?;
-        self.reading = Some(Reading::Piece(from.0));
+        let job = partition.files.read(from, below, CHUNK_BYTES, true)?;
+        self.reading = Some(Reading::Chunk(from.0));
         context.start_job(JobOwner::Share(self.number), Job::File(job));
         None
     }
@@ -200,13 +205,13 @@ impl SharedPartition {
     /// Applies the result of a file job. The caller must pass any error on to the waiting fetches.
     pub(crate) fn job_done(&mut self, context: &ShardContext, done: FileDone) -> Result<(), ErrorCode> {
         match (self.reading.take(), done) {
-            (Some(Reading::Piece(from)), FileDone::Read(Ok(read))) if read.next_offset.0 > from => {
-                self.piece = Some(Piece { from, below: read.next_offset.0, data: read.data });
+            (Some(Reading::Chunk(from)), FileDone::Read(Ok(read))) if read.next_offset.0 > from => {
+                self.chunk = Some(Chunk { from, below: read.next_offset.0, data: read.data });
             }
-            (Some(Reading::Start(otherwise)), FileDone::FoundTime(Ok(found))) => {
+            (Some(Reading::Start(fallback)), FileDone::FoundTime(Ok(found))) => {
                 self.window = Some(Window::new(
                     self.settings(context),
-                    found.map_or(otherwise, |(offset, _)| offset.0),
+                    found.map_or(fallback, |(offset, _)| offset.0),
                     &[],
                 ));
             }

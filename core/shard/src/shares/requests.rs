@@ -13,18 +13,18 @@ use chronik_net_codec::modern::{Delivery, PartitionLeader};
 use chronik_net_codec::{ErrorCode, Fault};
 use chronik_wal::planted::{Bug, is_planted};
 
-use super::reading::Load;
-use super::state::SharedPartition;
-use super::{ShareItem, ShareLeaders, ShareRequest, ShareSlice, Wish};
+use super::reading::ResponseBatches;
+use super::state::SharePartition;
+use super::{ShareFetchParams, ShareItem, ShareLeaders, ShareRequest, ShareSlice};
 use crate::Timer;
 use crate::context::ShardContext;
 use crate::message::{Call, Reply};
 
 /// If a request has nothing to return and some of its windows are still being loaded from their coordinators,
 /// it waits this much longer than its maximum wait.
-const OPENING_MS: u64 = 500;
+const WINDOW_LOAD_WAIT_MS: u64 = 500;
 /// Retry delay when another shard briefly holds a fetch's budget.
-const BUDGET_MS: u64 = 5;
+const BUDGET_RETRY_MS: u64 = 5;
 
 /// A request that is not answered yet.
 pub(super) struct Pending {
@@ -32,10 +32,10 @@ pub(super) struct Pending {
     holder: Holder,
     rows: Vec<Row>,
     /// The fetch parameters; `None` once the request acquires no more records.
-    fetch_params: Option<Wish>,
+    fetch_params: Option<ShareFetchParams>,
     wait_ends_ms: u64,
-    gives_up_ms: u64,
-    again_ms: u64,
+    deadline_ms: u64,
+    retry_at_ms: u64,
     timer_ms: u64,
 }
 
@@ -52,7 +52,7 @@ impl Row {
     /// Fails the row, discarding its results.
     fn fail(&mut self, context: &ShardContext, error: ErrorCode) {
         (self.window, self.depends_on) = (0, 0);
-        self.outcome = Delivery::refused(error, self.item.is_fetched, !self.item.acknowledged.is_empty());
+        self.outcome = Delivery::rejected(error, self.item.is_fetched, !self.item.acknowledged.is_empty());
         if let Some(hint) = context.leader_hint(self.item.partition) {
             self.outcome.leader = PartitionLeader { node_id: hint.node.0, epoch: hint.epoch.0 };
         }
@@ -72,7 +72,7 @@ impl ShareLeaders {
                     self.pending.iter_mut().rev().find(|(_, pending)| pending.call == call)
                 {
                     pending.fetch_params = None;
-                    self.proceed(context, number, false);
+                    self.advance(context, number, false);
                 }
             }
             ShareRequest::Release(group, holder) => self.release(&group, &holder),
@@ -81,7 +81,7 @@ impl ShareLeaders {
 
     fn serve(&mut self, context: &mut ShardContext, call: Call, slice: ShareSlice) {
         let ShareSlice { group, holder, items, wish: fetch_params } = slice;
-        let (number, mut rows) = (context.number(), Vec::with_capacity(items.len()));
+        let (number, mut rows) = (context.allocate_number(), Vec::with_capacity(items.len()));
         for item in items {
             let mut row = Row { item, window: 0, depends_on: 0, outcome: Delivery::empty() };
             match self.open(context, row.item.partition, &group) {
@@ -95,16 +95,25 @@ impl ShareLeaders {
         }
         let wait_ends_ms =
             context.now.mono_ms + fetch_params.as_ref().map_or(0, |fetch_params| fetch_params.max_wait_ms);
-        let gives_up_ms = wait_ends_ms + write_timeout_ms(context);
+        let deadline_ms = wait_ends_ms + write_timeout_ms(context);
         // A request that has windows is processed when those windows run, so that older requests come first.
         // A request without any window is processed immediately.
         let is_alone = rows.iter().all(|row| row.window == 0);
         self.pending.insert(
             number,
-            Pending { call, holder, rows, fetch_params, wait_ends_ms, gives_up_ms, again_ms: 0, timer_ms: 0 },
+            Pending {
+                call,
+                holder,
+                rows,
+                fetch_params,
+                wait_ends_ms,
+                deadline_ms,
+                retry_at_ms: 0,
+                timer_ms: 0,
+            },
         );
         if is_alone {
-            self.proceed(context, number, false);
+            self.advance(context, number, false);
         }
     }
 
@@ -158,7 +167,7 @@ impl ShareLeaders {
                 };
                 pending.fetch_params = None;
                 let rows = pending.rows.iter_mut().filter(|row| row.window == shared.number);
-                rows.for_each(|row| take_back(&mut shared.window, &pending.holder, row));
+                rows.for_each(|row| release_acquired(&mut shared.window, &pending.holder, row));
             }
             shared.window.iter_mut().for_each(|window| window.release(|holder, _| is_ended(holder)));
             self.busy.insert(shared.number);
@@ -166,35 +175,38 @@ impl ShareLeaders {
     }
 
     /// Advances a request as far as possible. `has_records` means that records may be available for it.
-    pub(super) fn proceed(&mut self, context: &mut ShardContext, number: u64, has_records: bool) {
+    pub(super) fn advance(&mut self, context: &mut ShardContext, number: u64, has_records: bool) {
         let Some(mut pending) = self.pending.remove(&number) else { return };
         let now_ms = context.now.mono_ms;
         if let Some(fetch_params) = pending.fetch_params.take() {
-            let is_over = now_ms >= pending.wait_ends_ms || fetch_params.min_bytes == 0;
-            let is_due = is_over || (has_records && self.has_min_bytes(context, &pending, &fetch_params));
-            let is_coming =
+            let is_wait_over = now_ms >= pending.wait_ends_ms || fetch_params.min_bytes == 0;
+            let is_due =
+                is_wait_over || (has_records && self.has_min_bytes(context, &pending, &fetch_params));
+            let should_retry =
                 is_due && !fetch_params.only_waits && self.acquire(context, &mut pending, &fetch_params);
-            let is_over = is_over || (is_due && fetch_params.only_waits);
-            let has_changes = pending.rows.iter().any(|row| row.outcome.has_news());
-            pending.fetch_params = Some(fetch_params).filter(|_| !has_changes && (!is_over || is_coming));
+            let is_wait_over = is_wait_over || (is_due && fetch_params.only_waits);
+            let has_changes = pending.rows.iter().any(|row| row.outcome.has_records_or_error());
+            pending.fetch_params =
+                Some(fetch_params).filter(|_| !has_changes && (!is_wait_over || should_retry));
         }
         if pending.fetch_params.is_none() {
-            pending.gives_up_ms = pending.gives_up_ms.min(now_ms + write_timeout_ms(context));
+            pending.deadline_ms = pending.deadline_ms.min(now_ms + write_timeout_ms(context));
         }
         // A partition whose coordinator is unavailable must not delay the others.
-        let opening_ends_ms = pending.wait_ends_ms + OPENING_MS;
+        let opening_ends_ms = pending.wait_ends_ms + WINDOW_LOAD_WAIT_MS;
         let waits_for_all =
-            now_ms < opening_ends_ms && !pending.rows.iter().any(|row| row.outcome.has_news());
+            now_ms < opening_ends_ms && !pending.rows.iter().any(|row| row.outcome.has_records_or_error());
         let mut awaited = pending.rows.iter().filter(|row| {
             waits_for_all || !(row.item.acknowledged.is_empty() && row.outcome.acquired.is_empty())
         });
-        if now_ms >= pending.gives_up_ms
+        if now_ms >= pending.deadline_ms
             || (pending.fetch_params.is_none() && awaited.all(|row| self.is_durable(row)))
         {
             return self.finish(context, number, pending);
         }
-        let moments = [pending.again_ms, pending.wait_ends_ms, opening_ends_ms];
-        let due_ms = moments.into_iter().filter(|at_ms| *at_ms > now_ms).fold(pending.gives_up_ms, u64::min);
+        let deadlines_ms = [pending.retry_at_ms, pending.wait_ends_ms, opening_ends_ms];
+        let due_ms =
+            deadlines_ms.into_iter().filter(|at_ms| *at_ms > now_ms).fold(pending.deadline_ms, u64::min);
         if pending.timer_ms != due_ms {
             context.timers.remove(&(std::mem::replace(&mut pending.timer_ms, due_ms), Timer::Share(number)));
             context.set_timer(due_ms, Timer::Share(number));
@@ -202,7 +214,12 @@ impl ShareLeaders {
         self.pending.insert(number, pending);
     }
 
-    fn has_min_bytes(&self, context: &ShardContext, pending: &Pending, fetch_params: &Wish) -> bool {
+    fn has_min_bytes(
+        &self,
+        context: &ShardContext,
+        pending: &Pending,
+        fetch_params: &ShareFetchParams,
+    ) -> bool {
         let fetched = pending.rows.iter().filter(|row| row.item.is_fetched);
         let ready = fetched.filter_map(|row| {
             Some(self.partitions.get(&row.window)?.bytes_ready(context, fetch_params.min_bytes))
@@ -212,9 +229,14 @@ impl ShareLeaders {
 
     /// Acquires records for a request. Returns true if the request should try again later, because a file
     /// read is running, a window is still loading, or another shard holds the budget.
-    fn acquire(&mut self, context: &mut ShardContext, pending: &mut Pending, fetch_params: &Wish) -> bool {
+    fn acquire(
+        &mut self,
+        context: &mut ShardContext,
+        pending: &mut Pending,
+        fetch_params: &ShareFetchParams,
+    ) -> bool {
         let Some((mut left, mut bytes_left)) = fetch_params.budget.take() else {
-            pending.again_ms = context.now.mono_ms + BUDGET_MS;
+            pending.retry_at_ms = context.now.mono_ms + BUDGET_RETRY_MS;
             return true;
         };
         let mut is_first = true;
@@ -225,12 +247,12 @@ impl ShareLeaders {
             else {
                 continue;
             };
-            let version = |shared: &SharedPartition| shared.window.as_ref().map(|window| window.version());
+            let version = |shared: &SharePartition| shared.window.as_ref().map(|window| window.version());
             let before = version(shared);
             shared.catch_up(context);
             let (holder, until_ms) =
                 (&pending.holder, context.now.mono_ms + shared.settings(context).lock_ms);
-            let mut taking = Acquisition {
+            let mut acquisition = Acquisition {
                 holder,
                 until_ms,
                 left,
@@ -238,24 +260,27 @@ impl ShareLeaders {
                 range_records: fetch_params.range_records,
                 acquired: Vec::new(),
             };
-            let mut load =
-                Load { batches: &mut row.outcome.records.0, bytes_left: &mut bytes_left, is_first };
-            shared.take(context, &mut taking, &mut load, !is_reading);
-            (left, is_first) = (taking.left, load.is_first);
+            let mut response_batches = ResponseBatches {
+                batches: &mut row.outcome.records.0,
+                bytes_left: &mut bytes_left,
+                is_first,
+            };
+            shared.acquire(context, &mut acquisition, &mut response_batches, !is_reading);
+            (left, is_first) = (acquisition.left, response_batches.is_first);
             is_reading |= shared.reading.is_some();
             is_opening |= shared.window.is_none();
             if version(shared) != before {
                 self.busy.insert(row.window);
             }
-            if std::mem::take(&mut shared.is_unreadable) && taking.acquired.is_empty() {
+            if std::mem::take(&mut shared.is_unreadable) && acquisition.acquired.is_empty() {
                 row.outcome.fault = ErrorCode::KafkaStorageError.into();
             }
-            if !taking.acquired.is_empty() {
-                (row.outcome.acquired, row.depends_on) = (taking.acquired, version(shared).unwrap_or(0));
+            if !acquisition.acquired.is_empty() {
+                (row.outcome.acquired, row.depends_on) = (acquisition.acquired, version(shared).unwrap_or(0));
             }
         }
         fetch_params.budget.put_back(left, bytes_left);
-        is_reading || (is_opening && context.now.mono_ms < pending.wait_ends_ms + OPENING_MS)
+        is_reading || (is_opening && context.now.mono_ms < pending.wait_ends_ms + WINDOW_LOAD_WAIT_MS)
     }
 
     fn is_durable(&self, row: &Row) -> bool {
@@ -270,7 +295,7 @@ impl ShareLeaders {
             let Some(shared) = self.partitions.get_mut(&row.window) else { continue };
             shared.waiting.remove(&number);
             if !is_durable {
-                take_back(&mut shared.window, &pending.holder, row);
+                release_acquired(&mut shared.window, &pending.holder, row);
                 self.busy.insert(row.window);
                 if !row.item.acknowledged.is_empty() && row.outcome.acknowledge_fault.is_none() {
                     let reason = "The share coordinator did not respond in time. The acknowledgement may or may not \
@@ -286,23 +311,23 @@ impl ShareLeaders {
     }
 
     /// Fails a request's rows for a closed window. Acknowledgements that are already committed still succeed.
-    pub(super) fn window_is_gone(
+    pub(super) fn on_window_closed(
         &mut self,
         context: &mut ShardContext,
         request: u64,
-        gone: &SharedPartition,
+        closed: &SharePartition,
         error: ErrorCode,
     ) {
-        for row in self.rows_of(request, gone.number) {
-            if row.depends_on <= gone.durable && row.outcome.acknowledge_fault.is_none() {
+        for row in self.rows_of(request, closed.number) {
+            if row.depends_on <= closed.durable && row.outcome.acknowledge_fault.is_none() {
                 row.item.acknowledged.clear();
             }
             row.fail(context, error);
         }
-        self.proceed(context, request, false);
+        self.advance(context, request, false);
     }
 
-    pub(super) fn cannot_read(&mut self, request: u64, window: u64, error: ErrorCode) {
+    pub(super) fn on_read_failed(&mut self, request: u64, window: u64, error: ErrorCode) {
         let empty = self
             .rows_of(request, window)
             .filter(|row| row.item.is_fetched && row.outcome.acquired.is_empty());
@@ -319,10 +344,10 @@ impl ShareLeaders {
 }
 
 /// Releases the records that were acquired for a row, because they will not be delivered.
-fn take_back(window: &mut Option<Window>, holder: &Holder, row: &mut Row) {
+fn release_acquired(window: &mut Option<Window>, holder: &Holder, row: &mut Row) {
     row.outcome.records.0.clear();
     let acquired = std::mem::take(&mut row.outcome.acquired);
-    window.iter_mut().for_each(|window| window.take_back(holder, &acquired));
+    window.iter_mut().for_each(|window| window.release_undelivered(holder, &acquired));
 }
 
 fn write_timeout_ms(context: &ShardContext) -> u64 {

@@ -14,19 +14,19 @@ use chronik_net_codec::ErrorCode;
 use chronik_wal::types::{KafkaOffset, RaftGroupId, Term};
 
 use super::dead_letters::Outbox;
-use super::reading::{Piece, Reading};
+use super::reading::{Chunk, Reading};
 use crate::Timer;
 use crate::context::ShardContext;
 
 /// The back-off grows by this much after each rejected request, up to ten times this value. A request that
 /// gets no response is also repeated after ten times this value.
-const AGAIN_MS: u64 = 50;
+const RETRY_BACKOFF_MS: u64 = 50;
 /// Time after which an unused window is evicted from memory.
 const IDLE_MS: u64 = 60_000;
 /// Time after which an unused window is evicted if its state has not been loaded from the coordinator yet.
 const UNREAD_IDLE_MS: u64 = 2_000;
 
-pub(super) struct SharedPartition {
+pub(super) struct SharePartition {
     pub number: u64,
     pub partition: RaftGroupId,
     pub key: ShareKey,
@@ -43,7 +43,7 @@ pub(super) struct SharedPartition {
     pub waiting: BTreeSet<u64>,
     pub used_ms: u64,
     timer_ms: u64,
-    pub piece: Option<Piece>,
+    pub chunk: Option<Chunk>,
     /// The file job that a helper thread is running for this window.
     pub reading: Option<Reading>,
     /// The offset that the search for the start offset has reached in the object store.
@@ -57,11 +57,11 @@ struct PendingQuery {
     message: ShareMessage,
     /// The window version that the request writes.
     version: u64,
-    again_ms: u64,
+    retry_at_ms: u64,
     rejections: u64,
 }
 
-impl SharedPartition {
+impl SharePartition {
     pub(crate) fn open(
         context: &ShardContext,
         number: u64,
@@ -82,7 +82,7 @@ impl SharedPartition {
             waiting: BTreeSet::new(),
             used_ms: context.now.mono_ms,
             timer_ms: 0,
-            piece: None,
+            chunk: None,
             reading: None,
             searched_to: KafkaOffset(0),
             is_unreadable: false,
@@ -95,14 +95,14 @@ impl SharedPartition {
     }
 
     pub(crate) fn is_idle(&self, context: &ShardContext) -> bool {
-        let is_at_rest = |window: &Window| {
+        let is_quiescent = |window: &Window| {
             window.version() == self.durable
                 && window.locks().next().is_none()
                 && window.dead_runs().next().is_none()
         };
         self.used_ms + if self.stored.is_some() { IDLE_MS } else { UNREAD_IDLE_MS } <= context.now.mono_ms
             && self.waiting.is_empty()
-            && self.window.as_ref().is_none_or(is_at_rest)
+            && self.window.as_ref().is_none_or(is_quiescent)
     }
 
     pub(crate) fn settings(&self, context: &ShardContext) -> ShareSettings {
@@ -140,14 +140,14 @@ impl SharedPartition {
         if self.pending.is_none() {
             self.pending = self.next_query(context);
         }
-        if let Some(pending) = self.pending.as_mut().filter(|pending| pending.again_ms <= now_ms) {
-            pending.again_ms = now_ms + 10 * AGAIN_MS;
+        if let Some(pending) = self.pending.as_mut().filter(|pending| pending.retry_at_ms <= now_ms) {
+            pending.retry_at_ms = now_ms + 10 * RETRY_BACKOFF_MS;
             context.send_share_request(self.partition, pending.message.clone());
         }
         let lock_ends = self.window.iter().flat_map(Window::locks).map(|(_, until_ms)| until_ms);
         let due_ms = lock_ends
-            .chain(self.pending.as_ref().map(|pending| pending.again_ms))
-            .chain(Some(self.outbox.again_ms).filter(|at_ms| *at_ms > now_ms))
+            .chain(self.pending.as_ref().map(|pending| pending.retry_at_ms))
+            .chain(Some(self.outbox.due_ms).filter(|at_ms| *at_ms > now_ms))
             .min()
             .unwrap_or(now_ms + IDLE_MS);
         if due_ms < self.timer_ms || self.timer_ms <= now_ms {
@@ -173,12 +173,12 @@ impl SharedPartition {
         let number = self.request_number(context);
         let message =
             ShareMessage { number, operation, key: self.key.clone(), state, ..ShareMessage::default() };
-        Some(PendingQuery { message, version, again_ms: 0, rejections: 0 })
+        Some(PendingQuery { message, version, retry_at_ms: 0, rejections: 0 })
     }
 
     /// Returns a new request number. It includes the term, because a shard's numbers restart with its node.
     pub(crate) fn request_number(&self, context: &mut ShardContext) -> i64 {
-        ((self.term.0 << 44) ^ context.number()).cast_signed()
+        ((self.term.0 << 44) ^ context.allocate_number()).cast_signed()
     }
 
     /// Handles the coordinator's response. On an error, the caller must close the window and return the error
@@ -198,7 +198,7 @@ impl SharedPartition {
             _ if response.is_final() => return Err(ErrorCode::NotLeaderOrFollower),
             _ => {
                 pending.rejections += 1;
-                pending.again_ms = context.now.mono_ms + AGAIN_MS * pending.rejections.min(10);
+                pending.retry_at_ms = context.now.mono_ms + RETRY_BACKOFF_MS * pending.rejections.min(10);
                 return Ok(());
             }
         }

@@ -53,7 +53,7 @@ pub(super) struct Compactor {
     requested: BTreeSet<RaftGroupId>,
     /// For partitions that this shard leads: each other replica's compacted offset, and the term in which it
     /// was reported.
-    others: BTreeMap<(RaftGroupId, PeerId), (Term, KafkaOffset)>,
+    replica_offsets: BTreeMap<(RaftGroupId, PeerId), (Term, KafkaOffset)>,
     /// The last proposed `CompactedTo` offset and its term, by Raft group.
     proposed: BTreeMap<RaftGroupId, (Term, KafkaOffset)>,
     /// The last compacted offset reported to the leader and that leader's term, by Raft group.
@@ -74,11 +74,11 @@ enum State {
     /// The next step may begin when the rate allows it.
     Paused(Box<Compaction>),
     /// A step is running.
-    Steps,
+    Running,
     /// A new segment waits until no other job modifies the partition's files.
     HasSegment(Box<Compaction>, Box<Replacement>),
     /// The new segment is replacing the old ones, up to this entry.
-    Replaces(Box<Compaction>, RaftIndex),
+    Replacing(Box<Compaction>, RaftIndex),
 }
 
 impl Compactor {
@@ -115,7 +115,7 @@ impl Compactor {
 
     /// Returns whether a compaction job is reading the Raft group's files.
     pub(super) fn is_reading(&self, group: RaftGroupId) -> bool {
-        self.round.as_ref().is_some_and(|round| round.group == group && matches!(round.state, State::Steps))
+        self.round.as_ref().is_some_and(|round| round.group == group && matches!(round.state, State::Running))
     }
 }
 
@@ -145,15 +145,15 @@ impl Storage {
             }
             let is_requested = self.compactor.requested.contains(&group);
             let now = partition.files.compactable(&self.compaction_limits(context, partition));
-            if let Some(share) = dirty_share(partition, &now, context.now.wall_ms, is_requested) {
-                if dirtiest.is_none_or(|(most, _)| share > most) {
-                    dirtiest = Some((share, group));
+            if let Some(ratio) = dirty_ratio(partition, &now, context.now.wall_ms, is_requested) {
+                if dirtiest.is_none_or(|(max_ratio, _)| ratio > max_ratio) {
+                    dirtiest = Some((ratio, group));
                 }
                 continue;
             }
             let limits = CompactionLimits { checkpoint: None, ..self.compaction_limits(context, partition) };
             let soon = partition.files.compactable(&limits);
-            if dirty_share(partition, &soon, context.now.wall_ms, is_requested).is_some() {
+            if dirty_ratio(partition, &soon, context.now.wall_ms, is_requested).is_some() {
                 lacks_checkpoint = true;
                 let written = partition.files.written().index;
                 if partition.files.synced().index < written {
@@ -195,7 +195,7 @@ impl Storage {
         let keys_bytes = keys_bytes / u64::from(context.shard_count);
         let keys_bytes = keys_bytes.min(context.limits.compaction_bytes_max).max(KEYS_BYTES_MIN);
         // The backup may have an older value of the key, so it must get the tombstone too.
-        let backed_up = match context.backs_up(partition) && !is_planted(Bug::TombstoneNotBackedUp) {
+        let backed_up = match context.is_backup_enabled(partition) && !is_planted(Bug::TombstoneNotBackedUp) {
             true => partition.objects().map(|list| list.end()).unwrap_or_default(),
             false => KafkaOffset(i64::MAX),
         };
@@ -221,12 +221,12 @@ impl Storage {
             );
             let state = State::Paused(Box::new(round));
             self.compactor.round = Some(Round { group, state, last_step: (0, 0) });
-            self.proceed_compaction(context);
+            self.advance_compaction(context);
         }
     }
 
     /// Advances the current round. A shutdown does not wait for it.
-    pub(crate) fn proceed_compaction(&mut self, context: &mut ShardContext) {
+    pub(crate) fn advance_compaction(&mut self, context: &mut ShardContext) {
         let due_ms = self.compaction_due_ms(context);
         let Some(Round { group, state, last_step }) = self.compactor.round.take_if(|_| context.serves())
         else {
@@ -235,7 +235,7 @@ impl Storage {
         let state = match state {
             State::Paused(round) if due_ms.is_some_and(|due_ms| due_ms <= context.now.mono_ms) => {
                 context.start_job(JobOwner::Compaction(group), Job::File(round.job()));
-                State::Steps
+                State::Running
             }
             State::HasSegment(round, new)
                 if self.may_start(context, group) && !self.deletions.blocks_writes(group) =>
@@ -245,7 +245,7 @@ impl Storage {
                 match partition.files.replace(new, context.now.mono_ms, delay_ms) {
                     Ok(job) => {
                         self.start_file_job(context, group, job);
-                        State::Replaces(round, last_index)
+                        State::Replacing(round, last_index)
                     }
                     // Retention has deleted the segments that the new one was built from.
                     Err(discard) => return context.start_job(JobOwner::Deleted, Job::File(*discard)),
@@ -266,7 +266,7 @@ impl Storage {
     }
 
     /// Handles a finished step of the round.
-    pub(crate) fn compaction_stepped(
+    pub(crate) fn on_compaction_step(
         &mut self,
         context: &mut ShardContext,
         group: RaftGroupId,
@@ -297,14 +297,14 @@ impl Storage {
         };
         context.metrics.compacted_bytes.add(bytes as u64);
         self.compactor.round = Some(Round { group, state, last_step: (context.now.mono_ms, bytes) });
-        self.proceed_compaction(context);
+        self.advance_compaction(context);
     }
 
     /// Called after compaction has replaced segments. Evicts their entries from the tail, which still holds
     /// the uncompacted versions.
     pub(super) fn segments_replaced(&mut self, context: &mut ShardContext, group: RaftGroupId) {
         if let Some(round) = self.compactor.round.take_if(|round| round.group == group)
-            && let State::Replaces(compaction, last_index) = round.state
+            && let State::Replacing(compaction, last_index) = round.state
         {
             context.driver.evict_to(group, last_index);
             self.compactor.round = Some(Round { state: State::Paused(compaction), ..round });
@@ -357,7 +357,7 @@ impl Storage {
 
     /// Drops the compaction state of a partition that was removed from this shard.
     pub(super) fn forget_compaction(&mut self, context: &mut ShardContext, group: RaftGroupId) {
-        self.compactor.others.retain(|(other, _), _| *other != group);
+        self.compactor.replica_offsets.retain(|(other, _), _| *other != group);
         self.compactor.proposed.remove(&group);
         self.compactor.reported.remove(&group);
         self.compactor.checkpoint.remove(&group);
@@ -367,13 +367,13 @@ impl Storage {
         self.compactor.requested.remove(&group);
         self.resume_compaction(context, group);
         // A running step must finish first, because it reads the files.
-        let is_steps = |round: &Round| matches!(round.state, State::Steps);
-        let round = self.compactor.round.take_if(|round| round.group == group && !is_steps(round));
+        let is_running = |round: &Round| matches!(round.state, State::Running);
+        let round = self.compactor.round.take_if(|round| round.group == group && !is_running(round));
         match round.map(|round| round.state) {
-            Some(State::Paused(round) | State::HasSegment(round, _) | State::Replaces(round, _)) => {
+            Some(State::Paused(round) | State::HasSegment(round, _) | State::Replacing(round, _)) => {
                 abandon(context, *round);
             }
-            Some(State::Steps) | None => {}
+            Some(State::Running) | None => {}
         }
     }
 
@@ -392,7 +392,7 @@ impl Storage {
             Some(Leadership::Follower { leader, term }) => {
                 let peer = context.driver.state(group).map(|state| state.peer);
                 if self.compactor.reported.get(&group) != Some(&(term, up_to))
-                    && let (Some(node), Some(peer)) = (context.reachable(group, leader), peer)
+                    && let (Some(node), Some(peer)) = (context.reachable_node(group, leader), peer)
                 {
                     self.compactor.reported.insert(group, (term, up_to));
                     let message = PeerMessage::Compacted { group, peer, up_to };
@@ -410,7 +410,7 @@ impl Storage {
     }
 
     /// Handles a follower's report of its compacted offset.
-    pub(crate) fn compacted_elsewhere(
+    pub(crate) fn on_follower_compacted(
         &mut self,
         context: &mut ShardContext,
         from: NodeId,
@@ -422,7 +422,7 @@ impl Storage {
             return;
         }
         if let Some(Leadership::Leader { term }) = context.driver.leadership(group) {
-            self.compactor.others.insert((group, peer), (term, up_to));
+            self.compactor.replica_offsets.insert((group, peer), (term, up_to));
             self.propose_compacted(context, group, term);
         }
     }
@@ -439,19 +439,19 @@ impl Storage {
         let own = partition.files.compacted_to();
         let lists = [&members.voters, &members.voters_outgoing, &members.learners, &members.learners_next];
         let others = lists.into_iter().flatten().filter(|peer| **peer != state.peer.0);
-        let reported = |peer: &u64| match self.compactor.others.get(&(group, PeerId(*peer))) {
+        let reported = |peer: &u64| match self.compactor.replica_offsets.get(&(group, PeerId(*peer))) {
             Some((reported, up_to)) if *reported == term => *up_to,
             _ => KafkaOffset(0),
         };
-        let everywhere = others.map(reported).fold(own, KafkaOffset::min);
+        let min_compacted = others.map(reported).fold(own, KafkaOffset::min);
         let proposed = self.compactor.proposed.get(&group).filter(|(in_term, _)| *in_term == term);
         let known = proposed.map_or(partition.compacted_everywhere, |(_, offset)| *offset);
-        if everywhere <= known {
+        if min_compacted <= known {
             return;
         }
-        let data = offset_payload(everywhere);
+        let data = offset_payload(min_compacted);
         if context.driver.propose(group, Proposal { kind: EntryKind::CompactedTo, data }).is_ok() {
-            self.compactor.proposed.insert(group, (term, everywhere));
+            self.compactor.proposed.insert(group, (term, min_compacted));
         }
     }
 }
@@ -465,13 +465,13 @@ fn abandon(context: &mut ShardContext, round: Compaction) {
 
 /// Returns the dirty ratio of a log if compaction is due, and `None` otherwise. Compaction is due if the
 /// ratio exceeds `min.cleanable.dirty.ratio`, or if dirty records are older than `max.compaction.lag.ms`.
-fn dirty_share(partition: &Partition, found: &Compactable, wall_ms: i64, is_requested: bool) -> Option<f64> {
+fn dirty_ratio(partition: &Partition, found: &Compactable, wall_ms: i64, is_requested: bool) -> Option<f64> {
     if found.dirty_bytes == 0 {
         return None;
     }
-    let share = found.dirty_bytes as f64 / (found.dirty_bytes + found.clean_bytes) as f64;
+    let ratio = found.dirty_bytes as f64 / (found.dirty_bytes + found.clean_bytes) as f64;
     let lag_ms = found.dirty_since_ms.map_or(0, |since_ms| wall_ms.saturating_sub(since_ms));
     let is_due =
-        share > partition.config.min_cleanable_ratio || lag_ms > partition.config.max_compaction_lag_ms;
-    (is_due || is_requested).then_some(share)
+        ratio > partition.config.min_cleanable_ratio || lag_ms > partition.config.max_compaction_lag_ms;
+    (is_due || is_requested).then_some(ratio)
 }

@@ -45,10 +45,10 @@ pub(super) struct DeletionPlan {
 
 impl DeletionPlan {
     /// Stops writes to a Raft group's files. They are obsolete, because the log is reset to continue after
-    /// index `begins`.
-    pub(super) fn hold(&mut self, group: RaftGroupId, begins: RaftIndex) {
+    /// index `log_start_index`.
+    pub(super) fn hold(&mut self, group: RaftGroupId, log_start_index: RaftIndex) {
         let newest = self.held.entry(group).or_default();
-        *newest = begins.max(*newest);
+        *newest = log_start_index.max(*newest);
     }
 
     /// Returns whether the Raft group's files are about to be reset.
@@ -62,23 +62,28 @@ impl DeletionPlan {
     }
 
     /// Schedules a deletion for when WAL write `write_number` is durable.
-    pub(super) fn after(&mut self, write_number: WalWriteNumber, group: RaftGroupId, drop: Deletion) {
+    pub(super) fn schedule_after(
+        &mut self,
+        write_number: WalWriteNumber,
+        group: RaftGroupId,
+        drop: Deletion,
+    ) {
         self.by_wal_write.entry(write_number).or_default().push((group, drop));
     }
 
     /// Schedules a deletion that may start immediately.
-    pub(super) fn now(&mut self, group: RaftGroupId, drop: Deletion) {
+    pub(super) fn schedule_now(&mut self, group: RaftGroupId, drop: Deletion) {
         if self.is_wanted(group, drop) {
             self.ready.insert(group, drop);
         }
     }
 
     /// Marks as ready the deletions that waited for WAL writes up to `write_number`.
-    pub(super) fn durable(&mut self, write_number: WalWriteNumber) {
+    pub(super) fn on_wal_durable(&mut self, write_number: WalWriteNumber) {
         while let Some(entry) = self.by_wal_write.first_entry()
             && *entry.key() <= write_number
         {
-            entry.remove().into_iter().for_each(|(group, drop)| self.now(group, drop));
+            entry.remove().into_iter().for_each(|(group, drop)| self.schedule_now(group, drop));
         }
     }
 
@@ -94,7 +99,7 @@ impl DeletionPlan {
     }
 
     /// Records that a deletion has started.
-    pub(super) fn runs(&mut self, group: RaftGroupId, drop: Deletion) {
+    pub(super) fn mark_running(&mut self, group: RaftGroupId, drop: Deletion) {
         self.running.insert(group, drop);
     }
 
@@ -102,11 +107,11 @@ impl DeletionPlan {
     /// files may be written again.
     pub(super) fn done(&mut self, group: RaftGroupId) -> bool {
         let Some(Deletion::All(start)) = self.running.remove(&group) else { return false };
-        let ends = self.held.get(&group).is_some_and(|newest| *newest <= start.index);
-        if ends {
+        let ends_hold = self.held.get(&group).is_some_and(|newest| *newest <= start.index);
+        if ends_hold {
             self.held.remove(&group);
         }
-        ends
+        ends_hold
     }
 
     /// Reschedules the Raft group's deletion, which failed without changing anything.
@@ -114,7 +119,7 @@ impl DeletionPlan {
         if let Some(drop) = self.running.remove(&group)
             && !self.ready.contains_key(&group)
         {
-            self.now(group, drop);
+            self.schedule_now(group, drop);
         }
     }
 
@@ -158,17 +163,17 @@ mod tests {
     /// Starts the ready deletion and returns it.
     fn begin(drops: &mut DeletionPlan) -> Option<Deletion> {
         let drop = drops.take(GROUP)?;
-        drops.runs(GROUP, drop);
+        drops.mark_running(GROUP, drop);
         Some(drop)
     }
 
     #[test]
     fn nothing_is_deleted_before_its_wal_write_is_durable() {
         let mut drops = DeletionPlan::default();
-        drops.after(WalWriteNumber(3), GROUP, below(5));
-        drops.durable(WalWriteNumber(2));
+        drops.schedule_after(WalWriteNumber(3), GROUP, below(5));
+        drops.on_wal_durable(WalWriteNumber(2));
         assert_eq!(drops.take(GROUP), None);
-        drops.durable(WalWriteNumber(3));
+        drops.on_wal_durable(WalWriteNumber(3));
         assert_eq!((drops.ready(), drops.take(GROUP)), (vec![GROUP], Some(below(5))));
     }
 
@@ -176,14 +181,14 @@ mod tests {
     fn files_are_held_until_the_newest_reset_is_done() {
         let mut drops = DeletionPlan::default();
         drops.hold(GROUP, RaftIndex(12));
-        drops.after(WalWriteNumber(1), GROUP, all(12));
-        drops.durable(WalWriteNumber(1));
+        drops.schedule_after(WalWriteNumber(1), GROUP, all(12));
+        drops.on_wal_durable(WalWriteNumber(1));
         assert_eq!(begin(&mut drops), Some(all(12)));
         drops.hold(GROUP, RaftIndex(22));
         assert!(!drops.done(GROUP), "another reset is pending");
         assert!(drops.is_held(GROUP) && drops.blocks_writes(GROUP));
-        drops.after(WalWriteNumber(2), GROUP, all(22));
-        drops.durable(WalWriteNumber(2));
+        drops.schedule_after(WalWriteNumber(2), GROUP, all(22));
+        drops.on_wal_durable(WalWriteNumber(2));
         assert_eq!(begin(&mut drops), Some(all(22)));
         assert!(drops.done(GROUP));
         assert!(!drops.is_held(GROUP) && !drops.blocks_writes(GROUP));
@@ -192,30 +197,30 @@ mod tests {
     #[test]
     fn deletions_superseded_by_a_newer_reset_are_skipped() {
         let mut drops = DeletionPlan::default();
-        drops.now(GROUP, below(3));
+        drops.schedule_now(GROUP, below(3));
         drops.hold(GROUP, RaftIndex(12));
         assert_eq!(drops.take(GROUP), None, "the reset deletes all files");
-        drops.now(GROUP, all(12));
+        drops.schedule_now(GROUP, all(12));
         drops.hold(GROUP, RaftIndex(22));
         assert_eq!(drops.take(GROUP), None, "a newer reset supersedes this deletion");
-        drops.now(GROUP, all(22));
-        drops.now(GROUP, below(22));
+        drops.schedule_now(GROUP, all(22));
+        drops.schedule_now(GROUP, below(22));
         assert_eq!(drops.take(GROUP), Some(all(22)), "a smaller deletion does not replace the reset");
     }
 
     #[test]
     fn failed_deletion_is_retried_up_to_the_durable_log_start() {
         let mut drops = DeletionPlan::default();
-        drops.now(GROUP, below(3));
+        drops.schedule_now(GROUP, below(3));
         assert_eq!(begin(&mut drops), Some(below(3)));
         drops.failed(GROUP);
         assert_eq!(begin(&mut drops), Some(below(3)));
-        drops.now(GROUP, below(9));
+        drops.schedule_now(GROUP, below(9));
         drops.failed(GROUP);
         assert_eq!(begin(&mut drops), Some(below(9)), "a newer deletion replaces the failed one");
         assert!(!drops.done(GROUP));
         drops.hold(GROUP, RaftIndex(12));
-        drops.now(GROUP, all(12));
+        drops.schedule_now(GROUP, all(12));
         assert_eq!(begin(&mut drops), Some(all(12)));
         drops.hold(GROUP, RaftIndex(22));
         drops.failed(GROUP);
@@ -226,10 +231,10 @@ mod tests {
     fn removed_partition_leaves_no_pending_deletion() {
         let mut drops = DeletionPlan::default();
         drops.hold(GROUP, RaftIndex(12));
-        drops.after(WalWriteNumber(1), GROUP, all(12));
-        drops.after(WalWriteNumber(1), RaftGroupId(8), all(1));
+        drops.schedule_after(WalWriteNumber(1), GROUP, all(12));
+        drops.schedule_after(WalWriteNumber(1), RaftGroupId(8), all(1));
         drops.forget(GROUP);
-        drops.durable(WalWriteNumber(1));
+        drops.on_wal_durable(WalWriteNumber(1));
         assert!(!drops.blocks_writes(GROUP));
         assert_eq!((drops.take(GROUP), drops.take(RaftGroupId(8))), (None, Some(all(1))));
     }

@@ -10,7 +10,7 @@
 
 use std::collections::BTreeMap;
 
-use chronik_wal::direct_write::PlacedBehind;
+use chronik_wal::direct_write::PendingDirectBatches;
 use chronik_wal::entry::{FlushPoint, LogEntry};
 use chronik_wal::partition::FileJob;
 use chronik_wal::types::{RaftGroupId, RaftIndex, WalWriteNumber};
@@ -24,10 +24,10 @@ use crate::{Job, JobOwner};
 const IDLE_MS: u64 = 30_000;
 
 /// Initial preallocation size. It grows with the bytes of large batches that the partition receives.
-const AHEAD_FIRST_BYTES: u64 = 4 << 20;
+const INITIAL_PREALLOCATION_BYTES: u64 = 4 << 20;
 
 /// A shard's total preallocation is at most its spare disk space divided by this number.
-const SPARE_PART: u64 = 4;
+const SPARE_SPACE_DIVISOR: u64 = 4;
 
 /// The direct-write state of the partitions that receive large batches.
 #[derive(Debug, Default)]
@@ -121,7 +121,7 @@ impl Storage {
     }
 
     /// Records that one write-behind job wrote `bytes` bytes of large batches.
-    pub(super) fn large_written(&mut self, context: &ShardContext, group: RaftGroupId, bytes: u64) {
+    pub(super) fn record_large_write(&mut self, context: &ShardContext, group: RaftGroupId, bytes: u64) {
         if is_large(context, group, bytes) {
             let wanted = self.direct_writes.wanted.entry(group).or_default();
             wanted.large_at_ms = context.now.mono_ms;
@@ -163,12 +163,12 @@ impl Storage {
     /// a job on its files has finished.
     pub(super) fn prepare_direct_writes(&mut self, context: &mut ShardContext, group: RaftGroupId) {
         let Some(wanted) = self.direct_writes.wanted.get(&group) else { return };
-        let share = context.spare_space() / SPARE_PART / self.direct_writes.wanted.len() as u64;
-        let ahead_bytes =
-            context.limits.ahead_bytes.min(wanted.large_bytes.max(AHEAD_FIRST_BYTES)).min(share);
+        let share = context.spare_space() / SPARE_SPACE_DIVISOR / self.direct_writes.wanted.len() as u64;
+        let preallocation_bytes =
+            context.limits.ahead_bytes.min(wanted.large_bytes.max(INITIAL_PREALLOCATION_BYTES)).min(share);
         // A smaller region would be used up before the next allocation, so the batches go through the WAL
         // instead.
-        if ahead_bytes < context.limits.ahead_bytes.min(AHEAD_FIRST_BYTES / 2) {
+        if preallocation_bytes < context.limits.ahead_bytes.min(INITIAL_PREALLOCATION_BYTES / 2) {
             return;
         }
         // A repair may be waiting to close the active segment.
@@ -185,24 +185,24 @@ impl Storage {
         let (written, synced) = (partition.files.written(), partition.files.synced());
         let is_named = |point: &FlushPoint| point.segment_base == written.segment_base && point.position > 0;
         match wanted.checkpoint.filter(|(_, point)| is_named(point)) {
-            Some((write_number, _)) if write_number <= context.wal.durable_turn() => {}
+            Some((write_number, _)) if write_number <= context.wal.durable_write() => {}
             Some(_) => return,
             None if is_named(&synced) => return self.checkpoint(context),
             None => return self.flush_soon(context, group, written.index),
         }
-        if partition.files.allocated_to() < written.position + ahead_bytes / 2 {
-            if let Some(job) = partition.files.allocate_ahead(ahead_bytes) {
+        if partition.files.allocated_to() < written.position + preallocation_bytes / 2 {
+            if let Some(job) = partition.files.allocate_ahead(preallocation_bytes) {
                 self.start_file_job(context, group, job);
             }
             return;
         }
-        if context.wal.ground(group).is_some() {
-            return context.wal.extend_ground(group, partition.files.allocated_to());
+        if context.wal.direct_write_region(group).is_some() {
+            return context.wal.extend_direct_write_region(group, partition.files.allocated_to());
         }
         let policy = roll_policy(&context.snapshot, &partition.config, &partition.name.topic);
-        let Some(region) = partition.files.ground(&policy) else { return };
+        let Some(region) = partition.files.direct_write_region(&policy) else { return };
         let pending = tail.entries(written.index.next(), tail.last_index().next(), u64::MAX);
-        context.wal.give_ground(group, region, pending);
+        context.wal.grant_direct_write_region(group, region, pending);
     }
 
     /// Releases the preallocated space of partitions that no longer receive large batches, or of all
@@ -213,22 +213,22 @@ impl Storage {
         };
         let idle = self.direct_writes.wanted.iter().filter(|(_, wanted)| is_idle(wanted));
         let idle = idle.map(|(group, _)| *group).collect();
-        self.give_back(context, idle);
+        self.release_regions(context, idle);
     }
 
     /// At shutdown, truncates the segments that reuse a file from the segment pool, to remove the file's old
     /// contents after the last record.
-    pub(crate) fn cut_stale_bytes(&mut self, context: &mut ShardContext) {
+    pub(crate) fn truncate_stale_bytes(&mut self, context: &mut ShardContext) {
         let has_stale =
             |group: &RaftGroupId| context.partitions.get(group).is_some_and(|p| p.files.has_stale_bytes());
         let groups = self.direct_writes.wanted.keys().copied().filter(has_stale).collect();
-        self.give_back(context, groups);
+        self.release_regions(context, groups);
     }
 
-    fn give_back(&mut self, context: &mut ShardContext, groups: Vec<RaftGroupId>) {
+    fn release_regions(&mut self, context: &mut ShardContext, groups: Vec<RaftGroupId>) {
         for group in groups {
-            context.wal.take_ground(group);
-            if !context.wal.placed(group).is_empty() {
+            context.wal.revoke_direct_write_region(group);
+            if !context.wal.pending_direct_batches(group).is_empty() {
                 continue;
             }
             let Some(partition) = context.partitions.get_mut(&group) else {
@@ -239,8 +239,8 @@ impl Storage {
                 continue;
             }
             self.direct_writes.wanted.remove(&group);
-            partition.files.set_placed(PlacedBehind::default());
-            if let Some(job) = partition.files.give_back_ahead() {
+            partition.files.set_direct_writes(PendingDirectBatches::default());
+            if let Some(job) = partition.files.release_preallocated() {
                 self.start_file_job(context, group, job);
             }
         }
@@ -257,7 +257,7 @@ impl Storage {
         group: RaftGroupId,
         mark: WalWriteNumber,
     ) {
-        if self.direct_writes.wanted.remove(&group).is_some() && mark > context.wal.durable_turn() {
+        if self.direct_writes.wanted.remove(&group).is_some() && mark > context.wal.durable_write() {
             self.direct_writes.in_use.insert(group, mark);
         }
     }
@@ -281,7 +281,7 @@ pub(super) fn large_bytes<'a>(
     entries: impl IntoIterator<Item = &'a LogEntry>,
 ) -> u64 {
     let lengths = entries.into_iter().map(|entry| entry.data.len() as u64);
-    lengths.filter(|length| *length >= context.wal.placed_bytes_min()).sum()
+    lengths.filter(|length| *length >= context.wal.direct_write_bytes_min()).sum()
 }
 
 /// Returns whether a partition should use direct writes, given that one append contained `bytes` bytes of

@@ -50,16 +50,16 @@ impl Storage {
         group: RaftGroupId,
         offset: KafkaOffset,
     ) {
-        let begins = context.driver.log_start(group).unwrap_or_default();
-        let offset = offset.max(begins.offset);
-        let start = self.new_file_start(context, group).unwrap_or(LogStart { offset, ..begins });
+        let raft_log_start = context.driver.log_start(group).unwrap_or_default();
+        let offset = offset.max(raft_log_start.offset);
+        let start = self.new_file_start(context, group).unwrap_or(LogStart { offset, ..raft_log_start });
         self.move_raft_start(context, group, start);
     }
 
     /// Makes the Raft log begin at `start`, and stores the state that the deleted entries implied.
     fn move_raft_start(&self, context: &mut ShardContext, group: RaftGroupId, start: LogStart) {
         let Some(partition) = context.partitions.get_mut(&group) else { return };
-        partition.raft_start_moved(start.base_offset);
+        partition.on_raft_start_moved(start.base_offset);
         let partition = &context.partitions[&group];
         let producers = self.start_state(context, partition, start.base_offset);
         let data = partition.with_tiered_state(producers, start.base_offset);
@@ -90,7 +90,7 @@ impl Storage {
     pub(crate) fn snapshot_installed(&mut self, installed: &Installed) {
         let Installed { group, log_start, turn: write_number, .. } = installed;
         self.deletions.hold(*group, log_start.index);
-        self.deletions.after(*write_number, *group, Deletion::All(*log_start));
+        self.deletions.schedule_after(*write_number, *group, Deletion::All(*log_start));
     }
 
     /// Schedules the deletion for a new log start that was just added to a WAL write.
@@ -99,12 +99,12 @@ impl Storage {
             RaftGroupId::METADATA => Deletion::All(compacted.log_start),
             _ => Deletion::Below(compacted.log_start),
         };
-        self.deletions.after(compacted.turn, compacted.group, deletion);
+        self.deletions.schedule_after(compacted.turn, compacted.group, deletion);
     }
 
     /// Handles a durable WAL write, whose log starts are now durable too.
     pub(crate) fn on_wal_durable(&mut self, context: &mut ShardContext, write_number: WalWriteNumber) {
-        self.deletions.durable(write_number);
+        self.deletions.on_wal_durable(write_number);
         self.compactor.on_wal_durable(write_number);
         self.delete_kept_files(context, write_number);
     }
@@ -119,7 +119,10 @@ impl Storage {
     /// Raft log start to the WAL. The files are deleted once that is durable.
     pub(crate) fn delete_closed_segments(&self, context: &mut ShardContext, group: RaftGroupId) {
         if let Some(start) = self.new_file_start(context, group)
-            && context.driver.log_start(group).is_some_and(|begins| start.index > begins.index)
+            && context
+                .driver
+                .log_start(group)
+                .is_some_and(|raft_log_start| start.index > raft_log_start.index)
         {
             self.move_raft_start(context, group, start);
         }
@@ -127,10 +130,10 @@ impl Storage {
 
     /// Finishes, at startup, a deletion that a crash interrupted after the log start became durable.
     pub(crate) fn delete_leftovers(&mut self, context: &mut ShardContext, group: RaftGroupId) {
-        let begins = context.driver.log_start(group).unwrap_or_default();
+        let raft_log_start = context.driver.log_start(group).unwrap_or_default();
         match self.new_file_start(context, group) {
-            Some(start) if start.index > begins.index => self.delete_closed_segments(context, group),
-            Some(_) => self.deletions.now(group, Deletion::Below(begins)),
+            Some(start) if start.index > raft_log_start.index => self.delete_closed_segments(context, group),
+            Some(_) => self.deletions.schedule_now(group, Deletion::Below(raft_log_start)),
             None => {}
         }
     }
@@ -163,7 +166,7 @@ impl Storage {
             Deletion::All(start) => partition.files.reset(start, now_ms, delay_ms),
         };
         if let Some(job) = job {
-            self.deletions.runs(group, deletion);
+            self.deletions.mark_running(group, deletion);
             self.start_file_job(context, group, job);
         }
     }
@@ -196,7 +199,7 @@ impl Storage {
             let _ = partition.files.finished(done);
         }
         self.write_behind.forget(group);
-        self.write_behind.note(&mut context.memory);
+        self.write_behind.publish_state(&mut context.memory);
         self.deletions.forget(group);
         self.forget_compaction(context, group);
         self.repairs.forget_partition(context, group);

@@ -60,7 +60,7 @@ impl IntegrityJob {
 impl Storage {
     pub(crate) fn integrity_job_done(&mut self, context: &mut ShardContext, done: IntegrityDone) {
         match done.0 {
-            Outcome::Rebuilt(rebuild, result) => self.piece_written(context, rebuild, result),
+            Outcome::Rebuilt(rebuild, result) => self.on_chunk_written(context, rebuild, result),
             Outcome::Position(position) => self.scrub_position_stored(context, position),
         }
     }

@@ -56,7 +56,7 @@ impl ShardContext {
         self.placement(group).filter(|_| {
             error.is_displaced() && self.voter_count(group) > 2 && !is_planted(Bug::LostFilesIgnored)
         })?;
-        self.wal.take_ground(group);
+        self.wal.revoke_direct_write_region(group);
         let deadline_ms = self.now.mono_ms + self.limits.timing.scaled(REPLACED_WITHIN_MS);
         Some(self.lost_files.entry(group).or_insert_with(|| {
             tracing::error!(%error, "a replica has lost files, and is rebuilt as soon as the other replicas have a leader; if they have none, put the files back and restart this node");
@@ -77,7 +77,7 @@ impl ShardContext {
 
 impl LostFiles {
     /// Begins or ends an attempt to show that the other replicas have a quorum.
-    fn try_without(&mut self, context: &mut ShardContext, group: RaftGroupId) {
+    fn toggle_quorum_probe(&mut self, context: &mut ShardContext, group: RaftGroupId) {
         let (now_ms, attempt_ms) = (context.now.mono_ms, context.limits.timing.scaled(ATTEMPT_MS));
         if self.is_confirmed || now_ms < self.next_step_ms {
             return;
@@ -88,7 +88,7 @@ impl LostFiles {
                 context.partitions[&group].members.iter().filter(|member| member.node < context.node).count();
             self.next_step_ms = now_ms + rank as u64 * (attempt_ms + attempt_ms / 2);
         } else if let Some(Leadership::Follower { leader, .. }) = context.driver.leadership(group)
-            && context.driver.is_quorum(group, |peer| context.reachable(group, peer).is_some())
+            && context.driver.is_quorum(group, |peer| context.reachable_node(group, peer).is_some())
         {
             self.leader.get_or_insert_default();
             self.next_step_ms = now_ms + attempt_ms;
@@ -102,24 +102,25 @@ impl Shard {
     /// Takes each replica with lost files a step further. Called every second.
     ///
     /// ORDER: call just before new peer ids are requested.
-    pub(crate) fn proceed_lost_files(&mut self) {
-        let is_short = !self.context.lost_files.is_empty()
-            && (self.waits_for_capacity() || self.context.wal.is_overdrawn());
+    pub(crate) fn advance_lost_files(&mut self) {
+        let is_low_on_capacity = !self.context.lost_files.is_empty()
+            && (self.waits_for_capacity() || self.context.wal.exceeds_size_limit());
         let context = &mut self.context;
         for (group, mut lost) in std::mem::take(&mut context.lost_files) {
             lost.is_confirmed |= lost.leader.is_some_and(|leader| leader.has_quorum(context));
             if context.now.mono_ms >= lost.deadline_ms {
                 match lost.failed_job.as_ref().and_then(write_error) {
-                    Some(error) if is_short => context.files_failed(group, error),
+                    Some(error) if is_low_on_capacity => context.files_failed(group, error),
                     None if !lost.is_confirmed => continue,
                     _ => {}
                 }
             }
-            lost.try_without(context, group);
+            lost.toggle_quorum_probe(context, group);
             if context.leader_partition(group).is_ok() {
                 // A successor that has lost files too hands the leadership back.
-                lost.successor =
-                    self.replication.leave_corrupt(context, group, |node| Some(node) != lost.successor);
+                lost.successor = self
+                    .replication
+                    .transfer_from_corrupt(context, group, |node| Some(node) != lost.successor);
             }
             context.lost_files.insert(group, lost);
         }

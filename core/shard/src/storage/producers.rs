@@ -12,7 +12,7 @@
 //! Because the WAL's copy may be incomplete, a Raft snapshot is always built from the state in memory.
 
 use bytes::Bytes;
-use chronik_net_codec::peer_protocol::{BODY_BYTES_MAX, PIECE_BODY_BYTES_MAX, PIECES_FROM};
+use chronik_net_codec::peer_protocol::{BODY_BYTES_MAX, FRAGMENTS_FROM, UNFRAGMENTED_BODY_BYTES_MAX};
 use chronik_raft::eraftpb::Message;
 use chronik_wal::entry::GroupState;
 use chronik_wal::partition::ProducerSnapshot;
@@ -77,7 +77,7 @@ impl Storage {
 
     /// Called after the partition's files are synced. Writes a producer snapshot if a restart would otherwise
     /// replay too much, or if a large state in the WAL is waiting to be spilled.
-    pub(super) fn keep_producers(&mut self, context: &mut ShardContext, group: RaftGroupId) {
+    pub(super) fn persist_producers(&mut self, context: &mut ShardContext, group: RaftGroupId) {
         let Some(partition) = context.partitions.get(&group) else { return };
         // To bound the cost of snapshots, write one only after at least as many bytes of records as the
         // snapshot itself takes.
@@ -97,7 +97,7 @@ impl Storage {
         let Some(partition) = context.partitions.get_mut(&group) else { return };
         let offset = partition.high_watermark;
         if !partition.files.may_keep_snapshot(offset)
-            || !partition.may_snapshot_producers(context.wal.durable_turn())
+            || !partition.may_snapshot_producers(context.wal.durable_write())
         {
             return;
         }
@@ -124,8 +124,11 @@ pub(crate) fn complete_snapshot(
     let Some(partition) = context.partitions.get(&group).filter(|_| group != RaftGroupId::METADATA) else {
         return;
     };
-    let frame_bytes =
-        if context.is_older_than(node, PIECES_FROM) { PIECE_BODY_BYTES_MAX } else { BODY_BYTES_MAX };
+    let frame_bytes = if context.is_older_than(node, FRAGMENTS_FROM) {
+        UNFRAGMENTED_BODY_BYTES_MAX
+    } else {
+        BODY_BYTES_MAX
+    };
     chronik_raft::replace_snapshot_data(message, |start| {
         let producers = start_state_within(context, partition, start.base_offset, frame_bytes);
         partition.with_tiered_state(producers, start.base_offset)
@@ -154,19 +157,19 @@ fn start_state_within(
         producers = state.len() - transactions.len();
         data = encode_start_state(&transactions, start);
     }
-    context.limit_hit(Limit::ProducerSnapshot, producers);
+    context.record_limit_hit(Limit::ProducerSnapshot, producers);
     data
 }
 
 /// Removes the expired producers of a partition. If a producer limit is reached, also evicts producers by the
 /// timestamp of their last record, as Kafka would.
 pub(super) fn expire_producers(context: &mut ShardContext, group: RaftGroupId) {
-    let (wall_ms, is_shard_full) = (context.now.wall_ms, context.has_all_producers());
+    let (wall_ms, is_shard_full) = (context.now.wall_ms, context.is_at_producer_limit());
     let Some(partition) = context.partitions.get_mut(&group) else { return };
     partition.producers.expire(wall_ms);
     if !is_shard_full && !partition.producers.is_full() {
         return;
     }
     let producers = partition.producers.evict_by_timestamp(wall_ms);
-    context.limit_hit(Limit::ProducersEvicted, producers);
+    context.record_limit_hit(Limit::ProducersEvicted, producers);
 }

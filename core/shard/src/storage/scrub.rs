@@ -83,11 +83,11 @@ impl Storage {
             return context.set_timer(due_ms, Timer::Scrub);
         }
         let mut position = scrubber.position.unwrap_or_default();
-        let rested_ms = now.wall_ms.abs_diff(position.completed_ms);
+        let idle_ms = now.wall_ms.abs_diff(position.completed_ms);
         if !is_outdated
             && position.started_ms == 0
             && position.completed_ms > 0
-            && rested_ms < scrub_interval_ms(&context.snapshot.layers)
+            && idle_ms < scrub_interval_ms(&context.snapshot.layers)
         {
             return;
         }
@@ -262,8 +262,9 @@ impl Storage {
         let Some(partition) = context.partitions.get(&group) else { return };
         let Some(bounds) = partition.files.segment_bounds(from) else { return };
         let key = (group, bounds.base_offset);
-        let is_unbroken = rechecked.remove(&(group, key.1, from)) || from == readable_from(partition, key.1);
-        if !is_unbroken || !corrupt.get(&key).is_some_and(|segment| segment.is_stuck()) {
+        let is_contiguous =
+            rechecked.remove(&(group, key.1, from)) || from == readable_from(partition, key.1);
+        if !is_contiguous || !corrupt.get(&key).is_some_and(|segment| segment.is_stuck()) {
             return;
         }
         if next < bounds.next_offset {

@@ -48,7 +48,7 @@ impl Storage {
     pub(crate) fn recycle(&mut self, context: &mut ShardContext) {
         context.wal.pin(self.is_corruption_in_wal(context));
         if let Some(write_number) = self.recycling.checkpoint {
-            if context.wal.durable_turn() < write_number {
+            if context.wal.durable_write() < write_number {
                 return;
             }
             self.recycling.checkpoint = None;
@@ -76,7 +76,7 @@ impl Storage {
     /// are kept instead of recycled. If the WAL then reaches twice its size limit, produce requests wait for
     /// the repair.
     fn may_recycle(&self, context: &ShardContext) -> bool {
-        context.wal.recycle_wanted() && !self.is_corruption_in_wal(context)
+        context.wal.should_recycle() && !self.is_corruption_in_wal(context)
     }
 
     fn is_corruption_in_wal(&self, context: &ShardContext) -> bool {

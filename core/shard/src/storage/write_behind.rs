@@ -37,7 +37,7 @@ const SYNCS_MAX: usize = FILE_JOBS_MAX / 2;
 const AGED_EVERY_MS: u64 = 8;
 
 /// Number of such writes that may start together after a break.
-const AGED_AT_ONCE: u64 = 8;
+const AGED_BURST_MAX: u64 = 8;
 
 /// Maximum bytes of entries considered for one append.
 const APPEND_BYTES_MAX: u64 = 8 << 20;
@@ -48,7 +48,7 @@ const APPEND_BYTES_MAX: u64 = 8 << 20;
 ///
 /// Measured CPU time per GB with 64 KiB batches: on one node, 2.1 s with the page cache and 1.55 s without;
 /// on three nodes together, 4.25 s with and 3.15 s without.
-const READ_LATELY_MS: u64 = 60_000;
+const RECENT_READ_MS: u64 = 60_000;
 
 /// Retry delay for file writes after the disk was full.
 const FULL_RETRY_MS: u64 = 1_000;
@@ -81,9 +81,9 @@ pub struct WriteBehind {
 
 impl WriteBehind {
     /// Publishes the write-behind state to the memory budget. Call after anything that may have changed it.
-    pub(crate) fn note(&self, memory: &mut MemoryUse) {
-        let has_none = self.urgent.is_empty() && self.by_age.is_empty() && self.to_sync.is_empty();
-        memory.files_are_busy = self.in_flight > 0 || !has_none;
+    pub(crate) fn publish_state(&self, memory: &mut MemoryUse) {
+        let is_idle = self.urgent.is_empty() && self.by_age.is_empty() && self.to_sync.is_empty();
+        memory.files_are_busy = self.in_flight > 0 || !is_idle;
         memory.files_are_full = !self.waiting_for_space.is_empty();
     }
 
@@ -115,7 +115,7 @@ impl WriteBehind {
 
 impl Storage {
     /// Schedules the write of a Raft group's newly applied entries.
-    pub(crate) fn unwritten(&mut self, context: &mut ShardContext, group: RaftGroupId) {
+    pub(crate) fn schedule_write(&mut self, context: &mut ShardContext, group: RaftGroupId) {
         let Some(partition) = context.partitions.get(&group) else { return };
         let Some(since_ms) = partition.unwritten_since_ms else { return };
         if partition.unwritten_bytes >= context.limits.write_behind_bytes {
@@ -125,7 +125,7 @@ impl Storage {
             // Thousands of empty partitions therefore create no files.
             self.write_behind.by_age.insert((since_ms, group));
         }
-        self.write_behind.note(&mut context.memory);
+        self.write_behind.publish_state(&mut context.memory);
     }
 
     /// Schedules the Raft group's files to be written up to an applied entry and synced as soon as possible.
@@ -137,7 +137,7 @@ impl Storage {
         let target = self.write_behind.to_sync.entry(group).or_insert(up_to);
         *target = up_to.max(*target);
         self.write_behind.sync_candidates.insert(group);
-        self.write_behind.note(&mut context.memory);
+        self.write_behind.publish_state(&mut context.memory);
     }
 
     /// Returns whether more syncs are scheduled than can start at once.
@@ -145,15 +145,15 @@ impl Storage {
         self.write_behind.sync_candidates.len() > FILE_JOBS_MAX
     }
 
-    /// Starts jobs up to the concurrency limit. `is_short` means that clients, or leaders on other nodes, are
+    /// Starts jobs up to the concurrency limit. `is_low_on_capacity` means that clients, or leaders on other nodes, are
     /// waiting for memory.
-    pub(crate) fn write_files(&mut self, context: &mut ShardContext, is_short: bool) {
-        self.start_file_jobs(context, is_short);
-        self.write_behind.note(&mut context.memory);
+    pub(crate) fn write_files(&mut self, context: &mut ShardContext, is_low_on_capacity: bool) {
+        self.start_file_jobs(context, is_low_on_capacity);
+        self.write_behind.publish_state(&mut context.memory);
     }
 
-    fn start_file_jobs(&mut self, context: &mut ShardContext, is_short: bool) {
-        self.choose_by_age(context, is_short);
+    fn start_file_jobs(&mut self, context: &mut ShardContext, is_low_on_capacity: bool) {
+        self.choose_by_age(context, is_low_on_capacity);
         if self.write_behind.retry_at_ms.is_some_and(|at_ms| at_ms > context.now.mono_ms) {
             return;
         }
@@ -174,12 +174,13 @@ impl Storage {
         urgent.into_iter().for_each(|group| self.start_append(context, group));
     }
 
-    fn choose_by_age(&mut self, context: &mut ShardContext, is_short: bool) {
-        let short = context.driver.tail_bytes() as u64 > context.limits.tail_bytes_max / 2 || is_short;
+    fn choose_by_age(&mut self, context: &mut ShardContext, is_low_on_capacity: bool) {
+        let is_under_pressure =
+            context.driver.tail_bytes() as u64 > context.limits.tail_bytes_max / 2 || is_low_on_capacity;
         while let Some((since_ms, group)) = self.write_behind.by_age.first().copied() {
             let due = self.write_behind.aged_at_ms(context, since_ms) <= context.now.mono_ms;
-            let pressed = short && self.write_behind.urgent.len() < FILE_JOBS_MAX;
-            if !due && !pressed {
+            let should_flush_early = is_under_pressure && self.write_behind.urgent.len() < FILE_JOBS_MAX;
+            if !due && !should_flush_early {
                 return;
             }
             self.write_behind.by_age.pop_first();
@@ -191,7 +192,7 @@ impl Storage {
             {
                 self.write_behind.urgent.insert(group);
                 let (now_ms, next_ms) = (context.now.mono_ms, &mut self.write_behind.next_aged_ms);
-                *next_ms = (*next_ms).clamp(now_ms.saturating_sub(AGED_AT_ONCE * AGED_EVERY_MS), now_ms)
+                *next_ms = (*next_ms).clamp(now_ms.saturating_sub(AGED_BURST_MAX * AGED_EVERY_MS), now_ms)
                     + AGED_EVERY_MS;
             }
         }
@@ -238,17 +239,17 @@ impl Storage {
         // newest snapshot. If the producer state is large, it is not written with every segment
         // (`producers.rs`).
         let is_small = producers.snapshot_bytes_max() <= context.limits.producer_state_bytes_max;
-        let may_snapshot = is_small && partition.may_snapshot_producers(context.wal.durable_turn());
+        let may_snapshot = is_small && partition.may_snapshot_producers(context.wal.durable_write());
         let mut snapshot = |_| {
             may_snapshot.then(|| ProducerSnapshot { offset, bytes: producers.encode_with_activity().into() })
         };
         let read_at_ms = partition.files_read_at_ms;
-        let is_read = read_at_ms.is_some_and(|at_ms| at_ms + READ_LATELY_MS > context.now.mono_ms);
-        partition.files.set_past_cache(!is_read);
-        partition.files.set_placed(context.wal.placed(group));
+        let is_read = read_at_ms.is_some_and(|at_ms| at_ms + RECENT_READ_MS > context.now.mono_ms);
+        partition.files.set_bypasses_page_cache(!is_read);
+        partition.files.set_direct_writes(context.wal.pending_direct_batches(group));
         let job = partition.files.append(&entries, policy, context.now.wall_ms, &mut snapshot);
         if partition.files.is_closing_segment() {
-            context.wal.take_ground(group);
+            context.wal.revoke_direct_write_region(group);
         }
         self.write_behind.last = group;
         match job {
@@ -282,7 +283,7 @@ impl Storage {
     /// Handles a finished append, sync or deletion.
     pub(crate) fn files_done(&mut self, context: &mut ShardContext, group: RaftGroupId, done: FileDone) {
         self.file_job_done(context, group, done);
-        self.write_behind.note(&mut context.memory);
+        self.write_behind.publish_state(&mut context.memory);
     }
 
     fn file_job_done(&mut self, context: &mut ShardContext, group: RaftGroupId, done: FileDone) {
@@ -313,13 +314,13 @@ impl Storage {
                 return self.segments_deleted(context, group);
             }
             Ok(()) if replaced => {
-                let job = partition.files.settle_replacement();
+                let job = partition.files.finalize_replacement();
                 self.start_file_job(context, group, job);
                 self.finish_repair(context, group);
                 return self.segments_replaced(context, group);
             }
             Ok(()) if synced => {
-                self.keep_producers(context, group);
+                self.persist_producers(context, group);
                 return self.prepare_direct_writes(context, group);
             }
             Ok(()) if allocated => return self.prepare_direct_writes(context, group),
@@ -333,24 +334,24 @@ impl Storage {
                      continue"
                 );
                 self.write_behind.waiting_for_space.insert(group);
-                return self.try_files_again(context, group, dropped, FULL_RETRY_MS);
+                return self.schedule_file_retry(context, group, dropped, FULL_RETRY_MS);
             }
             Err(FilesError::Occupied { .. }) => {
-                return self.try_files_again(context, group, dropped, OCCUPIED_RETRY_MS);
+                return self.schedule_file_retry(context, group, dropped, OCCUPIED_RETRY_MS);
             }
             Err(error) => return context.files_failed(group, &error),
         }
         let written = partition.files.written().index;
         if written > before {
             self.write_behind.waiting_for_space.clear();
-            self.written(context, group, before, written);
+            self.record_written(context, group, before, written);
             self.delete_closed_segments(context, group);
             self.prepare_direct_writes(context, group);
         }
     }
 
     /// Schedules a retry of a job that failed without changing anything.
-    fn try_files_again(
+    fn schedule_file_retry(
         &mut self,
         context: &mut ShardContext,
         group: RaftGroupId,
@@ -377,8 +378,8 @@ impl Storage {
         self.write_behind.urgent.insert(group);
     }
 
-    /// Records that the files hold the log up to `written`, so the tail may evict those entries.
-    fn written(
+    /// Records that the files hold the log up to `record_written`, so the tail may evict those entries.
+    fn record_written(
         &mut self,
         context: &mut ShardContext,
         group: RaftGroupId,
@@ -398,11 +399,11 @@ impl Storage {
         let rest = partition.applied > written;
         partition.unwritten_since_ms = rest.then_some(context.now.mono_ms);
         context.driver.release(group, written);
-        self.large_written(context, group, large_bytes);
+        self.record_large_write(context, group, large_bytes);
         if self.write_behind.to_sync.get(&group).is_some_and(|target| *target > written) {
             self.write_behind.urgent.insert(group);
         } else if rest {
-            self.unwritten(context, group);
+            self.schedule_write(context, group);
         }
     }
 }

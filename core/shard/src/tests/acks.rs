@@ -18,8 +18,8 @@ fn with_lag_ms(ms: &str) -> Cluster {
 }
 
 #[test]
-fn acks_1_is_answered_from_the_leaders_disk_alone() {
-    let (mut cluster, group, leader) = Cluster::led();
+fn acks_1_is_acknowledged_from_the_leaders_disk_alone() {
+    let (mut cluster, group, leader) = Cluster::with_topic();
     cluster.isolate(leader);
     cluster[leader].hold_wal_writes = true;
     let call = cluster.send_produce(leader, group, value(), Acks::Leader);
@@ -41,7 +41,7 @@ fn acks_1_is_answered_from_the_leaders_disk_alone() {
 
 #[test]
 fn acks_1_fails_when_leadership_is_lost() {
-    let (mut cluster, group, leader) = Cluster::led();
+    let (mut cluster, group, leader) = Cluster::with_topic();
     cluster[leader].hold_wal_writes = true;
     let call = cluster.send_produce(leader, group, value(), Acks::Leader);
     cluster.run_until_idle();
@@ -76,7 +76,7 @@ fn produce_is_rejected_before_the_append_while_the_isr_is_too_small() {
     let mut cluster = Cluster::new();
     let group = cluster.topic(TOPIC, 1, &[("min.insync.replicas", "3")]);
     let leader = cluster.leader(group);
-    assert_eq!(cluster.in_sync(leader, group), [1, 2, 3]);
+    assert_eq!(cluster.isr(leader, group), [1, 2, 3]);
     let gone = cluster.others(leader)[0];
     cluster.kill(gone, true);
     let outcome = cluster.produce(leader, group, value(), Acks::All);
@@ -89,7 +89,7 @@ fn produce_is_rejected_before_the_append_while_the_isr_is_too_small() {
     assert_eq!(cluster.produce(leader, group, value(), Acks::Leader).error, ErrorCode::None);
     cluster.restart(gone);
     cluster.wait_until("the restarted follower rejoins the ISR", |cluster| {
-        cluster.in_sync(leader, group).len() == 3
+        cluster.isr(leader, group).len() == 3
     });
     assert_eq!(cluster.high_watermark(gone, group), 1, "the restarted follower has caught up");
     assert_eq!(cluster.produce(leader, group, value(), Acks::All).error, ErrorCode::None);
@@ -151,12 +151,12 @@ fn a_follower_that_lags_too_long_is_out_of_sync_until_it_has_caught_up() {
         cluster.produce(leader, group, value(), Acks::All);
         cluster.advance(100);
     }
-    assert_eq!(cluster.in_sync(leader, group).len(), 3, "replica.lag.time.max.ms has not passed yet");
+    assert_eq!(cluster.isr(leader, group).len(), 3, "replica.lag.time.max.ms has not passed yet");
     cluster.advance(1_000);
-    assert!(!cluster.in_sync(leader, group).contains(&silent));
-    assert_eq!(cluster.in_sync(leader, group).len(), 2);
+    assert!(!cluster.isr(leader, group).contains(&silent));
+    assert_eq!(cluster.isr(leader, group).len(), 2);
     cluster.resume(silent);
-    cluster.wait_until("the follower rejoins the ISR", |cluster| cluster.in_sync(leader, group).len() == 3);
+    cluster.wait_until("the follower rejoins the ISR", |cluster| cluster.isr(leader, group).len() == 3);
     assert_eq!(cluster.high_watermark(silent, group), 15);
 }
 
@@ -174,7 +174,7 @@ fn a_follower_that_is_always_a_little_behind_is_in_sync() {
         cluster[slow].complete_wal_write();
         cluster.send_produce(leader, group, value(), Acks::All);
         cluster.advance(20);
-        assert_eq!(cluster.in_sync(leader, group).len(), 3);
+        assert_eq!(cluster.isr(leader, group).len(), 3);
     }
 }
 
@@ -185,24 +185,24 @@ fn quiescent_group_stays_in_sync_while_the_peer_connection_is_up() {
     let leader = cluster.leader(group);
     cluster.produce(leader, group, value(), Acks::All);
     cluster.advance(10_000);
-    assert_eq!(cluster.in_sync(leader, group).len(), 3);
+    assert_eq!(cluster.isr(leader, group).len(), 3);
     let quiet = cluster.others(leader)[0];
     cluster.cut(leader, quiet);
     cluster.notice_down(chronik_wal::types::NodeId(quiet), false);
     cluster.advance(1_900);
     if cluster.leader(group) == leader {
-        assert_eq!(cluster.in_sync(leader, group).len(), 3);
+        assert_eq!(cluster.isr(leader, group).len(), 3);
         cluster.advance(500);
-        assert_eq!(cluster.in_sync(leader, group).len(), 2);
+        assert_eq!(cluster.isr(leader, group).len(), 2);
     }
 }
 
 #[test]
 fn commit_sends_no_message_and_followers_learn_it_from_the_next_heartbeat() {
-    let (mut cluster, group, leader) = Cluster::led();
+    let (mut cluster, group, leader) = Cluster::with_topic();
     let sent = std::rc::Rc::new(std::cell::Cell::new(0));
     let counted = sent.clone();
-    cluster.lose = Some(Box::new(move |_, _, message| {
+    cluster.drop_filter = Some(Box::new(move |_, _, message| {
         counted.set(
             counted.get()
                 + usize::from(matches!(message, PeerMessage::Raft { group: of, .. } if *of == group)),

@@ -102,17 +102,18 @@ fn early_acks_beyond_the_raft_inflight_limit_survive_killing_all_processes() {
 
 #[test]
 fn power_cut_of_one_node_loses_nothing_while_another_is_down() {
-    for (lost, away) in (0..3).flat_map(|lost| (1..3).map(move |step| (lost + 1, (lost + step) % 3 + 1))) {
+    for (lost, down_node) in (0..3).flat_map(|lost| (1..3).map(move |step| (lost + 1, (lost + step) % 3 + 1)))
+    {
         let (mut cluster, group, leader) = cached(&[ON]);
         stall_disks(&mut cluster, true);
         assert!(is_acknowledged(&mut cluster, leader, group, Acks::All));
-        [lost, away].into_iter().for_each(|node| cluster.kill(node, true));
+        [lost, down_node].into_iter().for_each(|node| cluster.kill(node, true));
         cluster.restart(lost);
         stall_disks(&mut cluster, false);
         assert_eq!(
             cluster.read_all(group, 0),
             [0, 1],
-            "node {lost} lost power, and node {away} is still down"
+            "node {lost} lost power, and node {down_node} is still down"
         );
     }
 }

@@ -67,13 +67,13 @@ fn suspended_node_catches_up() {
 /// entry created a topic, the topic's data must be kept until the commit is known.
 #[test]
 fn a_new_topic_and_its_records_outlive_a_power_cut_of_all() {
-    let (mut cluster, group, leader) = Cluster::led();
+    let (mut cluster, group, leader) = Cluster::with_topic();
     let outcome = cluster.produce(leader, group, records_of(&[b"value"], WALL_MS), Acks::All);
     assert_eq!(outcome.error, ErrorCode::None);
-    cluster.names().into_iter().for_each(|node| cluster.kill(node, false));
-    cluster.names().into_iter().for_each(|node| cluster.restart(node));
+    cluster.node_ids().into_iter().for_each(|node| cluster.kill(node, false));
+    cluster.node_ids().into_iter().for_each(|node| cluster.restart(node));
     cluster.wait_until("the topic is known everywhere", |cluster| {
-        cluster.names().iter().all(|node| cluster[*node].shard.context.snapshot.topic(TOPIC).is_some())
+        cluster.node_ids().iter().all(|node| cluster[*node].shard.context.snapshot.topic(TOPIC).is_some())
     });
     assert_eq!(cluster.read_all(group, 0), [0]);
 }

@@ -11,7 +11,7 @@ use bytes::BytesMut;
 use chronik_net_codec::ErrorCode;
 use chronik_raft::leadership::Leadership;
 use chronik_wal::disk::SimDisk;
-use chronik_wal::disk::sim::Survival;
+use chronik_wal::disk::sim::CrashPolicy;
 use chronik_wal::types::{KafkaOffset, NodeId, RaftGroupId};
 
 use super::{Rig, Setup, TOPIC, WALL_MS, creation_of, fetch_of, offsets_in, slice};
@@ -23,7 +23,7 @@ use crate::{Event, Now};
 const TIMEOUT_MS: u64 = 10_000;
 
 /// Decides whether a message from one node to another is dropped.
-pub(crate) type Loss = Box<dyn FnMut(NodeId, NodeId, &PeerMessage) -> bool>;
+pub(crate) type DropFilter = Box<dyn FnMut(NodeId, NodeId, &PeerMessage) -> bool>;
 
 /// A message in transit: sender, receiver and content.
 type InTransit = (NodeId, NodeId, PeerMessage);
@@ -38,7 +38,7 @@ pub(crate) struct Cluster {
     cut: BTreeSet<(NodeId, NodeId)>,
     messages: VecDeque<InTransit>,
     /// Messages for which this returns true are dropped.
-    pub(crate) lose: Option<Loss>,
+    pub(crate) drop_filter: Option<DropFilter>,
 }
 
 impl Index<i32> for Cluster {
@@ -62,7 +62,7 @@ impl Cluster {
     }
 
     /// Creates a cluster with a single-partition topic. Also returns the partition's Raft group and leader.
-    pub(crate) fn led() -> (Self, RaftGroupId, i32) {
+    pub(crate) fn with_topic() -> (Self, RaftGroupId, i32) {
         let mut cluster = Self::new();
         let group = cluster.topic(TOPIC, 1, &[]);
         let leader = cluster.leader(group);
@@ -79,13 +79,13 @@ impl Cluster {
     /// Like [`Cluster::with`], but returns before any node has run.
     pub(crate) fn start(setup: &Setup) -> Self {
         let now = Now { mono_ms: 1_000_000, wall_ms: WALL_MS };
-        let names: Vec<NodeId> = (1..=3).map(NodeId).collect();
+        let node_ids: Vec<NodeId> = (1..=3).map(NodeId).collect();
         let start = |node: &NodeId| {
-            let setup = Setup { node: *node, cluster: names.clone(), ..setup.clone() };
+            let setup = Setup { node: *node, cluster: node_ids.clone(), ..setup.clone() };
             let seed = node.0 as u64;
             Rig::start(Arc::new(SimDisk::new(seed)), setup, now, seed)
         };
-        let nodes = names.iter().map(start).collect();
+        let nodes = node_ids.iter().map(start).collect();
         let mut cluster = Self {
             nodes,
             now,
@@ -93,9 +93,9 @@ impl Cluster {
             paused: BTreeSet::new(),
             cut: BTreeSet::new(),
             messages: VecDeque::new(),
-            lose: None,
+            drop_filter: None,
         };
-        for node in &names {
+        for node in &node_ids {
             cluster.links_up(*node);
         }
         cluster
@@ -114,17 +114,17 @@ impl Cluster {
         self.links_up(NodeId(node));
     }
 
-    fn runs(&self, node: NodeId) -> bool {
+    fn is_running(&self, node: NodeId) -> bool {
         !self.down.contains(&node) && !self.paused.contains(&node)
     }
 
     /// The ids of all nodes.
-    pub(crate) fn names(&self) -> Vec<i32> {
+    pub(crate) fn node_ids(&self) -> Vec<i32> {
         (1..=self.nodes.len() as i32).collect()
     }
 
     fn links_up(&mut self, node: NodeId) {
-        for other in self.names().into_iter().map(NodeId) {
+        for other in self.node_ids().into_iter().map(NodeId) {
             if other != node && !self.down.contains(&other) {
                 self[node.0].handle(Event::NodeUp(other));
                 self[other.0].handle(Event::NodeUp(node));
@@ -147,7 +147,7 @@ impl Cluster {
 
     /// Tells the other nodes that their connections to a node are down.
     pub(crate) fn notice_down(&mut self, node: NodeId, rejected: bool) {
-        for other in self.names().into_iter().map(NodeId) {
+        for other in self.node_ids().into_iter().map(NodeId) {
             if other != node && !self.down.contains(&other) {
                 self[other.0].handle(Event::NodeDown { node, refused: rejected });
             }
@@ -156,15 +156,15 @@ impl Cluster {
 
     /// Restarts a killed node with only the data that was synced.
     pub(crate) fn restart(&mut self, node: i32) {
-        self.start_again(node, Survival::SyncedOnly);
+        self.start_again(node, CrashPolicy::SyncedOnly);
     }
 
     /// Restarts a killed node as if only its process had died, so unsynced data survives.
     pub(crate) fn restart_process(&mut self, node: i32) {
-        self.start_again(node, Survival::All);
+        self.start_again(node, CrashPolicy::All);
     }
 
-    fn start_again(&mut self, node: i32, crash_policy: Survival) {
+    fn start_again(&mut self, node: i32, crash_policy: CrashPolicy) {
         assert!(self.down.remove(&NodeId(node)), "the node must have been killed");
         let index = node as usize - 1;
         let killed = self.nodes.remove(index);
@@ -192,7 +192,7 @@ impl Cluster {
 
     /// Silently drops all messages to and from a node.
     pub(crate) fn isolate(&mut self, node: i32) {
-        self.names().into_iter().filter(|other| *other != node).for_each(|other| self.cut(node, other));
+        self.node_ids().into_iter().filter(|other| *other != node).for_each(|other| self.cut(node, other));
     }
 
     /// Restores all connections.
@@ -205,19 +205,19 @@ impl Cluster {
     /// Runs one step on each running node and delivers the messages. Returns true if anything happened.
     pub(crate) fn step(&mut self) -> bool {
         let mut worked = false;
-        for node in self.names() {
-            if self.runs(NodeId(node)) {
+        for node in self.node_ids() {
+            if self.is_running(NodeId(node)) {
                 worked |= self[node].step();
                 for PeerOut { node: to, message } in std::mem::take(&mut self[node].peer) {
-                    self.post(NodeId(node), to, message);
+                    self.enqueue_message(NodeId(node), to, message);
                 }
             }
         }
         worked | self.deliver()
     }
 
-    fn post(&mut self, from: NodeId, to: NodeId, message: PeerMessage) {
-        let lost = self.lose.as_mut().is_some_and(|lose| lose(from, to, &message));
+    fn enqueue_message(&mut self, from: NodeId, to: NodeId, message: PeerMessage) {
+        let lost = self.drop_filter.as_mut().is_some_and(|lose| lose(from, to, &message));
         if !lost && !self.cut.contains(&(from, to)) && !self.down.contains(&to) {
             self.messages.push_back((from, to, message));
         }
@@ -251,14 +251,14 @@ impl Cluster {
         let end = self.now.mono_ms + ms;
         self.run_until_idle();
         while self.now.mono_ms < end {
-            let running = self.nodes.iter().filter(|rig| self.runs(rig.setup.node));
+            let running = self.nodes.iter().filter(|rig| self.is_running(rig.setup.node));
             let due = running.filter_map(|rig| rig.shard.next_deadline_ms()).min().unwrap_or(end);
             let next = due.clamp(self.now.mono_ms + 1, end);
             self.now.wall_ms += (next - self.now.mono_ms) as i64;
             self.now.mono_ms = next;
             let now = self.now;
-            for node in self.names() {
-                if self.runs(NodeId(node)) {
+            for node in self.node_ids() {
+                if self.is_running(NodeId(node)) {
                     self[node].now = now;
                 }
             }
@@ -267,10 +267,10 @@ impl Cluster {
     }
 
     /// Advances time until the condition holds.
-    pub(crate) fn wait_until(&mut self, what: &str, mut holds: impl FnMut(&Self) -> bool) {
+    pub(crate) fn wait_until(&mut self, what: &str, mut condition: impl FnMut(&Self) -> bool) {
         self.run_until_idle();
         let end_ms = self.now.mono_ms + TIMEOUT_MS;
-        while !holds(self) {
+        while !condition(self) {
             assert!(self.now.mono_ms < end_ms, "timed out waiting until {what}");
             self.advance(5);
         }
@@ -286,7 +286,7 @@ impl Cluster {
 
     /// Returns the running node that leads the Raft group in the newest term.
     pub(crate) fn leader_now(&self, group: RaftGroupId) -> Option<i32> {
-        let leading = self.nodes.iter().filter(|rig| self.runs(rig.setup.node)).filter_map(|rig| {
+        let leading = self.nodes.iter().filter(|rig| self.is_running(rig.setup.node)).filter_map(|rig| {
             match rig.shard.context.driver.leadership(group) {
                 Some(Leadership::Leader { term }) => Some((term, rig.setup.node.0)),
                 _ => None,
@@ -297,8 +297,8 @@ impl Cluster {
 
     /// Returns the running nodes other than `node`.
     pub(crate) fn others(&self, node: i32) -> Vec<i32> {
-        let names = self.names().into_iter();
-        names.filter(|other| *other != node && self.runs(NodeId(*other))).collect()
+        let node_ids = self.node_ids().into_iter();
+        node_ids.filter(|other| *other != node && self.is_running(NodeId(*other))).collect()
     }
 
     /// Returns the partition's high watermark on a node; −1 if the node has no replica.
@@ -307,7 +307,7 @@ impl Cluster {
     }
 
     /// Returns the ISR according to the leader.
-    pub(crate) fn in_sync(&self, leader: i32, group: RaftGroupId) -> Vec<i32> {
+    pub(crate) fn isr(&self, leader: i32, group: RaftGroupId) -> Vec<i32> {
         let nodes = self[leader].shard.context.partitions[&group].in_sync.nodes();
         let mut nodes: Vec<i32> = nodes.iter().map(|node| node.0).collect();
         nodes.sort_unstable();

@@ -44,11 +44,11 @@ fn keyed(records: &[(&str, Option<&str>)], timestamp: i64) -> BytesMut {
     builder.build().expect("a batch")
 }
 
-fn records_in(pieces: &[Bytes]) -> (Vec<Written>, Option<i64>) {
+fn records_in(chunks: &[Bytes]) -> (Vec<Written>, Option<i64>) {
     let mut records = Vec::new();
     let mut next = None;
     for (info, batch) in
-        pieces.iter().flat_map(|piece| batch::batches(piece)).map(|batch| batch.expect("sound"))
+        chunks.iter().flat_map(|chunk| batch::batches(chunk)).map(|batch| batch.expect("sound"))
     {
         next = Some(info.next_offset().0);
         for record in &Records::open(batch, &DecompressCaps::default()).expect("records") {
@@ -219,17 +219,17 @@ fn value_after_a_lost_tombstone(bug: Option<Bug>) -> Vec<i64> {
     let group = cluster.topic(TOPIC, 1, &COMPACTED);
     cluster.write(group, &[("gone", Some("1"))]);
     let leader = cluster.leader(group);
-    let away = cluster.others(leader)[0];
-    cluster.kill(away, true);
+    let down_node = cluster.others(leader)[0];
+    cluster.kill(down_node, true);
     cluster.write(group, &[("gone", None)]);
     for _ in 0..3 {
         cluster.write(group, &[("other", Some("1"))]);
         cluster.write(group, &[("other", Some("2"))]);
         cluster.advance(ROUND_MS + 60_000);
     }
-    cluster.restart(away);
+    cluster.restart(down_node);
     cluster.advance(2 * ROUND_MS);
-    let held = offsets_of(&cluster.contents(away, group), "gone");
+    let held = offsets_of(&cluster.contents(down_node, group), "gone");
     plant(None);
     held
 }
@@ -278,13 +278,13 @@ fn removing_a_tombstone_too_early_is_detected() {
 }
 
 #[test]
-fn a_replica_that_was_away_does_not_bring_a_key_back() {
+fn a_replica_that_was_down_does_not_bring_a_key_back() {
     let mut cluster = Cluster::new();
     let group = cluster.topic(TOPIC, 1, &COMPACTED);
     cluster.write(group, &[("gone", Some("1")), ("kept", Some("1"))]);
     let leader = cluster.leader(group);
-    let away = cluster.others(leader)[0];
-    cluster.kill(away, true);
+    let down_node = cluster.others(leader)[0];
+    cluster.kill(down_node, true);
     cluster.write(group, &[("gone", None)]);
     for number in 0..5 {
         cluster.write(group, &[("other", Some(&number.to_string()))]);
@@ -295,10 +295,10 @@ fn a_replica_that_was_away_does_not_bring_a_key_back() {
     cluster.advance(ROUND_MS);
     let left = cluster.contents(leader, group);
     assert_eq!(offsets_of(&left, "gone"), [2], "the tombstone is kept because one replica does not have it");
-    cluster.restart(away);
+    cluster.restart(down_node);
     cluster.advance(2 * ROUND_MS);
     assert_eq!(
-        offsets_of(&cluster.contents(away, group), "gone"),
+        offsets_of(&cluster.contents(down_node, group), "gone"),
         [2],
         "the tombstone replaces the value on the restarted replica too"
     );

@@ -8,8 +8,8 @@ use std::sync::Arc;
 use chronik_net_codec::StrBytes;
 use chronik_net_codec::messages::create_partitions_request::CreatePartitionsTopic;
 use chronik_net_codec::messages::{CreatePartitionsRequest, DeleteTopicsRequest, TopicName};
-use chronik_wal::disk::sim::Survival;
-use chronik_wal::shard_wal::write_turn_blocking;
+use chronik_wal::disk::sim::CrashPolicy;
+use chronik_wal::shard_wal::perform_write_blocking;
 use chronik_wal::types::{NodeId, RaftGroupId, RaftIndex};
 use kafka_protocol::ResponseError;
 
@@ -163,7 +163,7 @@ fn a_power_cut_at_any_moment_leaves_the_metadata_whole() {
             steps += 1;
             assert!(steps < 1_000, "every topic is created within 1,000 steps");
             // Every acknowledged topic survives two consecutive power cuts at this point.
-            let cut = Arc::new(rig.disk.crash(Survival::SyncedOnly));
+            let cut = Arc::new(rig.disk.crash(CrashPolicy::SyncedOnly));
             let again = Rig::on(cut, rig.setup.clone(), rig.now).crash();
             let found = topics(&again);
             assert_eq!(&found[..created.len()], &created[..], "topic {number}, step {steps}");
@@ -186,7 +186,7 @@ fn recovery_creates_no_image_for_an_entry_older_than_its_state() {
     rig.run_until_idle();
     // Both entries reach the disk, but the node crashes before it sees the write complete.
     let wal_write = rig.wal_write.take().expect("a WAL write with both entries");
-    write_turn_blocking(&*rig.disk, &wal_write).expect("written");
+    perform_write_blocking(&*rig.disk, &wal_write).expect("written");
     let mut rig = rig.crash();
     let start = rig.shard.context.driver.log_start(RaftGroupId::METADATA).expect("a log");
     assert_eq!(start.index, RaftIndex(0), "the image would include later entries too");
@@ -201,15 +201,15 @@ fn recovery_creates_no_image_for_an_entry_older_than_its_state() {
 /// first. When the second copy arrives, the metadata has changed so that the request could succeed.
 #[test]
 fn duplicate_of_a_rejected_request_is_rejected_too() {
-    let (mut cluster, group, _) = Cluster::led();
+    let (mut cluster, group, _) = Cluster::with_topic();
     let controller = cluster.leader(RaftGroupId::METADATA);
     let requester = cluster.others(controller)[0];
     let sent = Rc::new(RefCell::new(Vec::new()));
-    let noted = sent.clone();
-    cluster.lose = Some(Box::new(move |from, to, message| {
+    let recorded = sent.clone();
+    cluster.drop_filter = Some(Box::new(move |from, to, message| {
         let between = [from, to].contains(&NodeId(requester)) && [from, to].contains(&NodeId(controller));
         if between && matches!(message, PeerMessage::Ask { .. } | PeerMessage::Answer { .. }) {
-            noted.borrow_mut().push(message.clone());
+            recorded.borrow_mut().push(message.clone());
         }
         false
     }));
@@ -249,14 +249,14 @@ fn duplicate_of_a_rejected_request_is_rejected_too() {
 /// topic.
 #[test]
 fn duplicate_of_a_deletion_leaves_a_recreated_topic_alone() {
-    let (mut cluster, ..) = Cluster::led();
+    let (mut cluster, ..) = Cluster::with_topic();
     let controller = cluster.leader(RaftGroupId::METADATA);
     let requester = cluster.others(controller)[0];
     let sent = Rc::new(RefCell::new(None));
-    let noted = sent.clone();
-    cluster.lose = Some(Box::new(move |from, _, message| {
+    let recorded = sent.clone();
+    cluster.drop_filter = Some(Box::new(move |from, _, message| {
         if from == NodeId(requester) && matches!(message, PeerMessage::Ask { .. }) {
-            noted.borrow_mut().get_or_insert_with(|| message.clone());
+            recorded.borrow_mut().get_or_insert_with(|| message.clone());
         }
         false
     }));
@@ -280,7 +280,7 @@ fn a_catch_up_fails_while_the_node_lacks_metadata_although_the_controller_has_re
     let mut cluster = Cluster::new();
     let controller = cluster.leader(RaftGroupId::METADATA);
     let behind = cluster.others(controller)[0];
-    cluster.lose = Some(Box::new(move |_, to, message| {
+    cluster.drop_filter = Some(Box::new(move |_, to, message| {
         to.0 == behind && matches!(message, PeerMessage::Raft { message, .. } if !message.entries.is_empty())
     }));
     cluster.topic(TOPIC, 1, &[]);
@@ -292,6 +292,6 @@ fn a_catch_up_fails_while_the_node_lacks_metadata_although_the_controller_has_re
         (matches!(*reply, ControllerReply::AutoCreate(_)), knows)
     };
     assert_eq!(catch_up(&mut cluster), (false, false));
-    cluster.lose = None;
+    cluster.drop_filter = None;
     assert_eq!(catch_up(&mut cluster), (true, true));
 }

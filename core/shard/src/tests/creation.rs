@@ -38,7 +38,7 @@ fn many_topics_are_created_a_few_at_a_time_and_all_become_quiescent() {
             cluster.advance(1);
         }
         let driver = &cluster[controller].shard.context.driver;
-        awake_max = awake_max.max(driver.group_count() - driver.resting_count());
+        awake_max = awake_max.max(driver.group_count() - driver.quiescent_count());
         if created_count(&cluster, controller) == TOPICS {
             break;
         }
@@ -52,7 +52,7 @@ fn many_topics_are_created_a_few_at_a_time_and_all_become_quiescent() {
     cluster.wait_until(
         "all partitions are created, have a leader and are quiescent on every node",
         |cluster| {
-            cluster.names().into_iter().all(|node| {
+            cluster.node_ids().into_iter().all(|node| {
                 let driver = &cluster[node].shard.context.driver;
                 let topics = &cluster[node].shard.context.snapshot.topics;
                 let is_led = |name: usize| {
@@ -62,7 +62,7 @@ fn many_topics_are_created_a_few_at_a_time_and_all_become_quiescent() {
                 };
                 created_count(cluster, node) == TOPICS
                     && (0..TOPICS).all(is_led)
-                    && driver.group_count() - driver.resting_count() <= 1
+                    && driver.group_count() - driver.quiescent_count() <= 1
             })
         },
     );

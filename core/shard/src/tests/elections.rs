@@ -40,7 +40,7 @@ fn election_reaches_the_leader_from_any_node() {
 
 #[test]
 fn election_of_the_current_leader_or_a_deleted_partition_completes_immediately() {
-    let (mut cluster, group, leader) = Cluster::led();
+    let (mut cluster, group, leader) = Cluster::with_topic();
     let there = election(&cluster, group, leader);
     let gone = Election { partition: 7, ..there };
     assert_eq!(elect(&mut cluster, leader, vec![there, gone]), []);
@@ -48,7 +48,7 @@ fn election_of_the_current_leader_or_a_deleted_partition_completes_immediately()
 
 #[test]
 fn failed_election_is_reported_at_the_timeout() {
-    let (mut cluster, group, leader) = Cluster::led();
+    let (mut cluster, group, leader) = Cluster::with_topic();
     let to = cluster.others(leader)[0];
     cluster.kill(to, true);
     let wanted = election(&cluster, group, to);

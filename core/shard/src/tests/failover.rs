@@ -15,7 +15,7 @@ fn send(cluster: &mut Cluster, node: i32, group: RaftGroupId, sequence: i32) -> 
 /// Transfers leadership to a node.
 fn transfer(cluster: &mut Cluster, group: RaftGroupId, to: i32) {
     let leader = cluster.leader(group);
-    cluster.wait_until("the target is in the ISR", |cluster| cluster.in_sync(leader, group).contains(&to));
+    cluster.wait_until("the target is in the ISR", |cluster| cluster.isr(leader, group).contains(&to));
     match cluster.call(leader, Request::TransferLeader { group, to: Some(NodeId(to)) }) {
         Reply::Transferred(result) => assert_eq!(result, Ok(())),
         other => panic!("expected a TransferLeader reply, got {other:?}"),
@@ -81,12 +81,12 @@ fn replicated_in_flight_batch_is_a_duplicate_at_the_new_leader() {
     let group = cluster.topic(TOPIC, 1, &[]);
     let old = cluster.leader(group);
     // The followers get the batch, but the old leader never receives their responses.
-    cluster.lose = Some(Box::new(move |_, to, _| to == NodeId(old)));
+    cluster.drop_filter = Some(Box::new(move |_, to, _| to == NodeId(old)));
     let call = cluster.send_produce(old, group, idempotent(5, 0, 0, 1), Acks::All);
     cluster.run_until_idle();
     assert!(cluster.produced(old, call).is_none());
     cluster.kill(old, true);
-    cluster.lose = None;
+    cluster.drop_filter = None;
     let new = cluster.leader(group);
     assert_eq!(send(&mut cluster, new, group, 0), (ErrorCode::None, 0));
     assert_eq!(send(&mut cluster, new, group, 1), (ErrorCode::None, 1));

@@ -162,7 +162,7 @@ fn older_read_does_not_drop_aborted_transactions_from_the_response() {
 }
 
 #[test]
-fn offsets_outside_the_log_are_refused() {
+fn offsets_outside_the_log_are_rejected() {
     let mut rig = Rig::new();
     let group = rig.topic(TOPIC, 1, &[]);
     rig.fill(group, 3, 10);
@@ -188,12 +188,12 @@ fn fetch_with_another_leader_epoch_is_rejected() {
         let slice = FetchSlice { items: vec![item], ..fetch_of(&[], 0) };
         rig.fetch_slice(slice).remove(0)
     };
-    for (believed, error) in [
+    for (client_epoch, error) in [
         (old, ErrorCode::FencedLeaderEpoch),
         (LeaderEpoch(new.0 + 1), ErrorCode::UnknownLeaderEpoch),
         (new, ErrorCode::None),
     ] {
-        let item = FetchItem { current_epoch: believed, ..fetch_item(group, 0) };
+        let item = FetchItem { current_epoch: client_epoch, ..fetch_item(group, 0) };
         assert_eq!(fetch(&mut rig, item).error, error);
     }
     let item = FetchItem { last_fetched_epoch: old, ..fetch_item(group, 3) };
@@ -270,7 +270,7 @@ fn a_segment_dropped_while_it_is_read_is_out_of_range() {
 // --- min_bytes
 
 /// Builds a fetch of one partition with these `min_bytes` and `max_bytes`.
-fn wanting(group: RaftGroupId, offset: i64, min_bytes: u32, max_bytes: u32) -> FetchSlice {
+fn fetch_with_limits(group: RaftGroupId, offset: i64, min_bytes: u32, max_bytes: u32) -> FetchSlice {
     let mut slice = FetchSlice { min_bytes, ..fetch_of(&[(group, offset)], 5_000) };
     slice.items[0].max_bytes = max_bytes;
     slice
@@ -287,18 +287,18 @@ fn min_bytes_counts_available_bytes_not_the_response_size() {
         let is_evicted = rig.shard.context.driver.tail(group).unwrap().first_offset() > KafkaOffset(0);
         assert_eq!(is_evicted, is_in_files);
         // Whole batches of 60 KB never add up to exactly 100 KB.
-        let outcome = rig.fetch_slice(wanting(group, 0, 100_000, 100_000)).remove(0);
+        let outcome = rig.fetch_slice(fetch_with_limits(group, 0, 100_000, 100_000)).remove(0);
         assert_eq!(offsets_in(&outcome.records), [0], "in files: {is_in_files}");
-        let there = 20 * u32::try_from(outcome.bytes()).unwrap();
+        let available_bytes = 20 * u32::try_from(outcome.bytes()).unwrap();
         // One file read may also return less than the client's minimum.
-        let outcome = rig.fetch_slice(wanting(group, 0, there, 8 << 20)).remove(0);
+        let outcome = rig.fetch_slice(fetch_with_limits(group, 0, available_bytes, 8 << 20)).remove(0);
         assert!(
             outcome.bytes() > 900_000,
             "in files: {is_in_files}, but only {} bytes were returned",
             outcome.bytes()
         );
         // The count is exact across the boundary between files and memory.
-        let call = waiting(&mut rig, wanting(group, 0, there + 1, 8 << 20));
+        let call = waiting(&mut rig, fetch_with_limits(group, 0, available_bytes + 1, 8 << 20));
         rig.fill(group, 1, 1);
         assert!(rig.take(call).is_some(), "in files: {is_in_files}");
     }
@@ -310,7 +310,7 @@ fn partition_counts_towards_min_bytes_only_up_to_its_max_bytes() {
     let first = rig.topic(TOPIC, 2, &[]);
     let second = rig.group(TOPIC, 1);
     rig.fill(first, 5, 1_000);
-    let mut slice = wanting(first, 0, 2_000, 1_500);
+    let mut slice = fetch_with_limits(first, 0, 2_000, 1_500);
     slice.items.push(FetchItem { group: second, ..slice.items[0] });
     let call = waiting(&mut rig, slice);
     rig.fill(second, 1, 300);
@@ -326,9 +326,9 @@ fn a_fetch_in_an_older_segment_does_not_wait() {
     let group = rig.topic(TOPIC, 1, &[("segment.bytes", "1048576")]);
     rig.fill(group, 15, 100_000);
     rig.advance(3_000);
-    let outcome = rig.fetch_slice(wanting(group, 0, 5_000_000, 8 << 20)).remove(0);
+    let outcome = rig.fetch_slice(fetch_with_limits(group, 0, 5_000_000, 8 << 20)).remove(0);
     assert!(outcome.bytes() > 0);
-    waiting(&mut rig, wanting(group, 14, 5_000_000, 8 << 20));
+    waiting(&mut rig, fetch_with_limits(group, 14, 5_000_000, 8 << 20));
 }
 
 #[test]
@@ -338,7 +338,8 @@ fn min_bytes_is_counted_across_shards() {
     let second = rig.group(TOPIC, 1);
     rig.fill(first, 1, 1_000);
     let elsewhere = Some(SharedFetch::default());
-    let part = |group| FetchSlice { elsewhere: elsewhere.clone(), ..wanting(group, 0, 2_000, 1 << 20) };
+    let part =
+        |group| FetchSlice { elsewhere: elsewhere.clone(), ..fetch_with_limits(group, 0, 2_000, 1 << 20) };
     let one = waiting(&mut rig, part(first));
     let other = waiting(&mut rig, part(second));
     rig.fill(second, 1, 500);

@@ -15,7 +15,7 @@ fn send(cluster: &mut Cluster, node: i32, group: RaftGroupId) -> Call {
 
 #[test]
 fn a_leader_with_a_hung_disk_resigns_and_returns_after_it_has_recovered() {
-    let (mut cluster, group, leader) = Cluster::led();
+    let (mut cluster, group, leader) = Cluster::with_topic();
     cluster.advance(2_000);
     cluster[leader].hold_wal_writes = true;
     let call = send(&mut cluster, leader, group);
@@ -33,7 +33,7 @@ fn a_leader_with_a_hung_disk_resigns_and_returns_after_it_has_recovered() {
 #[test]
 fn nothing_moves_while_a_majority_of_the_disks_hangs() {
     for hung_followers in 1..=2 {
-        let (mut cluster, group, leader) = Cluster::led();
+        let (mut cluster, group, leader) = Cluster::with_topic();
         cluster.advance(2_000);
         let before = cluster[leader].shard.driver().leadership(group);
         for node in cluster.others(leader).into_iter().take(hung_followers).chain([leader]) {
@@ -61,7 +61,7 @@ fn a_follower_that_lags_causes_a_bounded_number_of_messages_and_none_to_the_othe
     cluster.advance(7_000);
     let counts = std::rc::Rc::new(std::cell::RefCell::new([0; 4]));
     let counted = counts.clone();
-    cluster.lose = Some(Box::new(move |from, to, message| {
+    cluster.drop_filter = Some(Box::new(move |from, to, message| {
         if let (NodeId(1), PeerMessage::Heartbeats(list)) = (from, message) {
             counted.borrow_mut()[to.0 as usize] += list.len();
         }

@@ -46,29 +46,30 @@ fn consumer_is_redirected_to_an_in_sync_replica_in_its_rack() {
     let mut cluster = rack_aware();
     let group = cluster.topic(TOPIC, 1, &[]);
     let leader = cluster.leader(group);
-    let near = cluster.others(leader)[0];
+    let rack_replica = cluster.others(leader)[0];
     let before_ms = cluster.now.mono_ms;
     let call = cluster.send_produce(leader, group, value(), Acks::All);
     cluster.run_until_idle();
     assert_eq!(cluster.produced(leader, call).expect("acknowledged").error, ErrorCode::None);
-    let sent = fetch_from(&mut cluster, leader, fetch_item(group, 0), rack_of(near));
-    assert_eq!((sent.error, sent.preferred, sent.bytes()), (ErrorCode::None, Some(NodeId(near)), 0));
+    let sent = fetch_from(&mut cluster, leader, fetch_item(group, 0), rack_of(rack_replica));
+    assert_eq!((sent.error, sent.preferred, sent.bytes()), (ErrorCode::None, Some(NodeId(rack_replica)), 0));
     assert_eq!(cluster.now.mono_ms, before_ms);
-    cluster
-        .wait_until("the follower learns of the commit", |cluster| cluster.high_watermark(near, group) == 1);
+    cluster.wait_until("the follower learns of the commit", |cluster| {
+        cluster.high_watermark(rack_replica, group) == 1
+    });
     assert!(
         cluster.now.mono_ms - before_ms <= 100,
         "the follower learned of the commit only after {} ms",
         cluster.now.mono_ms - before_ms
     );
-    let read = fetch_from(&mut cluster, near, fetch_item(group, 0), rack_of(near));
+    let read = fetch_from(&mut cluster, rack_replica, fetch_item(group, 0), rack_of(rack_replica));
     assert_eq!((read.error, offsets_in(&read.records)), (ErrorCode::None, vec![0]));
     for rack in [rack_of(leader), "elsewhere"] {
         let own = fetch_from(&mut cluster, leader, fetch_item(group, 0), rack);
         assert_eq!((own.preferred, offsets_in(&own.records)), (None, vec![0]));
     }
-    cluster.kill(near, true);
-    let gone = fetch_from(&mut cluster, leader, fetch_item(group, 0), rack_of(near));
+    cluster.kill(rack_replica, true);
+    let gone = fetch_from(&mut cluster, leader, fetch_item(group, 0), rack_of(rack_replica));
     assert_eq!(gone.preferred, None, "a replica that left the ISR is not preferred");
 }
 
@@ -78,8 +79,8 @@ fn clients_are_sent_to_another_replica_only_where_it_is_configured() {
     let group = cluster.topic(TOPIC, 1, &[]);
     let leader = cluster.leader(group);
     cluster.produce(leader, group, value(), Acks::All);
-    let near = cluster.others(leader)[0];
-    let own = fetch_from(&mut cluster, leader, fetch_item(group, 0), rack_of(near));
+    let rack_replica = cluster.others(leader)[0];
+    let own = fetch_from(&mut cluster, leader, fetch_item(group, 0), rack_of(rack_replica));
     assert_eq!((own.preferred, offsets_in(&own.records)), (None, vec![0]));
 }
 
@@ -88,22 +89,22 @@ fn a_follower_knows_its_bounds_and_the_epoch() {
     let mut cluster = rack_aware();
     let group = cluster.topic(TOPIC, 1, &[]);
     let leader = cluster.leader(group);
-    let near = cluster.others(leader)[0];
+    let rack_replica = cluster.others(leader)[0];
     cluster.produce(leader, group, value(), Acks::All);
     cluster.advance(200);
-    let ahead = fetch_from(&mut cluster, near, fetch_item(group, 5), rack_of(near));
+    let ahead = fetch_from(&mut cluster, rack_replica, fetch_item(group, 5), rack_of(rack_replica));
     assert_eq!(ahead.error, ErrorCode::OffsetNotAvailable);
     let ahead = fetch_from(&mut cluster, leader, fetch_item(group, 5), rack_of(leader));
     assert_eq!(ahead.error, ErrorCode::OffsetOutOfRange);
-    let end = fetch_from(&mut cluster, near, fetch_item(group, 1), rack_of(near));
+    let end = fetch_from(&mut cluster, rack_replica, fetch_item(group, 1), rack_of(rack_replica));
     assert_eq!((end.error, end.high_watermark), (ErrorCode::None, KafkaOffset(1)));
-    let unnamed = cluster.fetch(near, group, 0);
+    let unnamed = cluster.fetch(rack_replica, group, 0);
     assert_eq!(
         (unnamed.error, unnamed.leader.map(|hint| hint.node.0)),
         (ErrorCode::NotLeaderOrFollower, Some(leader))
     );
-    let current = epoch(&cluster, near, group);
-    for node in [leader, near] {
+    let current = epoch(&cluster, rack_replica, group);
+    for node in [leader, rack_replica] {
         let at = |epoch: i32| FetchItem { current_epoch: LeaderEpoch(epoch), ..fetch_item(group, 0) };
         let same = fetch_from(&mut cluster, node, at(current.0), rack_of(node));
         assert_eq!(same.error, ErrorCode::None);
@@ -120,12 +121,13 @@ fn a_fetch_that_waits_at_a_follower_is_woken_by_the_commit() {
     let mut cluster = rack_aware();
     let group = cluster.topic(TOPIC, 1, &[]);
     let leader = cluster.leader(group);
-    let near = cluster.others(leader)[0];
+    let rack_replica = cluster.others(leader)[0];
     let slice = fetch_of(&[(group, 0)], 5_000);
-    let call = cluster[near].send(Request::FetchFrom { slice, rack: Arc::from(rack_of(near)) });
+    let call =
+        cluster[rack_replica].send(Request::FetchFrom { slice, rack: Arc::from(rack_of(rack_replica)) });
     cluster.run_until_idle();
     cluster.produce(leader, group, value(), Acks::All);
-    match cluster.reply_to(near, call) {
+    match cluster.reply_to(rack_replica, call) {
         Reply::Fetch(outcomes) => assert_eq!(offsets_in(&outcomes[0].records), [0]),
         other => panic!("expected a reply to Fetch, got {other:?}"),
     }
@@ -139,11 +141,11 @@ fn leader_with_a_slow_disk_accepts_offsets_that_a_follower_has_served() {
     let mut cluster = rack_aware();
     let group = cluster.topic(TOPIC, 1, &[]);
     let leader = cluster.leader(group);
-    let near = cluster.others(leader)[0];
+    let rack_replica = cluster.others(leader)[0];
     cluster[leader].hold_wal_writes = true;
     let call = cluster.send_produce(leader, group, value(), Acks::All);
     cluster.wait_until("the follower has committed the record", |cluster| {
-        cluster.high_watermark(near, group) == 1
+        cluster.high_watermark(rack_replica, group) == 1
     });
     assert_eq!(
         cluster.high_watermark(leader, group),
@@ -151,10 +153,10 @@ fn leader_with_a_slow_disk_accepts_offsets_that_a_follower_has_served() {
         "the leader's own disk does not have the record yet"
     );
     assert!(cluster.produced(leader, call).is_none());
-    let read = fetch_from(&mut cluster, near, fetch_item(group, 0), rack_of(near));
+    let read = fetch_from(&mut cluster, rack_replica, fetch_item(group, 0), rack_of(rack_replica));
     assert_eq!((read.error, offsets_in(&read.records)), (ErrorCode::None, vec![0]));
-    let goes_on = cluster.fetch(leader, group, 1);
-    assert_eq!((goes_on.error, goes_on.bytes()), (ErrorCode::None, 0));
+    let next_fetch = cluster.fetch(leader, group, 1);
+    assert_eq!((next_fetch.error, next_fetch.bytes()), (ErrorCode::None, 0));
     cluster[leader].hold_wal_writes = false;
     cluster[leader].complete_wal_write();
     cluster.wait_until("the node has caught up", |cluster| cluster.high_watermark(leader, group) == 1);

@@ -13,8 +13,8 @@ fn fresh() -> Setup {
 
 /// Returns whether every node knows all three brokers, and Raft group 0 has three voters and no change in
 /// progress.
-fn is_whole(cluster: &Cluster) -> bool {
-    cluster.names().iter().all(|node| {
+fn is_fully_formed(cluster: &Cluster) -> bool {
+    cluster.node_ids().iter().all(|node| {
         let shard = &cluster[*node].shard;
         let members = shard.context.driver.configuration(RaftGroupId::METADATA);
         let host = shard.controller.as_ref().expect("shard 0");
@@ -27,7 +27,7 @@ fn is_whole(cluster: &Cluster) -> bool {
 
 fn formed() -> Cluster {
     let mut cluster = Cluster::start(&fresh());
-    cluster.wait_until("the cluster forms", is_whole);
+    cluster.wait_until("the cluster forms", is_fully_formed);
     cluster
 }
 
@@ -57,7 +57,7 @@ fn fresh_nodes_form_one_cluster_and_any_of_them_takes_changes() {
     let mut cluster = formed();
     let ids: Vec<_> = cluster.nodes.iter().map(|rig| rig.shard.context.snapshot.cluster_id.clone()).collect();
     assert!(ids.iter().all(|id| *id == ids[0]));
-    for node in cluster.names() {
+    for node in cluster.node_ids() {
         let name = format!("through-{node}");
         assert_eq!(create_through(&mut cluster, node, &name, 3), 0);
         // The topic is immediately visible on the node that it was created through.
@@ -70,7 +70,7 @@ fn fresh_nodes_form_one_cluster_and_any_of_them_takes_changes() {
         cluster.advance(50);
         let named = leaders(&cluster, node, &name);
         assert!(named.iter().all(Option::is_some));
-        for other in cluster.names() {
+        for other in cluster.node_ids() {
             assert_eq!(leaders(&cluster, other, &name), named, "node {other} reports the same leaders");
         }
     }
@@ -107,11 +107,11 @@ fn change_is_resent_to_the_next_controller_and_applied_once() {
     let requester = cluster.others(old)[0];
     let topic = |name: &str| creation_of(name, 1, 2, &[]);
     // The request reaches the active controller, but the response is lost.
-    cluster.lose = Some(Box::new(|_, _, message| matches!(message, PeerMessage::Answer { .. })));
+    cluster.drop_filter = Some(Box::new(|_, _, message| matches!(message, PeerMessage::Answer { .. })));
     let call = cluster[requester].send(topic("once"));
     cluster.advance(300);
     assert!(cluster[requester].replies.is_empty());
-    cluster.lose = None;
+    cluster.drop_filter = None;
     cluster.kill(old, true);
     let Reply::Controller(reply) = cluster.reply_to(requester, call) else {
         panic!("expected a controller reply")
@@ -145,7 +145,7 @@ fn a_power_cut_at_any_moment_of_forming_leaves_a_cluster_that_forms() {
             cluster.kill(node, true);
             cluster.advance(50);
             cluster.restart(node);
-            cluster.wait_until("the cluster forms", is_whole);
+            cluster.wait_until("the cluster forms", is_fully_formed);
             assert_eq!(create_through(&mut cluster, node, TOPIC, 3), 0, "power cut after {steps} steps");
         }
     }
@@ -164,7 +164,7 @@ fn a_node_with_an_empty_disk_comes_back_as_another_peer() {
     cluster.kill(victim, true);
     cluster.advance(200);
     cluster.restart_wiped(victim);
-    cluster.wait_until("the wiped node is a member again", is_whole);
+    cluster.wait_until("the wiped node is a member again", is_fully_formed);
     assert!(peer(&cluster) > before, "the wiped node gets a new peer id");
     assert!(cluster[victim].shard.context.snapshot.topic(TOPIC).is_some());
     assert_eq!(create_through(&mut cluster, victim, "after", 3), 0);
@@ -193,7 +193,7 @@ fn wiped_node_is_refilled_despite_a_leader_restart() {
         };
         to == NodeId(victim) && is_data
     };
-    cluster.lose = Some(Box::new(is_held));
+    cluster.drop_filter = Some(Box::new(is_held));
     cluster.restart_wiped(victim);
     cluster.wait_until("the new replica is assigned", |cluster| {
         cluster[leader].shard.context.partitions[&group].members.len() == 4
@@ -205,7 +205,7 @@ fn wiped_node_is_refilled_despite_a_leader_restart() {
     let reported = cluster[leader].shard.context.replicas_on(NodeId(victim));
     let reported = reported.iter().filter(|(of, _)| *of == group).count();
     assert_eq!(reported, 2, "the leader knows both replicas on the wiped node");
-    cluster.lose = None;
+    cluster.drop_filter = None;
     cluster.wait_until("all partitions have three replicas and no reassignment", |cluster| {
         let views =
             cluster[1].shard.context.snapshot.topic(TOPIC).expect("the topic exists").partitions.clone();
@@ -253,13 +253,13 @@ fn internal_topics_get_as_many_replicas_as_the_nodes_allow() {
 const OFFSETS: &str = "__consumer_offsets";
 
 /// Removes an internal topic's replicas from one of three nodes, as `cluster drain --shrink` does.
-fn shrink_off(cluster: &mut Cluster, drained: i32) {
+fn drain_internal_topic(cluster: &mut Cluster, drained: i32) {
     use chronik_net_codec::messages::alter_partition_reassignments_request::{
         ReassignablePartition, ReassignableTopic,
     };
     use chronik_net_codec::messages::{AlterPartitionReassignmentsRequest, BrokerId, TopicName};
     let stay: Vec<BrokerId> =
-        cluster.names().into_iter().filter(|node| *node != drained).map(BrokerId).collect();
+        cluster.node_ids().into_iter().filter(|node| *node != drained).map(BrokerId).collect();
     let row = |number| {
         ReassignablePartition::default().with_partition_index(number).with_replicas(Some(stay.clone()))
     };
@@ -271,10 +271,11 @@ fn shrink_off(cluster: &mut Cluster, drained: i32) {
     };
 }
 
-/// Returns whether, according to node `says`, the internal topic has no current or planned replica on node
+/// Returns whether, according to node `observer`, the internal topic has no current or planned replica on node
 /// `drained`.
-fn is_shrunk_off(cluster: &Cluster, drained: i32, says: i32) -> bool {
-    let views = &cluster[says].shard.context.snapshot.topic(OFFSETS).expect("the topic exists").partitions;
+fn is_drained(cluster: &Cluster, drained: i32, observer: i32) -> bool {
+    let views =
+        &cluster[observer].shard.context.snapshot.topic(OFFSETS).expect("the topic exists").partitions;
     views.iter().all(|view| {
         view.replicas.len() == 2 && view.replicas.iter().all(|replica| replica.node != NodeId(drained))
     })
@@ -288,11 +289,10 @@ fn internal_topics_do_not_grow_back_onto_a_node_that_is_drained() {
     assert!(matches!(cluster.admin(created), ControllerReply::AutoCreate(failed) if failed.is_empty()));
     let staying = cluster.leader(RaftGroupId::METADATA);
     let drained = cluster.others(staying)[1];
-    shrink_off(&mut cluster, drained);
-    cluster
-        .wait_until("the drained node has no replicas", |cluster| is_shrunk_off(cluster, drained, staying));
+    drain_internal_topic(&mut cluster, drained);
+    cluster.wait_until("the drained node has no replicas", |cluster| is_drained(cluster, drained, staying));
     cluster.advance(2_000);
-    assert!(is_shrunk_off(&cluster, drained, staying), "no replica returns to the drained node");
+    assert!(is_drained(&cluster, drained, staying), "no replica returns to the drained node");
 }
 
 /// The next controller does not undo the drain either, although it knows of it only from the metadata log.
@@ -303,17 +303,16 @@ fn a_drain_goes_on_when_the_controller_changes_in_the_middle_of_it() {
     assert!(matches!(cluster.admin(created), ControllerReply::AutoCreate(failed) if failed.is_empty()));
     let controller = cluster.leader(RaftGroupId::METADATA);
     let (staying, drained) = (cluster.others(controller)[0], cluster.others(controller)[1]);
-    shrink_off(&mut cluster, drained);
-    assert!(!is_shrunk_off(&cluster, drained, controller), "the drain is still in progress");
+    drain_internal_topic(&mut cluster, drained);
+    assert!(!is_drained(&cluster, drained, controller), "the drain is still in progress");
     cluster.kill(controller, true);
     let next = cluster.leader(RaftGroupId::METADATA);
     assert_ne!(next, controller);
     cluster.restart(controller);
-    cluster
-        .wait_until("the drained node has no replicas", |cluster| is_shrunk_off(cluster, drained, staying));
+    cluster.wait_until("the drained node has no replicas", |cluster| is_drained(cluster, drained, staying));
     cluster.advance(3_000);
-    assert!(is_shrunk_off(&cluster, drained, staying), "no replica returns to the drained node");
-    assert!(cluster.names().iter().all(|node| {
+    assert!(is_drained(&cluster, drained, staying), "no replica returns to the drained node");
+    assert!(cluster.node_ids().iter().all(|node| {
         *cluster[*node].shard.context.snapshot.draining == [NodeId(drained)].into_iter().collect()
     }));
 }
@@ -375,7 +374,7 @@ fn removed_node_reports_its_removal_and_cannot_rejoin() {
         let removed_leads = cluster[removed].shard.context.driver.leadership(RaftGroupId::METADATA);
         assert!(!matches!(removed_leads, Some(chronik_raft::leadership::Leadership::Leader { .. })));
         // Even if its registration reached the controller, it would be rejected.
-        let broker = cluster[removed].shard.controller.as_ref().expect("shard 0").own.clone();
+        let broker = cluster[removed].shard.controller.as_ref().expect("shard 0").local_broker.clone();
         let reply = cluster.admin(ControllerRequest::Register(NodeId(removed), Box::new(broker)));
         assert!(
             matches!(&reply, ControllerReply::Refused(_, reason) if reason.contains("was removed")),
@@ -386,7 +385,7 @@ fn removed_node_reports_its_removal_and_cannot_rejoin() {
         cluster.kill(removed, true);
         cluster.advance(8_000);
         cluster.restart_wiped(removed);
-        cluster.wait_until("the wiped node has joined again", is_whole);
+        cluster.wait_until("the wiped node has joined again", is_fully_formed);
         assert_eq!(blocked_reason(&cluster, removed), "");
     }
 }
@@ -411,14 +410,14 @@ fn replica_lost_with_its_disk_is_removed_first_and_gets_no_messages() {
     // Keep the new replica from catching up for now.
     let sent = Rc::new(Cell::new(0));
     let count = Rc::clone(&sent);
-    cluster.lose = Some(Box::new(move |_, to, message| {
+    cluster.drop_filter = Some(Box::new(move |_, to, message| {
         let messages = match message {
             PeerMessage::Raft { group, message } => vec![(*group, message)],
             PeerMessage::Heartbeats(list) => list.iter().map(|(group, message)| (*group, message)).collect(),
             _ => return false,
         };
-        let of_group = messages.iter().filter(|(of, _)| *of == group);
-        count.set(count.get() + of_group.filter(|(_, message)| message.to == old.0).count());
+        let group_messages = messages.iter().filter(|(of, _)| *of == group);
+        count.set(count.get() + group_messages.filter(|(_, message)| message.to == old.0).count());
         to == NodeId(victim) && messages.iter().any(|(of, message)| *of == group && message.to != old.0)
     }));
     cluster.restart_wiped(victim);
@@ -441,7 +440,7 @@ fn replica_lost_with_its_disk_is_removed_first_and_gets_no_messages() {
     }
     assert_eq!(voters(&cluster).len(), 2, "the replacement is not a voter yet");
     assert_eq!(sent.get(), 0, "no messages are sent to the lost replica");
-    cluster.lose = None;
+    cluster.drop_filter = None;
     cluster.wait_until("the partition has three replicas and no reassignment", |cluster| {
         let view =
             &cluster[leader].shard.context.snapshot.topic(TOPIC).expect("the topic exists").partitions[0];

@@ -1,7 +1,7 @@
 //! Tests of how long the nodes of a cluster authorize clients with the metadata they have
 //! (core/docs/safety.md, rule 30).
 
-use chronik_core_metadata::freshness::{Freshness, STALENESS_MAX_MS, SURVEY_EVERY_MS};
+use chronik_core_metadata::freshness::{FRESHNESS_CHECK_INTERVAL_MS, Freshness, STALENESS_MAX_MS};
 use chronik_wal::types::RaftGroupId;
 
 use super::*;
@@ -10,7 +10,7 @@ use crate::message::PeerMessage;
 /// Time allowed for a reconnected node to catch up.
 const SOON_MS: u64 = 1_000;
 
-fn judging() -> Cluster {
+fn authorizing_cluster() -> Cluster {
     let mut cluster = Cluster::with(&Setup { authorizes: true, ..Setup::default() });
     cluster.advance(SOON_MS);
     cluster
@@ -20,95 +20,103 @@ fn freshness(rig: &Rig) -> &Freshness {
     &rig.shard.controller.as_ref().expect("shard 0").freshness
 }
 
-fn holds(cluster: &Cluster, node: i32) -> bool {
-    freshness(&cluster[node]).holds(cluster.now.mono_ms)
+fn is_fresh(cluster: &Cluster, node: i32) -> bool {
+    freshness(&cluster[node]).is_fresh(cluster.now.mono_ms)
 }
 
 /// Advances time, and checks that these nodes consider their metadata fresh throughout.
-fn hold_for(cluster: &mut Cluster, nodes: &[i32], ms: u64) {
+fn assert_fresh_for(cluster: &mut Cluster, nodes: &[i32], ms: u64) {
     for passed_ms in (0..ms).step_by(100) {
         cluster.advance(100);
-        let behind = nodes.iter().find(|node| !holds(cluster, **node));
+        let behind = nodes.iter().find(|node| !is_fresh(cluster, **node));
         assert_eq!(behind, None, "a node's metadata is stale after {passed_ms} ms");
     }
 }
 
 #[test]
-fn a_majority_serves_its_clients_whoever_is_away() {
-    let mut cluster = judging();
-    hold_for(&mut cluster, &[1, 2, 3], 2 * STALENESS_MAX_MS);
+fn a_majority_serves_its_clients_whichever_node_is_down() {
+    let mut cluster = authorizing_cluster();
+    assert_fresh_for(&mut cluster, &[1, 2, 3], 2 * STALENESS_MAX_MS);
     for round in 0..2 {
-        let away = cluster.leader(RaftGroupId::METADATA);
-        let others = cluster.others(away);
+        let down_node = cluster.leader(RaftGroupId::METADATA);
+        let others = cluster.others(down_node);
         match round {
-            0 => cluster.pause(away),
-            _ => cluster.kill(away, true),
+            0 => cluster.pause(down_node),
+            _ => cluster.kill(down_node, true),
         }
-        hold_for(&mut cluster, &others, 2 * STALENESS_MAX_MS);
+        assert_fresh_for(&mut cluster, &others, 2 * STALENESS_MAX_MS);
         match round {
-            0 => cluster.resume(away),
-            _ => cluster.restart(away),
+            0 => cluster.resume(down_node),
+            _ => cluster.restart(down_node),
         }
-        assert!(!holds(&cluster, away), "the node was down for longer than it may trust its metadata");
+        assert!(
+            !is_fresh(&cluster, down_node),
+            "the node was down for longer than it may trust its metadata"
+        );
         cluster.advance(SOON_MS);
-        hold_for(&mut cluster, &[1, 2, 3], SOON_MS);
+        assert_fresh_for(&mut cluster, &[1, 2, 3], SOON_MS);
     }
 }
 
 #[test]
 fn isolated_node_trusts_its_metadata_for_a_limited_time() {
-    let mut cluster = judging();
-    for node in cluster.names() {
+    let mut cluster = authorizing_cluster();
+    for node in cluster.node_ids() {
         cluster.isolate(node);
-        hold_for(&mut cluster, &[node], STALENESS_MAX_MS - SURVEY_EVERY_MS - 200);
-        cluster.advance(SURVEY_EVERY_MS + 200);
-        assert!(!holds(&cluster, node));
+        assert_fresh_for(&mut cluster, &[node], STALENESS_MAX_MS - FRESHNESS_CHECK_INTERVAL_MS - 200);
+        cluster.advance(FRESHNESS_CHECK_INTERVAL_MS + 200);
+        assert!(!is_fresh(&cluster, node));
         cluster.heal();
-        cluster.advance(SURVEY_EVERY_MS + SOON_MS);
-        hold_for(&mut cluster, &[1, 2, 3], SOON_MS);
+        cluster.advance(FRESHNESS_CHECK_INTERVAL_MS + SOON_MS);
+        assert_fresh_for(&mut cluster, &[1, 2, 3], SOON_MS);
     }
 }
 
 /// A response from a majority is not enough: the node must also have published the entries that the majority
 /// has.
 #[test]
-fn a_node_that_lacks_entries_is_not_recent() {
-    let mut cluster = judging();
+fn a_node_that_lacks_entries_is_not_fresh() {
+    let mut cluster = authorizing_cluster();
     let leader = cluster.leader(RaftGroupId::METADATA);
     let behind = cluster.others(leader)[0];
-    cluster.lose = Some(Box::new(move |_, to, message| {
+    cluster.drop_filter = Some(Box::new(move |_, to, message| {
         to.0 == behind
             && matches!(message, PeerMessage::Raft { group, .. } if *group == RaftGroupId::METADATA)
     }));
     cluster.topic(TOPIC, 1, &[]);
     cluster.advance(STALENESS_MAX_MS + SOON_MS);
-    assert!(!holds(&cluster, behind) && holds(&cluster, leader));
-    cluster.lose = None;
-    cluster.wait_until("the node has caught up", |cluster| holds(cluster, behind));
+    assert!(!is_fresh(&cluster, behind) && is_fresh(&cluster, leader));
+    cluster.drop_filter = None;
+    cluster.wait_until("the node has caught up", |cluster| is_fresh(cluster, behind));
 }
 
 /// The metadata Raft group stays quiescent (rule 16), and no requests are sent if authorization is disabled.
 #[test]
 fn freshness_requests_are_few_and_wake_no_raft_group() {
-    for judges in [false, true] {
-        let mut cluster = Cluster::with(&Setup { authorizes: judges, ..Setup::default() });
+    for authorizes in [false, true] {
+        let mut cluster = Cluster::with(&Setup { authorizes: authorizes, ..Setup::default() });
         cluster.advance(3 * SOON_MS);
-        let call = std::rc::Rc::new(std::cell::Cell::new((0, 0)));
-        let count = call.clone();
-        cluster.lose = Some(Box::new(move |_, _, message| {
-            let (asks, of_raft) = count.get();
+        let counts = std::rc::Rc::new(std::cell::Cell::new((0, 0)));
+        let count = counts.clone();
+        cluster.drop_filter = Some(Box::new(move |_, _, message| {
+            let (request_count, raft_message_count) = count.get();
             count.set(match message {
-                PeerMessage::Ask { .. } => (asks + 1, of_raft),
-                PeerMessage::Raft { .. } | PeerMessage::Heartbeats(_) => (asks, of_raft + 1),
-                _ => (asks, of_raft),
+                PeerMessage::Ask { .. } => (request_count + 1, raft_message_count),
+                PeerMessage::Raft { .. } | PeerMessage::Heartbeats(_) => {
+                    (request_count, raft_message_count + 1)
+                }
+                _ => (request_count, raft_message_count),
             });
             false
         }));
-        cluster.advance(10 * SURVEY_EVERY_MS);
-        let (asks, of_raft) = call.get();
-        assert_eq!(of_raft, 0);
+        cluster.advance(10 * FRESHNESS_CHECK_INTERVAL_MS);
+        let (request_count, raft_message_count) = counts.get();
+        assert_eq!(raft_message_count, 0);
         // Each of the three nodes queries the other two ten times.
-        assert!(if judges { (50..=60).contains(&asks) } else { asks == 0 }, "{asks}");
+        assert!(
+            if authorizes { (50..=60).contains(&request_count) } else { request_count == 0 },
+            "{request_count}"
+        );
     }
 }
 
@@ -117,19 +125,19 @@ fn single_node_always_has_fresh_metadata() {
     let mut rig = Rig::with(Setup { authorizes: true, ..Setup::default() });
     rig.run_until_idle();
     for now_ms in [rig.now.mono_ms, rig.now.mono_ms + 100 * STALENESS_MAX_MS] {
-        assert!(freshness(&rig).holds(now_ms));
+        assert!(freshness(&rig).is_fresh(now_ms));
     }
 }
 
 /// A freshness request can go unanswered while a cluster forms, because members that have not created the
 /// metadata Raft group yet ignore it.
 #[test]
-fn a_node_that_was_not_answered_asks_again_long_before_its_next_survey() {
+fn a_node_without_a_response_retries_long_before_its_next_freshness_check() {
     let mut cluster = Cluster::start(&Setup { authorizes: true, ..Setup::default() });
-    cluster.lose = Some(Box::new(|_, _, message| matches!(message, PeerMessage::Ask { .. })));
-    cluster.advance(SURVEY_EVERY_MS + SOON_MS / 2);
-    assert!(!holds(&cluster, 1));
-    cluster.lose = None;
+    cluster.drop_filter = Some(Box::new(|_, _, message| matches!(message, PeerMessage::Ask { .. })));
+    cluster.advance(FRESHNESS_CHECK_INTERVAL_MS + SOON_MS / 2);
+    assert!(!is_fresh(&cluster, 1));
+    cluster.drop_filter = None;
     cluster.advance(SOON_MS / 2);
-    hold_for(&mut cluster, &[1, 2, 3], SOON_MS);
+    assert_fresh_for(&mut cluster, &[1, 2, 3], SOON_MS);
 }

@@ -236,7 +236,7 @@ pub(super) fn cluster() -> (Cluster, RaftGroupId) {
     cluster.admin(ControllerRequest::AutoCreate(vec![CONSUMER_OFFSETS.to_owned()]));
     cluster.wait_until("the offsets topic is known everywhere", |cluster| {
         cluster
-            .names()
+            .node_ids()
             .iter()
             .all(|node| cluster[*node].shard.context.snapshot.topic(CONSUMER_OFFSETS).is_some())
     });
@@ -327,9 +327,8 @@ fn a_group_moves_with_its_partition_and_loses_neither_members_nor_commits() {
     });
     assert_eq!(heartbeat(&mut cluster, first, partition, &member), 16, "NOT_COORDINATOR");
     // Move the coordinator back, this time by a leadership transfer.
-    cluster.wait_until("the replica is in the ISR", |cluster| {
-        cluster.in_sync(second, partition).contains(&first)
-    });
+    cluster
+        .wait_until("the replica is in the ISR", |cluster| cluster.isr(second, partition).contains(&first));
     let to = Some(chronik_wal::types::NodeId(first));
     let moved = cluster.call(second, Request::TransferLeader { group: partition, to });
     assert!(matches!(moved, Reply::Transferred(Ok(()))));
@@ -377,7 +376,7 @@ fn delete_code(cluster: &mut Cluster, topic: &str) -> i16 {
 /// Transfers a Raft group's leadership to a node.
 pub(super) fn move_leader(cluster: &mut Cluster, partition: RaftGroupId, to: i32) {
     let from = cluster.leader(partition);
-    cluster.wait_until("the replica is in the ISR", |cluster| cluster.in_sync(from, partition).contains(&to));
+    cluster.wait_until("the replica is in the ISR", |cluster| cluster.isr(from, partition).contains(&to));
     if from != to {
         let to = Some(chronik_wal::types::NodeId(to));
         let moved = cluster.call(from, Request::TransferLeader { group: partition, to });
@@ -441,7 +440,7 @@ fn offsets_are_deleted_with_a_topic_deleted_during_coordinator_failover() {
 /// Blocks metadata replication to one follower, and returns that node.
 fn leave_behind(cluster: &mut Cluster) -> i32 {
     let behind = cluster.leader(RaftGroupId::METADATA) % 3 + 1;
-    cluster.lose = Some(Box::new(move |_, to, message| {
+    cluster.drop_filter = Some(Box::new(move |_, to, message| {
         let is_metadata = matches!(message, PeerMessage::Raft { group: RaftGroupId::METADATA, .. });
         is_metadata && to.0 == behind
     }));
@@ -463,7 +462,7 @@ fn commit_for_a_topic_created_through_another_node_is_accepted() {
     let call = cluster[behind].send(Request::Group { partition, request });
     cluster.advance(100);
     assert!(cluster[behind].take(call).is_none(), "the commit waits for newer metadata");
-    cluster.lose = None;
+    cluster.drop_filter = None;
     let reply = cluster.reply_to(behind, call);
     assert_eq!(commit_code(Some(reply)), 0);
 }
@@ -480,7 +479,7 @@ fn coordinator_with_outdated_metadata_keeps_the_offsets_of_a_new_topic() {
     move_leader(&mut cluster, partition, behind);
     cluster.advance(1_000);
     assert_eq!(committed_at(&mut cluster, behind, partition).0, 14, "COORDINATOR_LOAD_IN_PROGRESS");
-    cluster.lose = None;
+    cluster.drop_filter = None;
     let knows = |cluster: &Cluster| {
         let id = |node: i32| cluster[node].shard.context.snapshot.topic(TOPIC).map(|view| view.id);
         id(behind) == id(controller)

@@ -65,7 +65,7 @@ fn shutdown_transfers_all_leaderships_and_redirects_clients() {
 
 #[test]
 fn shutdown_completes_without_a_successor() {
-    let (mut cluster, _, leader) = Cluster::led();
+    let (mut cluster, _, leader) = Cluster::with_topic();
     for other in cluster.others(leader) {
         cluster.kill(other, true);
     }
@@ -75,7 +75,7 @@ fn shutdown_completes_without_a_successor() {
 
 #[test]
 fn a_leadership_is_transferred_on_request() {
-    let (mut cluster, group, leader) = Cluster::led();
+    let (mut cluster, group, leader) = Cluster::with_topic();
     let others = cluster.others(leader);
     assert_eq!(transfer(&mut cluster, others[0], group, None), Err(ErrorCode::NotLeaderOrFollower));
     assert_eq!(transfer(&mut cluster, leader, group, Some(leader)), Err(ErrorCode::ElectionNotNeeded));
@@ -120,7 +120,7 @@ fn preferred_replicas_lead_from_the_start_and_again_seconds_after_a_restart() {
 
 #[test]
 fn a_node_that_keeps_failing_waits_longer_each_time_until_it_has_been_stable() {
-    let (mut cluster, group, first) = Cluster::led();
+    let (mut cluster, group, first) = Cluster::with_topic();
     let waits = [0; 3].map(|_| seconds_until_it_leads_again(&mut cluster, first, &[group]));
     assert!(waits[0] <= 7 && (10..=12).contains(&waits[1]) && (20..=22).contains(&waits[2]), "{waits:?}");
     cluster.advance(20_000);
@@ -138,10 +138,10 @@ fn configured_imbalance_check_interval_is_honoured() {
 
 #[test]
 fn leadership_does_not_return_to_a_replica_that_lags_within_the_isr() {
-    let (mut cluster, group, first) = Cluster::led();
+    let (mut cluster, group, first) = Cluster::with_topic();
     let other = cluster.others(first)[0];
     transfer(&mut cluster, first, group, Some(other)).expect("the transfer succeeds");
-    cluster.lose = Some(Box::new(move |_, to, message| {
+    cluster.drop_filter = Some(Box::new(move |_, to, message| {
         to.0 == first && matches!(message, PeerMessage::Raft { message, .. } if !message.entries.is_empty())
     }));
     for _ in 0..150 {
@@ -150,8 +150,8 @@ fn leadership_does_not_return_to_a_replica_that_lags_within_the_isr() {
         assert!(cluster.produced(other, call).is_some(), "no transfer holds the producer back");
         cluster.advance(100);
     }
-    assert!(cluster.in_sync(other, group).contains(&first));
-    cluster.lose = None;
+    assert!(cluster.isr(other, group).contains(&first));
+    cluster.drop_filter = None;
     cluster.wait_until("leadership returns", |cluster| cluster.leader_now(group) == Some(first));
 }
 

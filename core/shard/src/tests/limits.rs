@@ -61,7 +61,7 @@ fn early_messages_are_handled_only_once_their_raft_group_is_known() {
         rig.handle(crate::Event::Peer { from: NodeId(2), message });
     }
     for (newest, expected) in [(40, &[][..]), (60, &[50, 60, 50]), (70, &[70])] {
-        let known = rig.shard.replication.take_early(&mut rig.shard.context, RaftGroupId(newest));
+        let known = rig.shard.replication.take_early_messages(&mut rig.shard.context, RaftGroupId(newest));
         assert_eq!(known.iter().map(|(_, group, _)| group.0).collect::<Vec<_>>(), expected);
     }
     assert_eq!(rig.shard.context.memory.early_bytes, 0);

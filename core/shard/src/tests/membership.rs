@@ -47,11 +47,11 @@ pub(super) fn view(cluster: &Cluster) -> PartitionView {
 /// The nodes that hold a replica.
 fn holders(cluster: &Cluster, group: RaftGroupId) -> Vec<i32> {
     let holds = |node: &i32| cluster[*node].shard.context.partitions.contains_key(&group);
-    cluster.names().into_iter().filter(holds).collect()
+    cluster.node_ids().into_iter().filter(holds).collect()
 }
 
 /// Produces continuously until the reassignment is complete. Returns the number of acknowledged records.
-fn reach(cluster: &mut Cluster, group: RaftGroupId, nodes: &[i32]) -> usize {
+fn produce_until_reassigned(cluster: &mut Cluster, group: RaftGroupId, nodes: &[i32]) -> usize {
     let mut acknowledged = 0;
     for _ in 0..1_000 {
         let leader = cluster.leader(group);
@@ -78,9 +78,9 @@ fn a_partition_grows_from_one_node_to_three() {
     }
     reassign(&mut cluster, &[leader, leader % 3 + 1, (leader + 1) % 3 + 1]);
     let target = [leader, leader % 3 + 1, (leader + 1) % 3 + 1];
-    let more = reach(&mut cluster, group, &target);
+    let more = produce_until_reassigned(&mut cluster, group, &target);
     assert_eq!(holders(&cluster, group), [1, 2, 3]);
-    cluster.wait_until("all are in sync", |cluster| cluster.in_sync(leader, group).len() == 3);
+    cluster.wait_until("all are in sync", |cluster| cluster.isr(leader, group).len() == 3);
     cluster.kill(leader, true);
     assert_eq!(cluster.read_all(group, 0).len(), 20 + more);
 }
@@ -94,14 +94,14 @@ fn required_isr_size_grows_with_the_replicas_and_no_write_is_rejected() {
     let group = cluster.topic_of(TOPIC, 1, 1, &[("min.insync.replicas", "3")]);
     let leader = cluster.leader(group);
     reassign(&mut cluster, &[leader, leader % 3 + 1, (leader + 1) % 3 + 1]);
-    while cluster.in_sync(leader, group).len() < 3 || holders(&cluster, group).len() < 3 {
+    while cluster.isr(leader, group).len() < 3 || holders(&cluster, group).len() < 3 {
         for _ in 0..3 {
             let outcome = cluster.produce(leader, group, value(10), Acks::All);
-            assert_eq!(outcome.error, ErrorCode::None, "with {:?} in sync", cluster.in_sync(leader, group));
+            assert_eq!(outcome.error, ErrorCode::None, "with {:?} in sync", cluster.isr(leader, group));
         }
         cluster.advance(5);
     }
-    reach(&mut cluster, group, &[leader, leader % 3 + 1, (leader + 1) % 3 + 1]);
+    produce_until_reassigned(&mut cluster, group, &[leader, leader % 3 + 1, (leader + 1) % 3 + 1]);
     let gone = cluster.others(leader)[0];
     cluster.kill(gone, true);
     let outcome = cluster.produce(leader, group, value(10), Acks::All);
@@ -180,7 +180,7 @@ fn a_partition_moves_to_other_nodes_and_its_leader_goes_last() {
     }
     let others = cluster.others(old);
     reassign(&mut cluster, &others);
-    let more = reach(&mut cluster, group, &others);
+    let more = produce_until_reassigned(&mut cluster, group, &others);
     cluster.wait_until("the old node has removed its replica", |cluster| holders(cluster, group) == others);
     assert_eq!(cluster.read_all(group, 0).len(), 20 + more);
     let leader = cluster.leader(group);
@@ -205,9 +205,9 @@ fn replica_comes_back_when_its_removal_is_cancelled() {
         let mut cluster = Cluster::new();
         let group = cluster.topic_of(TOPIC, 1, 3, &[]);
         let leader = cluster.leader(group);
-        let goes = cluster.others(leader)[1];
+        let removed_node = cluster.others(leader)[1];
         let stays = [leader, cluster.others(leader)[0]];
-        let all = [stays[0], stays[1], goes];
+        let all = [stays[0], stays[1], removed_node];
         reassign(&mut cluster, &stays);
         cluster.advance(wait_ms);
         reassign(&mut cluster, &all);
@@ -237,15 +237,15 @@ fn replica_whose_addition_is_cancelled_while_it_joins_is_removed() {
         cluster[leader].shard.context.snapshot.topic(TOPIC).expect("there").partitions[0].clone()
     };
     let stay: Vec<i32> = views(&cluster).replicas.iter().map(|replica| replica.node.0).collect();
-    let comes = cluster.names().into_iter().find(|node| !stay.contains(node)).expect("a third node");
+    let added_node = cluster.node_ids().into_iter().find(|node| !stay.contains(node)).expect("a third node");
     // Drop appends but not heartbeats, so that nothing is committed and the leader stays.
-    cluster.lose = Some(Box::new(move |_, _, message| match message {
+    cluster.drop_filter = Some(Box::new(move |_, _, message| match message {
         PeerMessage::Raft { group: of, message } => {
             *of == group && message.get_msg_type() == MessageType::MsgAppend
         }
         _ => false,
     }));
-    reassign(&mut cluster, &[stay[0], stay[1], comes]);
+    reassign(&mut cluster, &[stay[0], stay[1], added_node]);
     let is_changing = |cluster: &Cluster| cluster[leader].shard.context.driver.is_changing_members(group);
     cluster.wait_until("the replica is being added", is_changing);
     reassign(&mut cluster, &stay);
@@ -254,7 +254,7 @@ fn replica_whose_addition_is_cancelled_while_it_joins_is_removed() {
         is_changing(&cluster) && cluster.leader(group) == leader,
         "the membership change is still pending"
     );
-    cluster.lose = None;
+    cluster.drop_filter = None;
     cluster.wait_until("the reassignment is complete", |cluster| {
         !views(cluster).is_reassigning() && !is_changing(cluster)
     });
@@ -284,11 +284,11 @@ fn a_new_replica_is_filled_from_the_log_start_on() {
     assert!(start.index.0 > 0, "the Raft log start has moved");
     let target = [leader, leader % 3 + 1];
     reassign(&mut cluster, &target);
-    let more = reach(&mut cluster, group, &target) as i64;
+    let more = produce_until_reassigned(&mut cluster, group, &target) as i64;
     cluster.wait_until("the new replica has caught up", |cluster| {
         cluster.high_watermark(target[1], group) == 30 + more
     });
-    cluster.wait_until("the replica is in the ISR", |cluster| cluster.in_sync(leader, group).len() == 2);
+    cluster.wait_until("the replica is in the ISR", |cluster| cluster.isr(leader, group).len() == 2);
     match cluster.call(leader, Request::TransferLeader { group, to: Some(NodeId(target[1])) }) {
         Reply::Transferred(result) => assert_eq!(result, Ok(())),
         other => panic!("expected a reply to TransferLeader, got {other:?}"),
@@ -309,7 +309,7 @@ fn joining_replica_does_not_reapply_old_configurations() {
     let mut acknowledged = 0;
     for target in [vec![first, second], vec![second]] {
         reassign(&mut cluster, &target);
-        acknowledged += reach(&mut cluster, group, &target);
+        acknowledged += produce_until_reassigned(&mut cluster, group, &target);
     }
     let state_of = |cluster: &Cluster, node: i32| {
         let driver = &cluster[node].shard.context.driver;
@@ -338,11 +338,11 @@ fn joining_replica_does_not_reapply_old_configurations() {
         }
         cluster.advance(5);
     }
-    acknowledged += reach(&mut cluster, group, &[second, third]);
+    acknowledged += produce_until_reassigned(&mut cluster, group, &[second, third]);
     assert!(power_cut);
     assert_eq!(voters(&cluster, third), voters(&cluster, second));
     assert_eq!(voters(&cluster, third).len(), 2);
-    cluster.wait_until("the replica is in the ISR", |cluster| cluster.in_sync(second, group).len() == 2);
+    cluster.wait_until("the replica is in the ISR", |cluster| cluster.isr(second, group).len() == 2);
     assert_eq!(cluster.read_all(group, 0).len(), acknowledged);
 }
 
@@ -379,7 +379,7 @@ fn producers_below_the_log_start_are_known_after_a_power_cut_while_a_snapshot_is
         let joiner = target[1];
         // Deliver the snapshot, but drop all entries that follow it.
         let mut is_sent = false;
-        cluster.lose = Some(Box::new(move |_, to, message| {
+        cluster.drop_filter = Some(Box::new(move |_, to, message| {
             let PeerMessage::Raft { group: of, message } = message else { return false };
             if *of != group || to != NodeId(joiner) {
                 return false;
@@ -401,11 +401,11 @@ fn producers_below_the_log_start_are_known_after_a_power_cut_while_a_snapshot_is
             cluster.step();
         }
         cluster.kill(joiner, true);
-        cluster.lose = None;
+        cluster.drop_filter = None;
         cluster.advance(100);
         cluster.restart(joiner);
-        reach(&mut cluster, group, &target);
-        cluster.wait_until("the replica is in the ISR", |cluster| cluster.in_sync(leader, group).len() == 2);
+        produce_until_reassigned(&mut cluster, group, &target);
+        cluster.wait_until("the replica is in the ISR", |cluster| cluster.isr(leader, group).len() == 2);
         match cluster.call(leader, Request::TransferLeader { group, to: Some(NodeId(joiner)) }) {
             Reply::Transferred(result) => assert_eq!(result, Ok(())),
             other => panic!("expected a reply to TransferLeader, got {other:?}"),
@@ -421,7 +421,7 @@ fn producers_below_the_log_start_are_known_after_a_power_cut_while_a_snapshot_is
 /// acknowledge again (core/docs/safety.md, rule 8).
 #[test]
 fn corrupt_replica_does_not_restart_under_its_old_id_during_a_reassignment() {
-    let (mut cluster, group, leader) = Cluster::led();
+    let (mut cluster, group, leader) = Cluster::with_topic();
     let controller = cluster.leader(RaftGroupId::METADATA);
     let corrupt = cluster
         .others(leader)
@@ -447,7 +447,7 @@ fn corrupt_replica_does_not_restart_under_its_old_id_during_a_reassignment() {
         .expect("the value is in the WAL segment");
     cluster[corrupt].disk.flip_bit(&path, at as u64, 1);
     // Block its requests for a new peer id for now.
-    cluster.lose = Some(Box::new(move |from, _, message| {
+    cluster.drop_filter = Some(Box::new(move |from, _, message| {
         from == NodeId(corrupt) && matches!(message, PeerMessage::Ask { .. })
     }));
     cluster.restart(corrupt);
@@ -464,7 +464,7 @@ fn corrupt_replica_does_not_restart_under_its_old_id_during_a_reassignment() {
         "the corrupt replica restarted under its old id {:?}",
         peer_of(&cluster)
     );
-    cluster.lose = None;
+    cluster.drop_filter = None;
     cluster.wait_until("the replica has a new peer id", |cluster| peer_of(cluster).is_some());
     assert_ne!(peer_of(&cluster), Some(old));
     cluster

@@ -73,7 +73,7 @@ impl Slow {
     fn appends_in(&mut self, ms: u64) -> usize {
         let (count, slow) = (Rc::new(Cell::new(0)), NodeId(self.slow));
         let counted = count.clone();
-        self.cluster.lose = Some(Box::new(move |_, to, message| {
+        self.cluster.drop_filter = Some(Box::new(move |_, to, message| {
             if let PeerMessage::Raft { message, .. } = message
                 && message.get_msg_type() == MessageType::MsgAppend
                 && !message.entries.is_empty()
@@ -84,7 +84,7 @@ impl Slow {
             false
         }));
         self.cluster.advance(ms);
-        self.cluster.lose = None;
+        self.cluster.drop_filter = None;
         count.get()
     }
 
@@ -94,7 +94,7 @@ impl Slow {
         self.cluster.wait_until("the node has caught up", |cluster| {
             cluster.high_watermark(slow, followed) == records
         });
-        assert!(!self.cluster[slow].shard.context.driver.is_short());
+        assert!(!self.cluster[slow].shard.context.driver.has_backpressure());
         assert_eq!(self.cluster.produce(self.leader, followed, value(), Acks::All).error, ErrorCode::None);
         transfer(&mut self.cluster, self.leader, followed, slow);
         assert_eq!(self.cluster.read_all(followed, 0), (0..=records).collect::<Vec<_>>());

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use chronik_net_codec::ErrorCode;
-use chronik_wal::disk::sim::Survival;
+use chronik_wal::disk::sim::CrashPolicy;
 use chronik_wal::types::{KafkaOffset, LeaderEpoch, RaftGroupId};
 
 use super::*;
@@ -124,7 +124,7 @@ fn delete_records_with_zero_timeout_succeeds() {
     rig.run_until_idle();
     assert!(matches!(rig.take(call), Some(Reply::Deleted(done)) if done == [Ok(KafkaOffset(1))]));
 
-    let (mut cluster, group, leader) = Cluster::led();
+    let (mut cluster, group, leader) = Cluster::with_topic();
     cluster.produce(leader, group, records_of(&[b"a", b"b"], WALL_MS), Acks::All);
     let reply = cluster.call(leader, delete(group));
     assert!(matches!(reply, Reply::Deleted(done) if done == [Ok(KafkaOffset(1))]));
@@ -161,7 +161,7 @@ fn an_emptied_partition_keeps_its_end_and_drops_its_files() {
 }
 
 #[test]
-fn a_crash_anywhere_in_a_deletion_damages_nothing() {
+fn a_crash_anywhere_in_a_deletion_corrupts_nothing() {
     let mut base = Rig::new();
     let group = base.topic(TOPIC, 1, &SEGMENTS);
     base.fill(group, 25, 100 << 10);
@@ -169,7 +169,7 @@ fn a_crash_anywhere_in_a_deletion_damages_nothing() {
     base.checkpoint(group);
     for (crash_policy, held_for, steps) in crash_points() {
         let case = format!("{crash_policy:?}, WAL writes held for {held_for} of {steps} steps");
-        let disk = Arc::new(base.disk.crash(Survival::All));
+        let disk = Arc::new(base.disk.crash(CrashPolicy::All));
         let mut rig = Rig::on(disk, base.setup.clone(), base.now);
         let items = vec![DeleteItem { group, before: KafkaOffset(-1) }];
         let call = rig.send(Request::DeleteRecords { items, timeout_ms: 60_000 });
@@ -216,7 +216,7 @@ fn files_are_deleted_only_up_to_the_durable_log_start() {
         rig.step();
     }
     assert_eq!(rig.files(TOPIC, 0, ".log").len(), 2, "{:?}", rig.files(TOPIC, 0, ".log"));
-    let disk = Arc::new(rig.disk.crash(Survival::All));
+    let disk = Arc::new(rig.disk.crash(CrashPolicy::All));
     let mut rig = Rig::on(disk, rig.setup.clone(), rig.now);
     assert!(rig.shard.context.corrupt.is_empty(), "{:?}", rig.shard.context.corrupt);
     assert_eq!(rig.list_offset(group, -2).offset.0, 25);
@@ -225,10 +225,10 @@ fn files_are_deleted_only_up_to_the_durable_log_start() {
     assert!(!rig.files(TOPIC, 0, "").iter().any(|name| *name < below), "{:?}", rig.files(TOPIC, 0, ""));
 }
 
-fn crash_points() -> impl Iterator<Item = (Survival, usize, usize)> {
-    let survivals = [Survival::SyncedOnly, Survival::All];
+fn crash_points() -> impl Iterator<Item = (CrashPolicy, usize, usize)> {
+    let crash_policies = [CrashPolicy::SyncedOnly, CrashPolicy::All];
     let held = |crash_policy| [0, 4, 8].into_iter().map(move |held_for| (crash_policy, held_for));
-    survivals.into_iter().flat_map(held).flat_map(|(crash_policy, held_for)| {
+    crash_policies.into_iter().flat_map(held).flat_map(|(crash_policy, held_for)| {
         (held_for..held_for + 8).map(move |steps| (crash_policy, held_for, steps))
     })
 }

@@ -142,7 +142,7 @@ fn retry_gets_the_log_append_time_of_the_original_batch() {
 }
 
 #[test]
-fn a_batch_beyond_the_topics_limit_is_refused() {
+fn a_batch_beyond_the_topics_limit_is_rejected() {
     let mut rig = Rig::new();
     let group = rig.topic(TOPIC, 1, &[("max.message.bytes", "1000")]);
     assert_eq!(rig.produce(group, value(2_000)).error, ErrorCode::MessageTooLarge);
@@ -234,7 +234,7 @@ fn requests_in_one_step_share_the_memory_budget() {
 }
 
 #[test]
-fn a_full_disk_refuses_produce_at_once_and_recovers_alone() {
+fn a_full_disk_rejects_produce_at_once_and_recovers_alone() {
     let mut rig = Rig::with(small_memory());
     let group = rig.topic(TOPIC, 1, &[]);
     rig.fill(group, 1, 1 << 10);

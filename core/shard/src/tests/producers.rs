@@ -108,8 +108,8 @@ fn an_aborted_transaction_across_the_end_of_compaction_is_listed_whichever_snaps
     let mut rig = Rig::new();
     let group = rig.topic(TOPIC, 1, &[]);
     let producers = &mut rig.shard.context.partitions.get_mut(&group).unwrap().producers;
-    let number = producers.ask_admission(7, 0);
-    assert!(producers.grant_admission(7, number));
+    let number = producers.start_verification(7, 0);
+    assert!(producers.complete_verification(7, number));
     let encoded = |rig: &Rig| rig.shard.partitions()[&group].producers.encode_with_activity();
     let mut states = vec![encoded(&rig)];
     for sequence in 0..RECORDS as i32 {

@@ -29,7 +29,7 @@ fn offset(reply: Reply) -> (ErrorCode, i64) {
 }
 
 #[test]
-fn suspended_leader_does_not_answer_from_stale_state() {
+fn suspended_leader_does_not_respond_from_stale_state() {
     for slept_ms in [350, 700, 3_000] {
         let mut cluster = Cluster::new();
         let group = cluster.topic(TOPIC, 1, &[]);
@@ -82,7 +82,7 @@ fn isolated_leader_delays_responses_until_it_steps_down() {
 
 #[test]
 fn quiescent_leader_contacts_its_quorum_before_responding() {
-    let (mut cluster, group, leader) = Cluster::led();
+    let (mut cluster, group, leader) = Cluster::with_topic();
     cluster.produce(leader, group, value(), Acks::All);
     cluster.advance(10_000);
     assert!(
@@ -104,7 +104,7 @@ fn quiescent_leader_contacts_its_quorum_before_responding() {
 /// leader would reset its position.
 #[test]
 fn leader_contacts_its_quorum_before_reporting_offset_out_of_range() {
-    let (mut cluster, group, leader) = Cluster::led();
+    let (mut cluster, group, leader) = Cluster::with_topic();
     cluster.produce(leader, group, value(), Acks::All);
     cluster.advance(10_000);
     let before_ms = cluster.now.mono_ms;
@@ -130,7 +130,7 @@ fn replica_without_a_leader_for_long_reports_itself_orphaned() {
     let group = cluster.topic(TOPIC, 1, &[]);
     let old = cluster.leader(group);
     cluster.produce(old, group, value(), Acks::All);
-    let says = |cluster: &mut Cluster, wait_ms| {
+    let is_orphaned_after = |cluster: &mut Cluster, wait_ms| {
         cluster.advance(wait_ms);
         let produced = cluster.produce(old, group, value(), Acks::All);
         let fetched = cluster.fetch(old, group, 0);
@@ -142,8 +142,8 @@ fn replica_without_a_leader_for_long_reports_itself_orphaned() {
         produced.is_orphaned
     };
     cluster.isolate(old);
-    assert!(!says(&mut cluster, 1_000), "an election may be under way");
-    assert!(says(&mut cluster, 2_500));
+    assert!(!is_orphaned_after(&mut cluster, 1_000), "an election may be under way");
+    assert!(is_orphaned_after(&mut cluster, 2_500));
     cluster.heal();
     cluster.wait_until("the old leader knows the new leader", |cluster| {
         matches!(cluster[old].shard.context.driver.leadership(group), Some(Leadership::Follower { .. }))

@@ -4,7 +4,7 @@ use super::*;
 use crate::ShardLimits;
 use crate::message::*;
 
-fn tight() -> Setup {
+fn small_wal_setup() -> Setup {
     let limits =
         ShardLimits { tail_bytes_max: 4 << 20, write_behind_bytes: 256 << 10, ..Setup::default().limits };
     Setup { limits, segments_kept: 1, wal_max_bytes: 5 << 20, ..Setup::default() }
@@ -12,7 +12,7 @@ fn tight() -> Setup {
 
 #[test]
 fn the_wal_stays_within_its_bound() {
-    let mut rig = Rig::with(tight());
+    let mut rig = Rig::with(small_wal_setup());
     let group = rig.topic(TOPIC, 3, &[]);
     let others = [rig.group(TOPIC, 1), rig.group(TOPIC, 2)];
     rig.fill(others[0], 1, 100);
@@ -38,7 +38,7 @@ fn the_wal_stays_within_its_bound() {
 
 #[test]
 fn segments_are_freed_while_their_partition_is_written_all_the_time() {
-    let mut rig = Rig::with(tight());
+    let mut rig = Rig::with(small_wal_setup());
     let group = rig.topic(TOPIC, 1, &[]);
     let mut most = 0;
     let mut calls = Vec::new();
@@ -57,7 +57,7 @@ fn segments_are_freed_while_their_partition_is_written_all_the_time() {
 
 #[test]
 fn power_cut_at_any_step_of_recycling_loses_nothing() {
-    let mut rig = Rig::with(tight());
+    let mut rig = Rig::with(small_wal_setup());
     let group = rig.topic(TOPIC, 2, &[]);
     let quiet = rig.group(TOPIC, 1);
     rig.fill(quiet, 2, 2_000);

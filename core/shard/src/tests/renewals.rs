@@ -96,7 +96,7 @@ fn only_a_leader_with_recent_quorum_contact_renews() {
     let epoch = epoch_in(cluster.call(leader, queued_heartbeat(partition, "g", 0)));
     cluster.advance(STABLE_MS);
     assert_eq!(epoch_in(cluster.call(leader, queued_heartbeat(partition, "g", epoch))), epoch);
-    for node in cluster.names() {
+    for node in cluster.node_ids() {
         assert_eq!(is_renewed(&mut cluster[node], partition, epoch, 0), node == leader);
     }
     assert!(

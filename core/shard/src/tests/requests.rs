@@ -98,9 +98,9 @@ pub(crate) fn fetch_of(items: &[(RaftGroupId, i64)], max_wait_ms: u32) -> FetchS
 }
 
 /// The offsets of the records in these pieces.
-pub(crate) fn offsets_in(pieces: &[Bytes]) -> Vec<i64> {
+pub(crate) fn offsets_in(chunks: &[Bytes]) -> Vec<i64> {
     let mut offsets = Vec::new();
-    for (_, batch) in pieces.iter().flat_map(|piece| batch::batches(piece)).map(|batch| batch.expect("sound"))
+    for (_, batch) in chunks.iter().flat_map(|chunk| batch::batches(chunk)).map(|batch| batch.expect("sound"))
     {
         let records = Records::open(batch, &DecompressCaps::default()).expect("records");
         offsets.extend(records.into_iter().map(|record| record.expect("a record").offset.0));

@@ -16,11 +16,11 @@ use chronik_net_codec::messages::IncrementalAlterConfigsRequest;
 use chronik_net_codec::messages::incremental_alter_configs_request::{AlterConfigsResource, AlterableConfig};
 use chronik_net_codec::{ErrorCode, StrBytes};
 use chronik_raft::driver::NewGroup;
-use chronik_wal::disk::sim::Survival;
+use chronik_wal::disk::sim::CrashPolicy;
 use chronik_wal::disk::{Disk, SimDisk};
 use chronik_wal::frame::WalIdentity;
 use chronik_wal::partition::FileCache;
-use chronik_wal::shard_wal::{TurnWrite, WalConfig, write_turn_blocking};
+use chronik_wal::shard_wal::{WalConfig, WalWrite, perform_write_blocking};
 use chronik_wal::types::{KafkaOffset, LeaderEpoch, NodeId, PeerId, RaftGroupId, RaftIndex, ShardId};
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
@@ -86,7 +86,7 @@ pub(crate) struct Rig {
     pub(crate) replies: VecDeque<(Call, Reply)>,
     /// While set, WAL writes stay in [`Rig::wal_write`].
     pub(crate) hold_wal_writes: bool,
-    pub(crate) wal_write: Option<TurnWrite>,
+    pub(crate) wal_write: Option<WalWrite>,
     /// While set, jobs stay in [`Rig::jobs`].
     pub(crate) hold_jobs: bool,
     pub(crate) jobs: VecDeque<(JobId, Job)>,
@@ -139,11 +139,11 @@ impl Rig {
     /// Cuts the power and restarts the node with the data that was synced.
     pub(crate) fn crash(self) -> Self {
         let now = self.now;
-        self.crash_at(now, Survival::SyncedOnly)
+        self.crash_at(now, CrashPolicy::SyncedOnly)
     }
 
     /// Like [`Rig::crash`], but restarts at time `now`.
-    pub(crate) fn crash_at(self, now: Now, crash_policy: Survival) -> Self {
+    pub(crate) fn crash_at(self, now: Now, crash_policy: CrashPolicy) -> Self {
         let disk = Arc::new(self.disk.crash(crash_policy));
         Self::start(disk, self.setup, now, self.starts + 1)
     }
@@ -235,14 +235,14 @@ impl Rig {
     /// Prepares a full-size WAL segment, as the WAL would under load. For tests that hold back all jobs
     /// afterwards.
     pub(crate) fn prepare_wal(&mut self) {
-        self.shard.context.wal.hurry();
+        self.shard.context.wal.mark_urgent();
         self.run_until_idle();
     }
 
     /// Makes the WAL write in flight durable.
     pub(crate) fn complete_wal_write(&mut self) -> bool {
         let Some(wal_write) = self.wal_write.take() else { return false };
-        write_turn_blocking(&*self.disk, &wal_write).expect("the WAL is written");
+        perform_write_blocking(&*self.disk, &wal_write).expect("the WAL is written");
         self.handle(Event::TurnDurable(wal_write.turn));
         true
     }
@@ -401,7 +401,7 @@ impl Rig {
         }
     }
 
-    pub(crate) fn list_offset(&mut self, group: RaftGroupId, timestamp: i64) -> OffsetAnswer {
+    pub(crate) fn list_offset(&mut self, group: RaftGroupId, timestamp: i64) -> OffsetOutcome {
         let query = OffsetQuery {
             group,
             timestamp,
@@ -478,7 +478,7 @@ fn open(disk: &dyn Disk, setup: &Setup, now: Now, starts: u64) -> Shard {
     let image = image::encode(&log.state);
     let mut host =
         ControllerHost::new(log.state.clone(), log.applied, builder, own, SmallRng::seed_from_u64(starts));
-    host.keep(Arc::new(Freshness::new(setup.authorizes)));
+    host.set_freshness(Arc::new(Freshness::new(setup.authorizes)));
     let part = MetadataPart { log, host };
     let mut shard = Shard::open(disk, &seed, recovered, snapshot, Some(part)).expect("the shard starts");
     if setup.cluster.is_empty() || setup.fresh {

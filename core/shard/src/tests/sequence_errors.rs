@@ -18,8 +18,8 @@ fn deposed_leader_never_reports_out_of_order_sequence() {
     cluster.wait_until("another node is the leader", |cluster| cluster.leader_now(group) != Some(old));
     let new = cluster.leader(group);
     assert_eq!(cluster.produce(new, group, idempotent(5, 0, 2, 1), Acks::All).error, ErrorCode::None);
-    let believes = cluster[old].shard.context.driver.leadership(group);
-    assert!(matches!(believes, Some(Leadership::Leader { .. })), "{believes:?}");
+    let leadership = cluster[old].shard.context.driver.leadership(group);
+    assert!(matches!(leadership, Some(Leadership::Leader { .. })), "{leadership:?}");
 
     // The old leader's quorum contact is still recent, but predates the election.
     let outcome = cluster.produce(old, group, idempotent(5, 0, 3, 1), Acks::All);
@@ -30,16 +30,16 @@ fn deposed_leader_never_reports_out_of_order_sequence() {
 
 #[test]
 fn leader_reports_out_of_order_sequence_after_quorum_contact() {
-    let (mut cluster, group, leader) = Cluster::led();
+    let (mut cluster, group, leader) = Cluster::with_topic();
     assert_eq!(cluster.produce(leader, group, idempotent(5, 0, 0, 2), Acks::All).error, ErrorCode::None);
-    for rest_ms in [0, 10_000] {
-        cluster.advance(rest_ms);
+    for idle_ms in [0, 10_000] {
+        cluster.advance(idle_ms);
         // The second batch arrives while the quorum check for the first is in progress.
-        let request_call = [9, 12]
+        let calls = [9, 12]
             .map(|sequence| cluster.send_produce(leader, group, idempotent(5, 0, sequence, 1), Acks::All));
         let retried = cluster.send_produce(leader, group, idempotent(5, 0, 0, 2), Acks::All);
         cluster.run_until_idle();
-        for call in request_call {
+        for call in calls {
             let outcome = cluster
                 .produced(leader, call)
                 .expect("the batch is answered after at most two quorum round trips");

@@ -12,7 +12,7 @@ use super::*;
 use crate::Event;
 use crate::controller::ControllerRequest;
 use crate::message::*;
-use crate::shares::{Budget, ShareItem, ShareRequest, ShareSlice, Wish};
+use crate::shares::{Budget, ShareFetchParams, ShareItem, ShareRequest, ShareSlice};
 
 const ACCEPT: i8 = 1;
 const RELEASE: i8 = 2;
@@ -49,7 +49,7 @@ impl Queue {
         cluster[coordinator].handle(Event::Peer { from: NodeId(leader), message });
         cluster.produce(leader, partition, records_of(&[&b"job"[..]; 10], WALL_MS), Acks::All);
         let mut queue = Self { cluster, partition, coordinator };
-        assert_eq!(queue.take("one"), [(0, 9, 1)]);
+        assert_eq!(queue.acquire("one"), [(0, 9, 1)]);
         queue
     }
 
@@ -66,7 +66,7 @@ impl Queue {
             group: "g".into(),
             holder: Holder { member: member.into(), session: 1 },
             items: vec![ShareItem { partition: self.partition, acknowledged, is_fetched, is_new: false }],
-            wish: is_fetched.then(|| Wish {
+            wish: is_fetched.then(|| ShareFetchParams {
                 min_bytes: 1,
                 max_wait_ms: 500,
                 only_waits: false,
@@ -97,15 +97,15 @@ impl Queue {
         self.outcome(call).acknowledge_fault.code
     }
 
-    fn take(&mut self, member: &str) -> Vec<Range<i16>> {
+    fn acquire(&mut self, member: &str) -> Vec<Range<i16>> {
         let call = self.send(member, &[]);
         acquired(&self.outcome(call))
     }
 
-    /// Drops the writes to the share coordinator or, if `of_answers` is set, their responses.
-    fn lose_writes(&mut self, of_answers: bool) {
-        self.cluster.lose = Some(Box::new(
-            move |_, _, sent| matches!(sent, PeerMessage::Share { message, .. } if message.is_answer == of_answers),
+    /// Drops the writes to the share coordinator or, if `drops_responses` is set, their responses.
+    fn drop_writes(&mut self, drops_responses: bool) {
+        self.cluster.drop_filter = Some(Box::new(
+            move |_, _, sent| matches!(sent, PeerMessage::Share { message, .. } if message.is_answer == drops_responses),
         ));
     }
 
@@ -129,54 +129,54 @@ fn acquired(delivery: &Delivery) -> Vec<Range<i16>> {
 fn write_survives_a_coordinator_failure_whether_or_not_it_was_committed() {
     for was_committed in [false, true] {
         let mut queue = Queue::new(3);
-        queue.lose_writes(was_committed);
+        queue.drop_writes(was_committed);
         let call = queue.send("one", &[(2, 5, ACCEPT), (6, 7, RELEASE)]);
         assert!(queue.is_waiting(call));
         queue.cluster.kill(queue.coordinator, true);
-        queue.cluster.lose = None;
+        queue.cluster.drop_filter = None;
         assert_eq!(queue.outcome(call).acknowledge_fault.code, 0);
         queue.cluster.restart(queue.coordinator);
         queue.cluster.advance(2_000);
         queue.replace_leader();
-        assert_eq!(queue.take("other"), [(0, 1, 2), (6, 9, 2)], "committed: {was_committed}");
+        assert_eq!(queue.acquire("other"), [(0, 1, 2), (6, 9, 2)], "committed: {was_committed}");
     }
 }
 
 #[test]
 fn record_acquired_during_its_release_gets_a_lock_that_expires() {
     let mut queue = Queue::new(3);
-    queue.lose_writes(false);
+    queue.drop_writes(false);
     let calls = [queue.send("one", &[(0, 3, RELEASE), (4, 9, ACCEPT)]), queue.send("other", &[])];
     queue.cluster.advance(1_000);
     assert!(calls.iter().all(|call| queue.is_waiting(*call)));
-    queue.cluster.lose = None;
+    queue.cluster.drop_filter = None;
     assert_eq!(queue.outcome(calls[0]).acknowledge_fault.code, 0);
     assert_eq!(acquired(&queue.outcome(calls[1])), [(0, 3, 2)]);
-    assert_eq!(queue.take("third"), []);
+    assert_eq!(queue.acquire("third"), []);
     queue.cluster.advance(LOCK_MS);
-    assert_eq!(queue.take("third"), [(0, 0, 3)]);
+    assert_eq!(queue.acquire("third"), [(0, 0, 3)]);
 }
 
 #[test]
 fn writes_failing_past_lock_expiry_cause_no_extra_delivery() {
-    for (of_answers, changes_leader) in [(false, false), (false, true), (true, false), (true, true)] {
+    for (drops_responses, changes_leader) in [(false, false), (false, true), (true, false), (true, true)] {
         let mut queue = Queue::new(3);
-        queue.lose_writes(of_answers);
+        queue.drop_writes(drops_responses);
         assert_eq!(queue.acknowledge("one", &[(0, 3, RELEASE)]), 7, "REQUEST_TIMED_OUT");
         for _ in 0..8 {
             assert_eq!(
-                queue.take("other"),
+                queue.acquire("other"),
                 [],
                 "nothing is delivered before its delivery count is committed"
             );
         }
         queue.cluster.advance(LOCK_MS);
-        queue.cluster.lose = None;
+        queue.cluster.drop_filter = None;
         if changes_leader {
             queue.replace_leader();
         }
         let mut counts = vec![vec![1]; 10];
-        while let Some(ranges) = Some(queue.take("other")).filter(|ranges| !ranges.is_empty()) {
+        while let Some(ranges) = Some(queue.acquire("other")).filter(|ranges| !ranges.is_empty()) {
             for (first, last, count) in ranges {
                 (first..=last).for_each(|offset| counts[offset as usize].push(count));
                 assert_eq!(queue.acknowledge("other", &[(first, last, RELEASE)]), 0);
@@ -185,7 +185,7 @@ fn writes_failing_past_lock_expiry_cause_no_extra_delivery() {
         assert_eq!(
             counts,
             vec![vec![1, 2, 3]; 10],
-            "responses dropped: {of_answers}, leader changed: {changes_leader}"
+            "responses dropped: {drops_responses}, leader changed: {changes_leader}"
         );
     }
 }
@@ -198,7 +198,7 @@ fn leader_suspended_past_lock_expiry_rejects_a_late_acknowledgement() {
     queue.cluster.advance(LOCK_MS + 1);
     queue.cluster.resume(leader);
     assert_eq!(queue.acknowledge("one", &[(0, 9, ACCEPT)]), 121, "INVALID_RECORD_STATE");
-    assert_eq!(queue.take("other"), [(0, 9, 2)]);
+    assert_eq!(queue.acquire("other"), [(0, 9, 2)]);
 }
 
 #[test]
@@ -208,7 +208,7 @@ fn a_fetch_without_time_to_wait_still_waits_for_the_budget_that_another_shard_ho
     let budget = Budget::new(100, 1 << 20);
     let (records, bytes) = budget.take().expect("no shard holds the budget");
     let (partition, acknowledged) = (queue.partition, Vec::new());
-    let fetch_params = Wish {
+    let fetch_params = ShareFetchParams {
         min_bytes: 1,
         max_wait_ms: 0,
         only_waits: false,

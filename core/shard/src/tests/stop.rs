@@ -11,7 +11,7 @@ use crate::message::*;
 use crate::{Event, ShardLimits};
 
 #[test]
-fn a_stop_answers_what_is_in_flight_and_closes_the_wal() {
+fn shutdown_completes_in_flight_requests_and_closes_the_wal() {
     let mut rig = Rig::new();
     let group = rig.topic(TOPIC, 1, &[]);
     rig.fill(group, 3, 1_000);
@@ -44,7 +44,7 @@ fn a_stop_answers_what_is_in_flight_and_closes_the_wal() {
 }
 
 /// Produces a batch whose verification request is lost, as when the coordinator's shard has stopped first.
-fn unverified() -> (Rig, Call) {
+fn produce_unverified() -> (Rig, Call) {
     let mut rig = Rig::new();
     let group = rig.topic(TOPIC, 1, &[]);
     rig.admin(ControllerRequest::AutoCreate(vec![TRANSACTION_STATE.to_owned()]));
@@ -55,7 +55,7 @@ fn unverified() -> (Rig, Call) {
 
 #[test]
 fn a_batch_that_awaits_verification_is_rejected_when_its_topic_is_deleted() {
-    let (mut rig, produce) = unverified();
+    let (mut rig, produce) = produce_unverified();
     super::topics::delete(&mut rig);
     let Some(Reply::Produce(outcomes)) = rig.take(produce) else { panic!("the producer gets a response") };
     assert_eq!((outcomes[0].error, rig.shard.context.memory.held_bytes), (ErrorCode::NotLeaderOrFollower, 0));
@@ -63,7 +63,7 @@ fn a_batch_that_awaits_verification_is_rejected_when_its_topic_is_deleted() {
 
 #[test]
 fn a_stop_does_not_wait_for_a_transaction_coordinator() {
-    let (mut rig, produce) = unverified();
+    let (mut rig, produce) = produce_unverified();
     rig.stop();
     let Some(Reply::Produce(outcomes)) = rig.take(produce) else { panic!("the producer gets a response") };
     assert_eq!(outcomes[0].error, ErrorCode::NotEnoughReplicas);
@@ -150,7 +150,7 @@ fn every_start_and_stop_keeps_everything() {
 /// complete. Without it, corruption in the last acknowledged data would be mistaken for a torn tail.
 #[test]
 fn the_closing_mark_comes_after_what_others_still_send() {
-    let (mut cluster, group, leader) = Cluster::led();
+    let (mut cluster, group, leader) = Cluster::with_topic();
     let follower = cluster.others(leader)[0];
     cluster[follower].handle(Event::Stop);
     for _ in 0..2_000 {

@@ -26,10 +26,10 @@ fn with_rate(config: &str, rate: u64) -> Cluster {
 }
 
 /// Counts the bytes of entries that are sent to a node.
-fn count_to(cluster: &mut Cluster, node: i32) -> Rc<Cell<u64>> {
+fn count_bytes_sent_to(cluster: &mut Cluster, node: i32) -> Rc<Cell<u64>> {
     let counted = Rc::new(Cell::new(0));
     let counter = counted.clone();
-    cluster.lose = Some(Box::new(move |_, to, message| {
+    cluster.drop_filter = Some(Box::new(move |_, to, message| {
         if let PeerMessage::Raft { group, message } = message
             && to == NodeId(node)
             && *group != RaftGroupId::METADATA
@@ -65,18 +65,18 @@ fn is_acknowledged_soon(cluster: &mut Cluster, leader: i32, group: RaftGroupId) 
 const BURST_BYTES: u64 = 2 << 20;
 
 /// Adds a replica on a second node at a throttled rate, while the partition receives writes.
-fn grows_at(rate_config: &str, replicas_config: &str) {
+fn add_throttled_replica(rate_config: &str, replicas_config: &str) {
     const RATE: u64 = 2_000_000;
     let mut cluster = with_rate(rate_config, RATE);
     let group = cluster.topic_of(TOPIC, 1, 1, &[(replicas_config, "*")]);
     let leader = cluster.leader(group);
     fill(&mut cluster, leader, group);
-    let joiner = cluster.others(leader)[0];
-    let sent = count_to(&mut cluster, joiner);
-    reassign(&mut cluster, &[leader, joiner]);
+    let new_replica = cluster.others(leader)[0];
+    let sent = count_bytes_sent_to(&mut cluster, new_replica);
+    reassign(&mut cluster, &[leader, new_replica]);
     let start_ms = cluster.now.mono_ms;
     let mut took_ms = 0;
-    while view(&cluster).is_reassigning() || cluster.in_sync(leader, group).len() < 2 {
+    while view(&cluster).is_reassigning() || cluster.isr(leader, group).len() < 2 {
         took_ms = cluster.now.mono_ms - start_ms;
         assert!(took_ms < 30_000, "the reassignment completes within 30 s");
         let allowed = took_ms * RATE / 1_000 + BURST_BYTES;
@@ -98,18 +98,18 @@ fn grows_at(rate_config: &str, replicas_config: &str) {
     );
     assert_eq!(cluster.leader(group), leader, "throttling causes no leader change");
     cluster.wait_until("the new replica has caught up", |cluster| {
-        cluster.high_watermark(joiner, group) == cluster.high_watermark(leader, group)
+        cluster.high_watermark(new_replica, group) == cluster.high_watermark(leader, group)
     });
 }
 
 #[test]
 fn a_leader_fills_a_new_replica_no_faster_than_it_may() {
-    grows_at("leader.replication.throttled.rate", "leader.replication.throttled.replicas");
+    add_throttled_replica("leader.replication.throttled.rate", "leader.replication.throttled.replicas");
 }
 
 #[test]
 fn a_new_replica_is_filled_no_faster_than_it_may() {
-    grows_at("follower.replication.throttled.rate", "follower.replication.throttled.replicas");
+    add_throttled_replica("follower.replication.throttled.rate", "follower.replication.throttled.replicas");
 }
 
 #[test]
@@ -128,13 +128,16 @@ fn a_replica_in_sync_or_needed_is_never_held_back() {
         cluster.restart(late);
         cluster.advance(3_000);
         let all = cluster.high_watermark(leader, group);
-        let has = cluster.high_watermark(late, group);
-        assert!(has < all, "{side}: the lagging replica must be throttled, but has {has} of {all} records");
+        let high_watermark = cluster.high_watermark(late, group);
+        assert!(
+            high_watermark < all,
+            "{side}: the lagging replica must be throttled, but has {high_watermark} of {all} records"
+        );
         assert!(is_acknowledged_soon(&mut cluster, leader, group));
         // With the other follower down, every commit needs the lagging replica.
         cluster.kill(other, true);
         cluster.wait_until("the lagging replica has caught up", |cluster| {
-            cluster.in_sync(leader, group).len() == 2 && cluster.high_watermark(late, group) >= all
+            cluster.isr(leader, group).len() == 2 && cluster.high_watermark(late, group) >= all
         });
         assert!(is_acknowledged_soon(&mut cluster, leader, group), "{side}");
     }

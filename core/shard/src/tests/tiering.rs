@@ -17,10 +17,10 @@ use chronik_wal::types::{LeaderEpoch, NodeId, RaftGroupId};
 use super::*;
 use crate::controller::ControllerRequest;
 use crate::message::*;
-use crate::shares::{Budget, ShareItem, ShareRequest, ShareSlice, Wish};
+use crate::shares::{Budget, ShareFetchParams, ShareItem, ShareRequest, ShareSlice};
 use crate::{Event, JobId, TieringLimits};
 
-/// Number of records that [`tiered`] produces, one batch each, ten milliseconds apart.
+/// Number of records that [`tiered_rig`] produces, one batch each, ten milliseconds apart.
 const RECORDS: i64 = 100;
 const RECORD_BYTES: usize = 30_000;
 
@@ -91,7 +91,7 @@ fn name_of(path: &str) -> &str {
 }
 
 /// Returns a node with a topic whose records are all in the store, and whose last segment is also on disk.
-fn tiered() -> (Rig, RaftGroupId) {
+fn tiered_rig() -> (Rig, RaftGroupId) {
     let mut setup = Setup::default();
     setup.limits.tiering = Some(TieringLimits {
         object_bytes: 256 << 10,
@@ -140,7 +140,7 @@ fn consume(rig: &mut Rig, group: RaftGroupId) -> Vec<i64> {
 
 #[test]
 fn tiered_records_are_found_by_offset_and_by_time_also_after_a_crash() {
-    let (mut rig, group) = tiered();
+    let (mut rig, group) = tiered_rig();
     for _ in 0..2 {
         assert_eq!(offsets(&mut rig, group), [0, 68, RECORDS - 1, RECORDS]);
         for number in [0, 33, 67, 68, 99] {
@@ -158,7 +158,7 @@ fn tiered_records_are_found_by_offset_and_by_time_also_after_a_crash() {
 
 #[test]
 fn a_cold_read_loads_each_byte_once_and_an_idle_partition_costs_nothing() {
-    let (mut rig, group) = tiered();
+    let (mut rig, group) = tiered_rig();
     rig.advance(60_000);
     (rig.store.request_count, rig.store.loaded_bytes) = (0, 0);
     rig.advance(60_000);
@@ -176,7 +176,7 @@ fn a_cold_read_loads_each_byte_once_and_an_idle_partition_costs_nothing() {
 
 #[test]
 fn a_stalled_store_delays_neither_producers_nor_local_reads_nor_a_shutdown() {
-    let (mut rig, group) = tiered();
+    let (mut rig, group) = tiered_rig();
     let local = rig.topic("local", 1, &[]);
     rig.store.is_stalled = true;
     rig.fill(local, 1, 10);
@@ -205,7 +205,7 @@ fn a_stalled_store_delays_neither_producers_nor_local_reads_nor_a_shutdown() {
 
 #[test]
 fn a_missing_or_corrupt_object_is_a_storage_error_until_it_is_back() {
-    let (mut rig, group) = tiered();
+    let (mut rig, group) = tiered_rig();
     rig.advance(60_000);
     let path = rig.store.records().next().expect("the first object").0.clone();
     let object = rig.store.objects.remove(&path).expect("it exists");
@@ -223,7 +223,7 @@ fn a_missing_or_corrupt_object_is_a_storage_error_until_it_is_back() {
 
 #[test]
 fn retention_and_disabling_delete_objects() {
-    let (mut rig, group) = tiered();
+    let (mut rig, group) = tiered_rig();
     let stored_bytes = |rig: &Rig| rig.store.records().map(|(_, object)| object.len()).sum::<usize>();
     rig.set_config("retention.bytes", "2000000");
     rig.advance(5_000);
@@ -239,7 +239,7 @@ fn retention_and_disabling_delete_objects() {
 
 #[test]
 fn a_share_group_starts_at_a_tiered_record() {
-    let (mut rig, partition) = tiered();
+    let (mut rig, partition) = tiered_rig();
     rig.admin(ControllerRequest::AutoCreate(vec![SHARE_STATE.to_owned()]));
     rig.advance(60_000 - (rig.now.wall_ms - WALL_MS).unsigned_abs());
     let topic_id = rig.shard.context.snapshot.topic(TOPIC).expect("the topic exists").id;
@@ -261,7 +261,7 @@ fn a_share_group_starts_at_a_tiered_record() {
         let message = ShareMessage { operation: Operation::Ensure, key, state, ..ShareMessage::default() };
         let message = PeerMessage::Share { group: rig.group(SHARE_STATE, 0), message };
         rig.handle(Event::Peer { from: NodeId(1), message });
-        let fetch_params = Wish {
+        let fetch_params = ShareFetchParams {
             min_bytes: 1,
             max_wait_ms: 500,
             only_waits: false,
@@ -286,7 +286,7 @@ fn a_share_group_starts_at_a_tiered_record() {
 /// An operator may wait for a lag of zero before giving up the disks.
 #[test]
 fn upload_lag_is_above_zero_from_the_acknowledgement_until_the_upload() {
-    let (mut rig, group) = tiered();
+    let (mut rig, group) = tiered_rig();
     let lag = |rig: &Rig| rig.shard.tiering.stats(&rig.shard.context).expect("a store").lag_bytes;
     assert_eq!(lag(&rig), 0);
     rig.produce(group, records_of(&[b"small"], WALL_MS));
@@ -301,7 +301,7 @@ fn upload_lag_is_above_zero_from_the_acknowledgement_until_the_upload() {
 #[test]
 fn uploads_resume_soon_after_a_false_report_of_a_take_over() {
     for (bytes, is_plausible) in [(0, true), (22, true), (5_000, false)] {
-        let (mut rig, group) = tiered();
+        let (mut rig, group) = tiered_rig();
         let path = rig.shard.context.own_path(layout::TAKEN_OVER);
         rig.store.objects.insert(path.clone(), vec![b' '; bytes].into());
         rig.advance(6_000);
@@ -318,7 +318,7 @@ fn uploads_resume_soon_after_a_false_report_of_a_take_over() {
 
 #[test]
 fn a_restore_includes_an_object_that_was_in_flight_when_a_generation_began() {
-    let (mut rig, group) = tiered();
+    let (mut rig, group) = tiered_rig();
     let generation = rig.shard.context.generation_of(group);
     rig.store.rejects_records = true;
     rig.fill(group, 1, 10);
@@ -347,7 +347,7 @@ fn a_restore_includes_an_object_that_was_in_flight_when_a_generation_began() {
 #[test]
 fn the_marker_of_a_new_generation_precedes_its_objects() {
     for is_being_built in [false, true] {
-        let (mut rig, group) = tiered();
+        let (mut rig, group) = tiered_rig();
         rig.fill(group, 1, 10);
         if is_being_built {
             rig.advance(rig.shard.context.limits.write_behind_age_ms + 100);
@@ -372,7 +372,7 @@ fn the_marker_of_a_new_generation_precedes_its_objects() {
 
 #[test]
 fn a_thousand_slow_partitions_upload_within_the_interval_plus_five_seconds() {
-    let (mut rig, _) = tiered();
+    let (mut rig, _) = tiered_rig();
     rig.topic("wide", 1_000, &[("remote.storage.enable", "true")]);
     rig.advance(2_000);
     let before = rig.store.records().count();
@@ -385,7 +385,7 @@ fn a_thousand_slow_partitions_upload_within_the_interval_plus_five_seconds() {
 
 #[test]
 fn a_corrupt_segment_without_another_replica_is_read_from_the_store() {
-    let (mut rig, group) = tiered();
+    let (mut rig, group) = tiered_rig();
     rig.checkpoint(group);
     let context = &mut rig.shard.context;
     context.driver.evict_to(group, context.partitions[&group].applied);

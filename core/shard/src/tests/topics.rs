@@ -46,7 +46,7 @@ fn recreated_topic_has_no_data_of_the_deleted_one() {
 }
 
 #[test]
-fn what_waits_for_a_deleted_partition_is_answered() {
+fn requests_waiting_for_a_deleted_partition_get_a_response() {
     let mut rig = Rig::new();
     let group = rig.topic(TOPIC, 1, &[]);
     rig.fill(group, 2, 10);
@@ -94,7 +94,7 @@ fn pending_file_deletion_of_a_deleted_partition_is_dropped() {
 /// If the files of a corrupt partition remained, the next topic of that name could never write its files, and
 /// its shard could never free its WAL.
 #[test]
-fn the_files_of_a_damaged_partition_go_with_its_topic() {
+fn files_of_a_corrupt_partition_are_deleted_with_its_topic() {
     let mut rig = Rig::new();
     let old = rig.topic(TOPIC, 1, &[]);
     for number in 0..10 {

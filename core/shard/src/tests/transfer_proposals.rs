@@ -12,8 +12,8 @@ fn value() -> BytesMut {
 }
 
 /// Creates a cluster in which the topic's leader has started a transfer to an unresponsive node.
-fn handing_over() -> (Cluster, RaftGroupId, i32, i32) {
-    let (mut cluster, group, leader) = Cluster::led();
+fn cluster_in_leader_transfer() -> (Cluster, RaftGroupId, i32, i32) {
+    let (mut cluster, group, leader) = Cluster::with_topic();
     let other = cluster.others(leader)[0];
     cluster.pause(other);
     let members = &cluster[leader].shard.context.partitions[&group].members;
@@ -24,7 +24,7 @@ fn handing_over() -> (Cluster, RaftGroupId, i32, i32) {
 
 #[test]
 fn held_proposals_are_rejected_with_the_new_leader_after_the_transfer() {
-    let (mut cluster, group, leader, other) = handing_over();
+    let (mut cluster, group, leader, other) = cluster_in_leader_transfer();
     let call = cluster.send_produce(leader, group, value(), Acks::All);
     cluster.advance(20);
     assert!(cluster.produced(leader, call).is_none(), "the batch is held during the transfer");
@@ -40,7 +40,7 @@ fn held_proposals_are_rejected_with_the_new_leader_after_the_transfer() {
 
 #[test]
 fn held_proposals_resume_in_order_when_the_transfer_fails() {
-    let (mut cluster, group, leader, _) = handing_over();
+    let (mut cluster, group, leader, _) = cluster_in_leader_transfer();
     let calls: Vec<Call> = (0..3).map(|_| cluster.send_produce(leader, group, value(), Acks::All)).collect();
     cluster.advance(20);
     cluster.advance(700);
@@ -54,7 +54,7 @@ fn held_proposals_resume_in_order_when_the_transfer_fails() {
 
 #[test]
 fn held_proposal_that_timed_out_is_never_written() {
-    let (mut cluster, group, leader, _) = handing_over();
+    let (mut cluster, group, leader, _) = cluster_in_leader_transfer();
     let slice = ProduceSlice { timeout_ms: 100, ..slice(vec![(group, value())], Acks::All) };
     let call = cluster[leader].send(Request::Produce(slice));
     cluster.advance(150);

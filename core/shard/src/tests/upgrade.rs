@@ -135,7 +135,7 @@ fn node_without_new_group_protocols_blocks_only_those_features() {
 }
 
 #[test]
-fn write_caching_is_refused_while_a_member_does_not_know_it() {
+fn write_caching_is_rejected_while_a_member_does_not_support_it() {
     const INVALID_CONFIG: i16 = 40;
     let mut cluster = Cluster::start(&Setup::default());
     cluster.advance(1_000);

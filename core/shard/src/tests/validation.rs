@@ -28,7 +28,7 @@ fn batch_of(codec: Compression, times: &[i64], max_timestamp: i64) -> BytesMut {
 
 /// Builds two batches with a wrong maximum timestamp in the header. kafkajs sends the last record's
 /// timestamp, and old versions of sarama send none.
-fn wrongly_headed(codec: Compression) -> [BytesMut; 2] {
+fn batches_with_wrong_max_timestamp(codec: Compression) -> [BytesMut; 2] {
     let times = [WALL_MS, WALL_MS - HOUR_MS];
     [batch_of(codec, &times, WALL_MS - HOUR_MS), batch_of(codec, &times, -1)]
 }
@@ -50,7 +50,7 @@ fn the_greatest_timestamp_is_that_of_the_records() {
     for codec in CODECS {
         let mut rig = Rig::new();
         let group = rig.topic(TOPIC, 1, &[]);
-        for (offset, records) in (0..).zip(wrongly_headed(codec)) {
+        for (offset, records) in (0..).zip(batches_with_wrong_max_timestamp(codec)) {
             let outcome = rig.produce(group, records);
             assert_eq!((outcome.error, outcome.base_offset.0), (ErrorCode::None, 2 * offset), "{codec:?}");
             let stored = rig.fetch(group, 2 * offset).records;
@@ -71,7 +71,7 @@ fn retention_keeps_fresh_records_whatever_the_header_says() {
     for codec in CODECS {
         let mut rig = Rig::new();
         let group = rig.topic(TOPIC, 1, &[("retention.ms", "1800000"), ("file.delete.delay.ms", "0")]);
-        for records in wrongly_headed(codec) {
+        for records in batches_with_wrong_max_timestamp(codec) {
             assert_eq!(rig.produce(group, records).error, ErrorCode::None);
         }
         rig.advance(700_000);
@@ -82,7 +82,7 @@ fn retention_keeps_fresh_records_whatever_the_header_says() {
 }
 
 #[test]
-fn times_out_of_bounds_are_refused_record_by_record() {
+fn timestamps_out_of_bounds_are_rejected_record_by_record() {
     let bounds = [("message.timestamp.before.max.ms", "60000"), ("message.timestamp.after.max.ms", "60000")];
     for codec in CODECS {
         let mut rig = Rig::new();
@@ -131,8 +131,10 @@ fn validation_delays_later_batches_of_the_same_partition_only() {
     let mut rig = Rig::new();
     let (group, other) = (rig.topic(TOPIC, 1, &[]), rig.topic("other", 1, &[]));
     rig.hold_jobs = true;
-    let first = rig
-        .send(Request::Produce(slice(vec![(group, wrongly_headed(Compression::Lz4)[1].clone())], Acks::All)));
+    let first = rig.send(Request::Produce(slice(
+        vec![(group, batches_with_wrong_max_timestamp(Compression::Lz4)[1].clone())],
+        Acks::All,
+    )));
     let second = rig.send(known(group, records_of(&[b"plain"], WALL_MS)));
     let elsewhere = rig.send(known(other, batch_of(Compression::Lz4, &[WALL_MS, WALL_MS], WALL_MS)));
     rig.run_until_idle();
@@ -142,12 +144,12 @@ fn validation_delays_later_batches_of_the_same_partition_only() {
         ErrorCode::None,
         "a trusted header needs no helper thread"
     );
-    assert!(rig.shard.context.memory.opening_bytes > 0, "queued batches count against the memory budget");
+    assert!(rig.shard.context.memory.validating_bytes > 0, "queued batches count against the memory budget");
     rig.hold_jobs = false;
     rig.run_until_idle();
     assert_eq!(outcome(rig.take(first)).base_offset.0, 0);
     assert_eq!(outcome(rig.take(second)).base_offset.0, 2);
-    assert_eq!(rig.shard.context.memory.opening_bytes, 0);
+    assert_eq!(rig.shard.context.memory.validating_bytes, 0);
 }
 
 #[test]
@@ -155,7 +157,7 @@ fn batch_that_times_out_during_validation_is_never_written() {
     let mut rig = Rig::new();
     let group = rig.topic(TOPIC, 1, &[]);
     rig.hold_jobs = true;
-    let [records, _] = wrongly_headed(Compression::Zstd);
+    let [records, _] = batches_with_wrong_max_timestamp(Compression::Zstd);
     let slice = ProduceSlice { timeout_ms: 100, ..slice(vec![(group, records)], Acks::All) };
     let call = rig.send(Request::Produce(slice));
     rig.advance(150);
@@ -163,5 +165,5 @@ fn batch_that_times_out_during_validation_is_never_written() {
     rig.hold_jobs = false;
     rig.advance(150);
     assert_eq!(rig.list_offset(group, -1).offset.0, 0);
-    assert_eq!(rig.shard.context.memory.opening_bytes, 0);
+    assert_eq!(rig.shard.context.memory.validating_bytes, 0);
 }

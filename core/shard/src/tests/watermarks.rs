@@ -18,7 +18,7 @@ const PARTITIONS: i32 = 240;
 type LeaderView = ((Uuid, i32), i32, i64);
 
 /// Creates single-replica partitions, and returns those that node 1 does not lead.
-fn spread() -> (Cluster, Vec<LeaderView>) {
+fn cluster_with_spread_partitions() -> (Cluster, Vec<LeaderView>) {
     let mut cluster = Cluster::new();
     cluster.topic_of(TOPIC, PARTITIONS, 1, &[]);
     let id = cluster[1].shard.context.snapshot.topic(TOPIC).expect("the topic exists").id;
@@ -49,7 +49,7 @@ fn send(cluster: &mut Cluster, partitions: impl Iterator<Item = (Uuid, i32)>) ->
 
 #[test]
 fn each_leader_reports_its_watermarks_and_a_silent_one_delays_no_other() {
-    let (mut cluster, all) = spread();
+    let (mut cluster, all) = cluster_with_spread_partitions();
     let partitions = || all.iter().map(|(partition, ..)| *partition);
     let without =
         |node| all.iter().map(|(_, leader, end)| (*leader != node).then_some(*end)).collect::<Vec<_>>();
@@ -59,7 +59,7 @@ fn each_leader_reports_its_watermarks_and_a_silent_one_delays_no_other() {
 
     let lost = Rc::new(Cell::new(0));
     let count = lost.clone();
-    cluster.lose = Some(Box::new(move |_, to, message| {
+    cluster.drop_filter = Some(Box::new(move |_, to, message| {
         let is_lost = to == NodeId(3) && matches!(message, PeerMessage::Share { .. });
         count.set(count.get() + usize::from(is_lost));
         is_lost

@@ -111,7 +111,7 @@ fn what_consumers_read_from_the_files_stays_in_the_page_cache() {
     let past_cache = |rig: &mut Rig| {
         rig.fill(group, 20, 50 << 10);
         rig.advance(3_000);
-        rig.shard.context.partitions[&group].files.writes_past_cache()
+        rig.shard.context.partitions[&group].files.bypasses_page_cache()
     };
     assert!(past_cache(&mut rig), "without consumers, writes bypass the page cache");
     let end = rig.shard.context.partitions[&group].high_watermark;

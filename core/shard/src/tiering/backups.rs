@@ -18,16 +18,16 @@ use crate::remote::StoreOwner;
 use crate::remote::deletions::Reason;
 
 /// Number of backups that are kept of each log.
-const KEPT: usize = 3;
+const BACKUPS_RETAINED: usize = 3;
 
 /// Minimum time between two backups of the metadata, and before a failed backup is repeated.
-const METADATA_EVERY_MS: u64 = 2_000;
+const METADATA_INTERVAL_MS: u64 = 2_000;
 
 /// A shard encodes a backup in one step, so large metadata is copied less often: at most at this rate.
 const METADATA_BYTES_PER_MS: u64 = 4_000;
 
 /// Maximum time between a commit of offsets and its backup, unless the upload interval is shorter.
-const OFFSETS_EVERY_MS: u64 = 60_000;
+const OFFSETS_INTERVAL_MS: u64 = 60_000;
 
 /// Maximum number of backups in flight, which bounds their memory and the length of a step.
 const IN_FLIGHT_MAX: usize = 8;
@@ -42,7 +42,7 @@ struct Log {
     /// The generation, path and size of the newest backup, and when to check that it still exists.
     generation: u64,
     object: (String, u64),
-    find_at_ms: u64,
+    check_at_ms: u64,
     next_at_ms: u64,
     is_sending: bool,
     behind_since_ms: Option<u64>,
@@ -54,10 +54,11 @@ pub(super) struct Backups(BTreeMap<RaftGroupId, Log>);
 
 impl Backups {
     /// Checks, from time to time, that the newest backups still exist.
-    pub(super) fn find_lost(&mut self, context: &mut ShardContext) {
+    pub(super) fn check_newest_exists(&mut self, context: &mut ShardContext) {
         for (group, log) in &mut self.0 {
-            if log.stored > Some(KafkaOffset(0)) && !log.is_sending && log.find_at_ms <= context.now.mono_ms {
-                log.find_at_ms = context.now.mono_ms.saturating_add(scrub::interval_ms(context));
+            if log.stored > Some(KafkaOffset(0)) && !log.is_sending && log.check_at_ms <= context.now.mono_ms
+            {
+                log.check_at_ms = context.now.mono_ms.saturating_add(scrub::interval_ms(context));
                 context.send_to_store(
                     StoreOwner::Task(*group, Task::FindBackup),
                     StoreRequest::Head(log.object.0.clone()),
@@ -128,9 +129,9 @@ impl Tiering {
         }
         let body = Backup { wall_ms: context.now.wall_ms, parts }.encode();
         let pause_ms = match group {
-            RaftGroupId::METADATA => METADATA_EVERY_MS.max(body.len() as u64 / METADATA_BYTES_PER_MS),
+            RaftGroupId::METADATA => METADATA_INTERVAL_MS.max(body.len() as u64 / METADATA_BYTES_PER_MS),
             _ if context.partitions[&group].high_watermark == KafkaOffset(0) => 0,
-            _ => OFFSETS_EVERY_MS.min(limits.upload_interval_ms),
+            _ => OFFSETS_INTERVAL_MS.min(limits.upload_interval_ms),
         };
         (log.is_sending, log.next_at_ms) = (true, context.now.mono_ms + pause_ms);
         if group == RaftGroupId::METADATA {
@@ -139,7 +140,7 @@ impl Tiering {
         let path = format!("{directory}/{}", layout::backup(context.next_object_id(group, log.term)));
         (log.stored, log.generation, log.object) =
             (None, context.remote.ownership.generation, (path.clone(), body.len() as u64));
-        log.find_at_ms = context.now.mono_ms.saturating_add(scrub::interval_ms(context));
+        log.check_at_ms = context.now.mono_ms.saturating_add(scrub::interval_ms(context));
         let task = Task::Backup(log.term, context.partitions[&group].high_watermark);
         context.send_to_store(StoreOwner::Task(group, task), StoreRequest::Put(path, vec![body]));
     }
@@ -155,7 +156,7 @@ impl Tiering {
         let Some(log) = self.backups.0.get_mut(&group).filter(|log| log.term == term) else { return };
         log.is_sending = false;
         if let Err(error) = result {
-            log.next_at_ms = context.now.mono_ms + METADATA_EVERY_MS;
+            log.next_at_ms = context.now.mono_ms + METADATA_INTERVAL_MS;
             return context.store_failed(group, "upload a backup", &error);
         }
         (log.stored, log.behind_since_ms) = (Some(high_watermark), None);
@@ -163,7 +164,7 @@ impl Tiering {
             self.deleted.backup_stored();
         }
         if let Some(directory) = directory(context, group) {
-            context.delete_objects(group, Task::Discard, directory, Reason::NewerBackups(KEPT));
+            context.delete_objects(group, Task::Discard, directory, Reason::NewerBackups(BACKUPS_RETAINED));
         }
     }
 }

@@ -79,12 +79,12 @@ impl Claim {
         })
     }
 
-    pub(super) fn names(&self, process: u128) -> bool {
+    pub(super) fn has_member(&self, process: u128) -> bool {
         self.members.contains(&process)
     }
 
     pub(super) fn belongs_to(&self, cluster: &Claimant) -> bool {
-        cluster.up.iter().any(|process| self.names(*process))
+        cluster.up.iter().any(|process| self.has_member(*process))
     }
 
     /// Returns the claim that the active controller should store, or `None` if its cluster was evicted.
@@ -92,7 +92,7 @@ impl Claim {
         let mut next =
             Self { members: cluster.up.clone(), metadata_index: cluster.metadata_index, ..self.clone() };
         next.evicted.retain(|process| !cluster.registered.contains(process));
-        if next.evicted.len() < self.evicted.len() && !self.names(cluster.own) {
+        if next.evicted.len() < self.evicted.len() && !self.has_member(cluster.own) {
             return None;
         }
         let mut unknown = self.members.clone();

@@ -23,9 +23,9 @@ use crate::remote::StoreOwner;
 use crate::remote::deletions::Deletion;
 
 /// Interval between checks while nothing is deleted.
-const CHECK_EVERY_MS: u64 = 60_000;
+const CHECK_INTERVAL_MS: u64 = 60_000;
 /// The same on shard 0, which must notice a copy of its cluster.
-const CLAIM_EVERY_MS: u64 = 5_000;
+const CLAIM_INTERVAL_MS: u64 = 5_000;
 /// Time for which a shard waits for the controller's claim before it reports another owner.
 const FOREIGN_MS: u64 = 20_000;
 /// Time within which a node that is up has registered its current process.
@@ -101,7 +101,7 @@ fn is_controller(context: &ShardContext) -> bool {
 
 impl Identity {
     /// Records the state on disk. Called before the shard's first step.
-    pub(super) fn opened(&mut self, context: &ShardContext) {
+    pub(super) fn on_opened(&mut self, context: &ShardContext) {
         // A node with an empty disk is no older copy of anything.
         let index = context.driver.last_index(RaftGroupId::METADATA).unwrap_or(RaftIndex(u64::MAX));
         self.previous = (own_incarnation(context), index);
@@ -142,8 +142,9 @@ impl Identity {
         if own_incarnation(context) == self.previous.0 {
             return;
         }
-        let on_node = context.remote.budgets.store_generation.load(Ordering::Relaxed);
-        if std::mem::replace(&mut self.node_generation, on_node) < on_node && self.claim.generation < on_node
+        let node_generation = context.remote.budgets.store_generation.load(Ordering::Relaxed);
+        if std::mem::replace(&mut self.node_generation, node_generation) < node_generation
+            && self.claim.generation < node_generation
         {
             self.check_again();
         }
@@ -153,10 +154,10 @@ impl Identity {
         }
         self.deletions.append(&mut context.remote.ownership.waiting);
         match context.snapshot.tiering_level {
-            _ if self.metadata.2 => self.reject(context, IS_READ_ONLY, CHECK_EVERY_MS),
+            _ if self.metadata.2 => self.reject(context, IS_READ_ONLY, CHECK_INTERVAL_MS),
             TIERING_IDENTIFIED.. => self.send(context, Step::FindTakeOver),
             // ORDER: the claim precedes the identity object, so that every object of a new cluster has a generation.
-            _ if !self.is_written && is_controller(context) => self.claim_read(context, None),
+            _ if !self.is_written && is_controller(context) => self.on_claim_read(context, None),
             _ => {}
         }
     }
@@ -214,18 +215,18 @@ impl Identity {
                 );
                 self.fail(context, step, &StoreError::Failed(reason));
             }
-            (Step::FindTakeOver, Ok(_)) => self.reject(context, TAKEN_OVER, CLAIM_EVERY_MS),
+            (Step::FindTakeOver, Ok(_)) => self.reject(context, TAKEN_OVER, CLAIM_INTERVAL_MS),
             (Step::FindIdentity, Err(StoreError::NotFound)) => self.reject(context, NO_IDENTITY, RETRY_MS),
             (Step::FindIdentity, Ok(_)) => self.send(context, Step::ReadClaim),
-            (Step::ReadClaim, Err(StoreError::NotFound)) => self.claim_read(context, None),
+            (Step::ReadClaim, Err(StoreError::NotFound)) => self.on_claim_read(context, None),
             (Step::ReadClaim, Ok(StoreResponse::Data(data))) => match Claim::decode(&data) {
-                Ok(claim) => self.claim_read(context, Some(claim)),
+                Ok(claim) => self.on_claim_read(context, Some(claim)),
                 Err(error) => self.fail(context, step, &StoreError::Failed(error.to_string())),
             },
             (Step::WriteClaim, Ok(_)) if context.snapshot.tiering_level < TIERING_IDENTIFIED => {
                 self.send(context, Step::Write)
             }
-            (Step::WriteClaim, Ok(_)) => self.claim_holds(context),
+            (Step::WriteClaim, Ok(_)) => self.on_claim_confirmed(context),
             (Step::ReadRestore, result) => {
                 context.remote.ownership.restored_ms = match result {
                     // An older release has restored this cluster.
@@ -242,7 +243,7 @@ impl Identity {
         }
     }
 
-    fn claim_read(&mut self, context: &mut ShardContext, found: Option<Claim>) {
+    fn on_claim_read(&mut self, context: &mut ShardContext, found: Option<Claim>) {
         let brokers =
             || context.snapshot.brokers.iter().map(|(node, broker)| (node, broker.incarnation.as_u128()));
         let cluster = Claimant {
@@ -260,7 +261,7 @@ impl Identity {
             wall_ms: context.now.wall_ms,
         };
         // There is no claim while the controller runs an older release.
-        let is_own = found.as_ref().is_none_or(|claim| claim.names(cluster.own));
+        let is_own = found.as_ref().is_none_or(|claim| claim.has_member(cluster.own));
         self.claim = found.unwrap_or_default();
         context.remote.budgets.store_generation.fetch_max(self.claim.generation, Ordering::Relaxed);
         let now_ms = context.now.mono_ms;
@@ -268,7 +269,7 @@ impl Identity {
         // In a copy of running nodes, the others look like the owner until they have registered.
         let is_unsure = !is_own && cluster.generation == 0 && self.claim.belongs_to(&cluster);
         match self.claim.renewed(&cluster) {
-            None => self.reject(context, OTHER_OWNER, CLAIM_EVERY_MS),
+            None => self.reject(context, OTHER_OWNER, CLAIM_INTERVAL_MS),
             Some(_) if is_unsure && foreign_ms < REGISTRATION_MS => self.retry(context, RETRY_MS),
             Some(claim) if is_controller(context) && claim != self.claim => {
                 self.is_owner &= is_own;
@@ -277,7 +278,7 @@ impl Identity {
                 self.to_record = Some(claim.generation).filter(|generation| *generation > cluster.recorded);
                 (self.claim, self.recording_until_ms) = (claim, Some(now_ms + REFRESH_MS));
             }
-            Some(_) if is_own || self.claim.belongs_to(&cluster) => self.claim_holds(context),
+            Some(_) if is_own || self.claim.belongs_to(&cluster) => self.on_claim_confirmed(context),
             Some(_) if foreign_ms > FOREIGN_MS => self.reject(context, OTHER_OWNER, REFRESH_MS),
             Some(_) => {
                 self.is_owner = false;
@@ -286,7 +287,7 @@ impl Identity {
         }
     }
 
-    fn claim_holds(&mut self, context: &mut ShardContext) {
+    fn on_claim_confirmed(&mut self, context: &mut ShardContext) {
         let ownership = &mut context.remote.ownership;
         let should_log = self.claim.rolled_back_ms > ownership.rolled_back_ms;
         ownership.generation = ownership.generation.max(self.claim.generation);
@@ -313,7 +314,7 @@ impl Identity {
         context.remote.ownership.is_lost = false;
         let is_restoring = context.remote.ownership.restored_ms == Some(i64::MAX);
         self.next_at_ms = context.now.mono_ms
-            + if context.id.0 == 0 || is_restoring { CLAIM_EVERY_MS } else { CHECK_EVERY_MS };
+            + if context.id.0 == 0 || is_restoring { CLAIM_INTERVAL_MS } else { CHECK_INTERVAL_MS };
         self.rejected.extend(self.deletions.drain(..).filter_map(|deletion| context.send_deletion(deletion)));
     }
 
@@ -333,12 +334,12 @@ impl Identity {
         self.retry(context, RETRY_MS);
     }
 
-    fn reject(&mut self, context: &mut ShardContext, reason: &'static str, again_after_ms: u64) {
+    fn reject(&mut self, context: &mut ShardContext, reason: &'static str, retry_after_ms: u64) {
         (self.is_owner, self.blocked_reason) = (false, Some(reason));
         context.remote.ownership.is_lost = reason != NO_IDENTITY;
         context.store_failed(RaftGroupId::METADATA, "upload", &StoreError::Failed(reason.to_owned()));
         // The obstacle itself is reported, for exactly as long as it lasts.
         context.remote.last_failure = None;
-        self.retry(context, again_after_ms);
+        self.retry(context, retry_after_ms);
     }
 }

@@ -19,7 +19,7 @@ pub(super) struct Marker {
     next_at_ms: u64,
     /// The path of the newest marker, and when to check that it still exists.
     path: String,
-    find_at_ms: u64,
+    check_at_ms: u64,
 }
 
 impl Marker {
@@ -50,8 +50,8 @@ impl Marker {
                 StoreOwner::Task(group, Task::Marker(term, wanted)),
                 StoreRequest::Put(self.path.clone(), Vec::new()),
             );
-        } else if self.next_at_ms == 0 && !self.path.is_empty() && self.find_at_ms <= context.now.mono_ms {
-            self.find_at_ms = context.now.mono_ms.saturating_add(scrub::interval_ms(context));
+        } else if self.next_at_ms == 0 && !self.path.is_empty() && self.check_at_ms <= context.now.mono_ms {
+            self.check_at_ms = context.now.mono_ms.saturating_add(scrub::interval_ms(context));
             context.send_to_store(
                 StoreOwner::Task(group, Task::FindMarker),
                 StoreRequest::Head(self.path.clone()),
@@ -65,7 +65,7 @@ impl Marker {
     }
 
     /// Makes a new marker due, because the stored one is missing.
-    pub(super) fn lost(&mut self) {
+    pub(super) fn on_lost(&mut self) {
         self.stored = Default::default();
     }
 
@@ -81,7 +81,7 @@ impl Marker {
             return context.store_failed(group, "upload the log start offset", &error);
         }
         (self.stored, self.next_at_ms) = (sent, 0);
-        self.find_at_ms = context.now.mono_ms.saturating_add(scrub::interval_ms(context));
+        self.check_at_ms = context.now.mono_ms.saturating_add(scrub::interval_ms(context));
         context.remote.marked_starts.insert(group, sent.1);
     }
 }

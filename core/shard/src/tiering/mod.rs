@@ -47,10 +47,10 @@ use self::deleted::{DeletedTopics, Purge};
 use self::identity::Identity;
 pub(crate) use self::identity::Step;
 use self::retention::Retention;
-pub use self::stats::{PartitionObjects, TieringFigures};
+pub use self::stats::{PartitionObjects, TieringStats};
 use self::sweep::Sweeper;
 pub(crate) use self::upload::{BlockJob, ReadBlock};
-use self::upload::{Cut, Uploads};
+use self::upload::{PendingObject, Uploads};
 use crate::context::ShardContext;
 use crate::partition::Partition;
 
@@ -104,7 +104,7 @@ pub(super) struct Tiering {
     due: BTreeMap<RaftGroupId, u64>,
     /// The object that is being built. Only one is built at a time, so that uploads occupy at most one helper
     /// thread.
-    cut: Option<Cut>,
+    pending_object: Option<PendingObject>,
     /// Bytes of the objects whose PUT is in flight.
     sending_bytes: u64,
     /// Earliest time of each partition's next HEAD request; `u64::MAX` while one is in flight.
@@ -117,17 +117,17 @@ pub(super) struct Tiering {
 }
 
 fn is_tiered(context: &ShardContext, partition: &Partition) -> bool {
-    partition.config.tiering.is_enabled || partition.tiered.is_some() || context.backs_up(partition)
+    partition.config.tiering.is_enabled || partition.tiered.is_some() || context.is_backup_enabled(partition)
 }
 
 impl Tiering {
     /// Called once, when the shard has loaded its Raft groups.
-    pub(super) fn opened(&mut self, context: &ShardContext) {
-        self.identity.opened(context);
+    pub(super) fn on_opened(&mut self, context: &ShardContext) {
+        self.identity.on_opened(context);
     }
 
     /// Called when a partition has new entries or a new leader, or when a load for it has ended.
-    pub(super) fn partition_touched(&mut self, context: &ShardContext, group: RaftGroupId) {
+    pub(super) fn on_partition_changed(&mut self, context: &ShardContext, group: RaftGroupId) {
         if context.partitions.get(&group).is_some_and(|partition| is_tiered(context, partition)) {
             self.changed.insert(group);
         }
@@ -137,7 +137,7 @@ impl Tiering {
     pub(super) fn tick(&mut self, context: &mut ShardContext) {
         if self.identity.may_write() && context.serves() {
             self.deleted.proceed(context);
-            self.backups.find_lost(context);
+            self.backups.check_newest_exists(context);
         }
         let tiered = context.partitions.iter().filter(|(_, partition)| is_tiered(context, partition));
         self.changed.extend(tiered.map(|(group, _)| group).chain(self.led.keys()));
@@ -169,7 +169,7 @@ impl Tiering {
             let partition = context.partitions.get(&group);
             shortened.extend(partition.filter(|p| p.deletable_below() > p.local_start()).map(|_| group));
         }
-        self.proceed_cut(context);
+        self.continue_object(context);
         self.scrub(context);
         self.identity.proceed(context);
         for deletion in std::mem::take(&mut self.identity.rejected) {
@@ -243,7 +243,7 @@ impl Tiering {
                 }
             }
             Task::Discard => {}
-            Task::Verify(row, below) => self.verified(context, group, &row, below, result),
+            Task::Verify(row, below) => self.on_verified(context, group, &row, below, result),
             Task::Sweep(term, garbage, directories) => {
                 if let Some(led) = led.filter(|led| led.term == term) {
                     led.sweeper.request_done(context, group, term, garbage, directories, result.map(drop));
@@ -263,7 +263,7 @@ impl Tiering {
             }
             Task::FindMarker => {
                 if let (Some(led), Err(StoreError::NotFound)) = (led, result) {
-                    led.marker.lost();
+                    led.marker.on_lost();
                     self.identity.check_again();
                 }
             }

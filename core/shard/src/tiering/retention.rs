@@ -41,12 +41,12 @@ fn must_clear(context: &ShardContext, partition: &Partition, list: &ObjectList) 
     let slack_bytes = context.limits.tiering.map_or(0, |limits| 2 * limits.object_bytes);
     let is_outgrown =
         list.listed_bytes() > 2 * partition.files.bytes() + slack_bytes && list.replaces_cleared();
-    !context.backs_up(partition) || is_outgrown
+    !context.is_backup_enabled(partition) || is_outgrown
 }
 
 impl Retention {
     /// Makes the backup of a compacted partition begin again.
-    pub(super) fn object_lost(&mut self, id: ObjectId) {
+    pub(super) fn on_object_lost(&mut self, id: ObjectId) {
         self.lost = id;
     }
 
@@ -74,7 +74,7 @@ impl Retention {
             .map(|tiered| tiered.unrepairable_below)
             .filter(|end| *end > list.local_start() && *end <= list.end());
         let change = if must_clear(context, partition, list)
-            || (self.lost > list.cleared() && context.backs_up(partition))
+            || (self.lost > list.cleared() && context.is_backup_enabled(partition))
         {
             let is_current = context.snapshot.index >= list.metadata_index();
             is_current.then(|| TieredChange::Clear(context.next_object_id(group, term)))
@@ -121,11 +121,12 @@ impl Retention {
         };
         let (mut start, cleared) = (partition.log_start, list.cleared());
         let is_unlimited = retention_ms.is_none() && retention_bytes.is_none();
-        let stays = |oldest: Row| oldest.next() > start && oldest.key.id > cleared && !has_expired(&oldest);
+        let is_retained =
+            |oldest: Row| oldest.next() > start && oldest.key.id > cleared && !has_expired(&oldest);
         let mut result = Ok(());
         // The size of the partition depends on its oldest object too, if a run has expired in part.
         let is_cut = list.rows()[0].from < start;
-        if (!is_unlimited || is_cut) && !self.oldest.is_some_and(stays) {
+        if (!is_unlimited || is_cut) && !self.oldest.is_some_and(is_retained) {
             result = context.first_object(group, &mut start, has_expired).map(|oldest| self.oldest = oldest);
         }
         let Some(partition) = context.partitions.get_mut(&group) else { return result };

@@ -184,11 +184,11 @@ impl Tiering {
             }
             // The object may have expired while the request was in flight.
             _ if row.next() <= partition.log_start => pass.advance(),
-            Ok(_) | Err(StoreError::NotFound) if context.backs_up(partition) => {
+            Ok(_) | Err(StoreError::NotFound) if context.is_backup_enabled(partition) => {
                 tracing::warn!(topic, partition = index, object = %row.key,
                     "an object is missing from the store or truncated, so the partition's backup begins again"
                 );
-                return led.retention.object_lost(row.key.id);
+                return led.retention.on_object_lost(row.key.id);
             }
             Ok(_) | Err(StoreError::NotFound) if pass.blocks.is_none() => {
                 pass.blocks = Some(Vec::new());

@@ -9,7 +9,7 @@ use crate::partition::PartitionName;
 use crate::remote::StoreCounters;
 
 /// Time for which a failure is reported.
-const FAILURE_SHOWN_MS: u64 = 15_000;
+const FAILURE_REPORTED_MS: u64 = 15_000;
 
 /// Time after which a request without a response is reported.
 const SLOW_REQUEST_MS: u64 = 10_000;
@@ -19,7 +19,7 @@ const LATE_AFTER_MS: u64 = 60_000;
 
 /// The figures of a shard with an object store.
 #[derive(Clone, Debug, Default)]
-pub struct TieringFigures {
+pub struct TieringStats {
     /// The counters since startup.
     pub counters: StoreCounters,
     /// Bytes of footers and blocks that are cached or being loaded.
@@ -40,10 +40,10 @@ pub struct TieringFigures {
     pub problem: Option<String>,
 }
 
-impl TieringFigures {
+impl TieringStats {
     /// Returns what is wrong with the store at `url`, and what is behind. Unless `shows_details` is set, the
     /// warnings have no names and no text from the store.
-    pub fn warnings(url: &str, shards: &[&TieringFigures], shows_details: bool) -> Vec<String> {
+    pub fn warnings(url: &str, shards: &[&TieringStats], shows_details: bool) -> Vec<String> {
         let mut warnings = Vec::new();
         let problem = shards.iter().find_map(|shard| shard.problem.as_deref());
         warnings.extend(problem.map(|problem| match shows_details {
@@ -97,9 +97,9 @@ pub struct PartitionObjects {
 
 impl Tiering {
     /// Returns the figures, or `None` without a store.
-    pub(crate) fn stats(&self, context: &ShardContext) -> Option<TieringFigures> {
+    pub(crate) fn stats(&self, context: &ShardContext) -> Option<TieringStats> {
         let (remote, now_ms) = (&context.remote, context.now.mono_ms);
-        let failure = remote.last_failure.as_ref().filter(|(at_ms, _)| now_ms < at_ms + FAILURE_SHOWN_MS);
+        let failure = remote.last_failure.as_ref().filter(|(at_ms, _)| now_ms < at_ms + FAILURE_REPORTED_MS);
         let waited_ms = remote.requests.values().next().map_or(0, |request| now_ms - request.sent_at_ms);
         let slow = || format!("a request has had no response for {} s", waited_ms / 1_000);
         let problem = self
@@ -107,13 +107,13 @@ impl Tiering {
             .blocked_reason
             .map(str::to_owned)
             .or_else(|| failure.map(|(_, reason)| reason.clone()));
-        let mut stats = TieringFigures {
+        let mut stats = TieringStats {
             upload_interval_ms: context.limits.tiering?.upload_interval_ms,
             counters: StoreCounters { unused_bytes: remote.cache.unused_bytes(), ..remote.counters },
             cache_bytes: remote.cache.usage().0,
             backup_lag_ms: self.backups.behind_since_ms().map_or(0, |since_ms| now_ms - since_ms),
             problem: problem.or_else(|| (waited_ms >= SLOW_REQUEST_MS).then(slow)),
-            ..TieringFigures::default()
+            ..TieringStats::default()
         };
         for (group, led) in &self.led {
             let Some(partition) = context.partitions.get(group) else { continue };

@@ -43,8 +43,9 @@ impl Sweeper {
         let is_active = list.is_in_use() || partition.config.tiering.is_enabled;
         let (swept, swept_at_ms) = self.swept;
         // A restore needs the previous backup of a compacted partition until the new one has caught up.
-        let keeps_cleared =
-            context.backs_up(partition) && !list.replaces_cleared() && !is_planted(Bug::BackupSweptEarly);
+        let keeps_cleared = context.is_backup_enabled(partition)
+            && !list.replaces_cleared()
+            && !is_planted(Bug::BackupSweptEarly);
         let cleared = if keeps_cleared { swept.cleared } else { list.cleared() };
         let garbage = Garbage { log_start: partition.log_start, cleared };
         let is_new = garbage.cleared != swept.cleared

@@ -60,7 +60,7 @@ impl BlockJob {
 }
 
 /// An object whose blocks are being read.
-pub(super) struct Cut {
+pub(super) struct PendingObject {
     group: RaftGroupId,
     term: Term,
     object: ObjectBuilder,
@@ -128,7 +128,7 @@ impl Uploads {
         let partition = &context.partitions[&group];
         let mut uploads = Self { inherited_end: partition.last_stable_offset(), ..Self::default() };
         let from = uploads.next_offset(partition);
-        if !context.uploads(partition) || from >= uploads.inherited_end {
+        if !context.is_upload_enabled(partition) || from >= uploads.inherited_end {
             return Self::default();
         }
         if let Some(job) = partition.files.read(from, uploads.inherited_end, 1, true) {
@@ -175,7 +175,7 @@ impl Uploads {
     /// They include committed records that are not in the partition's files yet.
     pub(super) fn lag(&self, context: &ShardContext, partition: &Partition) -> Option<(u64, u64)> {
         let from = self.next_offset(partition);
-        let has_more = context.uploads(partition) && from < partition.last_stable_offset();
+        let has_more = context.is_upload_enabled(partition) && from < partition.last_stable_offset();
         let queued_since_ms = self.queue.front().map(|upload| upload.since_ms);
         let since_ms =
             queued_since_ms.or(self.waiting_since_ms).or(has_more.then_some(context.now.mono_ms))?;
@@ -208,7 +208,7 @@ impl Uploads {
         let (limits, partition, now_ms) =
             (context.limits.tiering?, context.partitions.get(&group)?, context.now.mono_ms);
         let (from, below) = (self.next_offset(partition), uploadable_below(partition));
-        if !context.uploads(partition) || from >= below {
+        if !context.is_upload_enabled(partition) || from >= below {
             self.waiting_since_ms = None;
             return None;
         }
@@ -298,16 +298,19 @@ impl Uploads {
 
 impl Tiering {
     /// Continues the object that waits for the rate limit, or begins the next one.
-    pub(super) fn proceed_cut(&mut self, context: &mut ShardContext) {
-        if let Some(cut) = self.cut.take_if(|cut| cut.segment_bytes.is_none()) {
-            self.cut = read_block(context, cut);
+    pub(super) fn continue_object(&mut self, context: &mut ShardContext) {
+        if let Some(pending_object) =
+            self.pending_object.take_if(|pending_object| pending_object.segment_bytes.is_none())
+        {
+            self.pending_object = read_block(context, pending_object);
         }
-        self.start_cut(context);
+        self.start_object(context);
     }
 
     /// Begins the object that has waited longest, if there is memory for it.
-    fn start_cut(&mut self, context: &mut ShardContext) {
-        let Some(limits) = context.limits.tiering.filter(|_| self.cut.is_none() && !self.due.is_empty())
+    fn start_object(&mut self, context: &mut ShardContext) {
+        let Some(limits) =
+            context.limits.tiering.filter(|_| self.pending_object.is_none() && !self.due.is_empty())
         else {
             return;
         };
@@ -316,7 +319,7 @@ impl Tiering {
         if held_bytes > 0 && held_bytes + limits.object_bytes > limits.upload_bytes_max {
             return;
         }
-        while self.cut.is_none()
+        while self.pending_object.is_none()
             && let Some(group) =
                 self.due.iter().min_by_key(|(_, since_ms)| **since_ms).map(|(group, _)| *group)
         {
@@ -327,15 +330,19 @@ impl Tiering {
             let Some(list) = led.uploads.predicted(partition) else { continue };
             let (object, below) = (ObjectBuilder::new(list.end()), uploadable_below(partition));
             let compacted = partition.compacted_everywhere;
-            self.cut = read_block(
+            self.pending_object = read_block(
                 context,
-                Cut { group, term: led.term, object, below, segment_bytes: None, compacted },
+                PendingObject { group, term: led.term, object, below, segment_bytes: None, compacted },
             );
         }
     }
 
     /// Handles the first batch that an earlier leader has not uploaded.
-    pub(crate) fn inherited_batch_read(&mut self, group: RaftGroupId, result: Result<ReadBlock, FilesError>) {
+    pub(crate) fn on_inherited_batch_read(
+        &mut self,
+        group: RaftGroupId,
+        result: Result<ReadBlock, FilesError>,
+    ) {
         if let (Some(led), Ok(read)) = (self.led.get_mut(&group), result) {
             led.uploads.inherited_since_ms = Some(read.block.max_timestamp);
         }
@@ -343,19 +350,24 @@ impl Tiering {
 
     /// Handles a block that a helper thread has read. Returns the partition if its files are unreadable, in
     /// which case another replica should lead it and upload the records from its own files.
-    pub(crate) fn block_read(
+    pub(crate) fn on_block_read(
         &mut self,
         context: &mut ShardContext,
         result: Result<ReadBlock, FilesError>,
     ) -> Option<RaftGroupId> {
-        let (mut cut, limits) = (self.cut.take()?, context.limits.tiering?);
-        let is_led =
-            context.serves() && context.leader_partition(cut.group).is_ok_and(|(_, term)| term == cut.term);
-        let led = self.led.get_mut(&cut.group).filter(|led| is_led && led.term == cut.term)?;
-        let (group, uploads) = (cut.group, &mut led.uploads);
+        let (mut pending_object, limits) = (self.pending_object.take()?, context.limits.tiering?);
+        let is_led = context.serves()
+            && context
+                .leader_partition(pending_object.group)
+                .is_ok_and(|(_, term)| term == pending_object.term);
+        let led = self
+            .led
+            .get_mut(&pending_object.group)
+            .filter(|led| is_led && led.term == pending_object.term)?;
+        let (group, uploads) = (pending_object.group, &mut led.uploads);
         self.changed.insert(group);
         let read = match result {
-            Ok(read) if read.block.next > cut.object.offsets().end => read,
+            Ok(read) if read.block.next > pending_object.object.offsets().end => read,
             // The log start has passed these records.
             Ok(_) | Err(FilesError::Gone { .. }) => {
                 uploads.paused_until_ms = context.now.mono_ms + RETRY_MS;
@@ -374,14 +386,15 @@ impl Tiering {
         if let Some(rate) = context.config.remote_log_manager_copy_max_bytes_per_second {
             context.remote.budgets.uploaded.charge(read.block.bytes.into(), rate, context.now.mono_ms);
         }
-        let position = (read.block.next, cut.segment_bytes.take()?.saturating_sub(read.left_bytes));
-        cut.object.push(read.block, read.data);
+        let position =
+            (read.block.next, pending_object.segment_bytes.take()?.saturating_sub(read.left_bytes));
+        pending_object.object.push(read.block, read.data);
         let generation = context.generation_of(group);
-        if cut.object.bytes() < limits.object_bytes && position.0 < cut.below {
-            self.cut = read_block(context, cut);
+        if pending_object.object.bytes() < limits.object_bytes && position.0 < pending_object.below {
+            self.pending_object = read_block(context, pending_object);
         } else if led.marker.is_stored_for(generation) {
             // ORDER: an object follows its generation's marker. Without the marker, it is dropped and built again.
-            uploads.finish(context, cut, generation, position, limits);
+            uploads.finish(context, pending_object, generation, position, limits);
         }
         None
     }
@@ -392,14 +405,14 @@ impl Uploads {
     fn finish(
         &mut self,
         context: &mut ShardContext,
-        cut: Cut,
+        pending_object: PendingObject,
         generation: u64,
         position: (KafkaOffset, u64),
         limits: TieringLimits,
     ) {
-        let (group, id) = (cut.group, context.next_object_id_in(generation, cut.term));
-        let (partition, offsets) = (&context.partitions[&group], cut.object.offsets());
-        let knows_aborted = partition.compacted_everywhere <= cut.compacted.max(offsets.start);
+        let (group, id) = (pending_object.group, context.next_object_id_in(generation, pending_object.term));
+        let (partition, offsets) = (&context.partitions[&group], pending_object.object.offsets());
+        let knows_aborted = partition.compacted_everywhere <= pending_object.compacted.max(offsets.start);
         let Some(list) =
             self.predicted(partition).filter(|list| list.end() == offsets.start && knows_aborted)
         else {
@@ -410,7 +423,7 @@ impl Uploads {
             aborted.retain(|aborted| aborted.last_offset < offsets.end);
         }
         let log_start = partition.log_start;
-        let (row, body) = cut.object.finish(id, &list, log_start, aborted, context.now.wall_ms);
+        let (row, body) = pending_object.object.finish(id, &list, log_start, aborted, context.now.wall_ms);
         let change =
             TieredChange::Object { log_start, previous: list.last(), run_length: limits.run_length, row };
         let (entry, path) = (entry_for(context, change), context.object_path(group, &row.key));
@@ -420,7 +433,7 @@ impl Uploads {
         // Keep `full_at` only if it is beyond this object and the remaining bytes fill another object.
         let is_full = self.backlog_bytes(partition, offsets.end) >= limits.object_bytes;
         self.full_at = self.full_at.filter(|offset| is_full && *offset > offsets.end);
-        if offsets.end >= cut.below || !is_full {
+        if offsets.end >= pending_object.below || !is_full {
             self.waiting_since_ms = None;
         }
     }
@@ -428,13 +441,14 @@ impl Uploads {
 
 /// Starts the job for the next block, if the rate limit allows it. Returns `None` if the files no longer have
 /// the block.
-fn read_block(context: &mut ShardContext, cut: Cut) -> Option<Cut> {
+fn read_block(context: &mut ShardContext, pending_object: PendingObject) -> Option<PendingObject> {
     if !context.is_within_rate(|budgets| &budgets.uploaded) {
-        return Some(cut);
+        return Some(pending_object);
     }
-    let (files, from) = (&context.partitions.get(&cut.group)?.files, cut.object.offsets().end);
-    let job = files.read(from, cut.below, context.limits.tiering?.block_bytes, true)?;
+    let (files, from) =
+        (&context.partitions.get(&pending_object.group)?.files, pending_object.object.offsets().end);
+    let job = files.read(from, pending_object.below, context.limits.tiering?.block_bytes, true)?;
     let segment_bytes = Some(files.segment_bytes_at(from));
     context.start_job(JobOwner::Upload, Job::Block(BlockJob(job)));
-    Some(Cut { segment_bytes, ..cut })
+    Some(PendingObject { segment_bytes, ..pending_object })
 }

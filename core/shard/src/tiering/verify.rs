@@ -33,7 +33,7 @@ impl Tiering {
     }
 
     /// Handles the result of the check of an object, which covers the unverified offsets up to `below`.
-    pub(super) fn verified(
+    pub(super) fn on_verified(
         &mut self,
         context: &mut ShardContext,
         group: RaftGroupId,

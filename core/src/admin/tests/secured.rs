@@ -23,7 +23,7 @@ use super::*;
 use crate::config::server::security::AuthorizationConfig;
 use crate::metadata::freshness::Freshness;
 use crate::metadata::security::UserKey;
-use crate::security::{Gate, NodeSecurity};
+use crate::security::{ListenerSecurityContext, NodeSecurity};
 
 const PASSWORD: &str = "never-to-be-shown";
 
@@ -87,13 +87,13 @@ fn authorization(enforce: bool) -> Option<AuthorizationConfig> {
 }
 
 /// A serving node with two users: alice has DESCRIBE permission on the cluster, and bob does not.
-struct Site {
+struct TestEndpoint {
     world: World,
     address: SocketAddr,
     _server: Server,
 }
 
-impl Site {
+impl TestEndpoint {
     fn new(protection: Protection) -> Self {
         let world = World::protected(vec![healthy(0)], true, protection);
         let view = world.state.view.get().unwrap();
@@ -177,7 +177,7 @@ fn may_describe(principal: &str) -> Binding {
 
 #[test]
 fn plain_endpoint_without_acls_is_open_to_everyone() {
-    let site = Site::new(Protection::default());
+    let site = TestEndpoint::new(Protection::default());
     for path in ["/", "/metrics", "/metrics/clients", "/v1/status", "/v1/groups", "/health"] {
         assert_eq!(site.plain(get(path, "").as_bytes()).0, 200, "{path}");
         assert_eq!(
@@ -207,7 +207,7 @@ fn plain_endpoint_without_acls_is_open_to_everyone() {
 #[test]
 fn https_authenticates_clients_by_certificate() {
     let directory = Fixture::new();
-    let site = Site::new(https(directory.identity(50), None));
+    let site = TestEndpoint::new(https(directory.identity(50), None));
     let anonymous = directory.client(None);
     assert_eq!(
         site.secured(&anonymous, "/health/live", "").unwrap().0,
@@ -222,9 +222,9 @@ fn https_authenticates_clients_by_certificate() {
         assert_eq!(status, 401, "{path}");
         assert!(response.to_lowercase().contains("\r\nwww-authenticate: basic realm="), "{response}");
     }
-    let known = directory.client(Some(&directory.authority.client("anybody", 5).unwrap()));
-    assert_eq!(site.secured(&known, "/metrics", "").unwrap().0, 200);
-    let (_, index) = site.secured(&known, "/", "").unwrap();
+    let certified_client = directory.client(Some(&directory.authority.client("anybody", 5).unwrap()));
+    assert_eq!(site.secured(&certified_client, "/metrics", "").unwrap().0, 200);
+    let (_, index) = site.secured(&certified_client, "/", "").unwrap();
     assert!(index.contains("/v1/transactions"), "{index}");
 
     let other = Fixture::new();
@@ -238,7 +238,7 @@ fn https_authenticates_clients_by_certificate() {
 
     let (status, response) = site.plain(get("/metrics", "").as_bytes());
     assert!(status == 400 && response.contains("https://"), "{response}");
-    let (_, metrics) = site.secured(&known, "/metrics", "").unwrap();
+    let (_, metrics) = site.secured(&certified_client, "/metrics", "").unwrap();
     assert!(
         metrics.contains("\nchronik_tls_handshakes_total{place=\"admin\",outcome=\"failed\"} 2\n"),
         "{metrics}"
@@ -254,8 +254,12 @@ fn the_console_accepts_no_certificate_that_a_listener_would_rename() {
     let client = ClientInfo { certificates: Some(vec![certificate]), ..anonymous() };
     let principal = |rules: &str| {
         let mapping = chronik_security::tls::MappingRules::parse(rules).unwrap();
-        let gate = Arc::new(Gate { protocol: Protocol::Ssl, mapping, ..Gate::default() });
-        let security = NodeSecurity::new(BTreeMap::from([("TLS".to_owned(), gate)]), None, None);
+        let listener_security = Arc::new(ListenerSecurityContext {
+            protocol: Protocol::Ssl,
+            mapping,
+            ..ListenerSecurityContext::default()
+        });
+        let security = NodeSecurity::new(BTreeMap::from([("TLS".to_owned(), listener_security)]), None, None);
         let identity = Protection::new(Arc::new(security), None, None).certificate_identity(&client);
         identity.map(|identity| identity.principal.to_string())
     };
@@ -266,7 +270,7 @@ fn the_console_accepts_no_certificate_that_a_listener_would_rename() {
 #[test]
 fn reloaded_certificate_applies_to_new_connections() {
     let directory = Fixture::new();
-    let site = Site::new(https(directory.identity(50), None));
+    let site = TestEndpoint::new(https(directory.identity(50), None));
     let current = site.world.state.protection.identity.clone().unwrap();
     let client = directory.client(None);
     let health = |expected: &str| {
@@ -281,7 +285,7 @@ fn reloaded_certificate_applies_to_new_connections() {
 #[test]
 fn users_are_authenticated_and_authorized() {
     let directory = Fixture::new();
-    let site = Site::new(https(directory.identity(50), authorization(true)));
+    let site = TestEndpoint::new(https(directory.identity(50), authorization(true)));
     let anonymous = directory.client(None);
     let send = |header: &str| site.secured(&anonymous, "/v1/cluster", header).unwrap();
     assert_eq!(send(&basic("alice", PASSWORD)).0, 200);
@@ -335,8 +339,8 @@ fn users_are_authenticated_and_authorized() {
 #[test]
 fn plain_endpoint_treats_unauthenticated_clients_as_anonymous() {
     let header = basic("alice", PASSWORD);
-    let requested = |site: &Site, header: &str| site.plain(get("/metrics", header).as_bytes()).0;
-    let site = Site::new(http(authorization(true)));
+    let requested = |site: &TestEndpoint, header: &str| site.plain(get("/metrics", header).as_bytes()).0;
+    let site = TestEndpoint::new(http(authorization(true)));
     assert_eq!([requested(&site, ""), requested(&site, &header)], [401, 200]);
     assert_eq!(site.plain(get("/health/ready", "").as_bytes()).0, 200);
     let view = site.world.state.view.get().unwrap();
@@ -344,7 +348,7 @@ fn plain_endpoint_treats_unauthenticated_clients_as_anonymous() {
     Arc::make_mut(&mut snapshot.security).change_acls(&[], &[may_describe("User:ANONYMOUS")]);
     view.snapshot.store(Arc::new(snapshot));
     assert_eq!(requested(&site, ""), 200);
-    let site = Site::new(http(authorization(false)));
+    let site = TestEndpoint::new(http(authorization(false)));
     assert_eq!(requested(&site, ""), 200, "unenforced ACLs reject no request");
     assert_eq!(site.world.state.protection.security.audit.counts.let_through.get(), 1);
 }
@@ -352,7 +356,8 @@ fn plain_endpoint_treats_unauthenticated_clients_as_anonymous() {
 #[test]
 fn a_silent_client_is_disconnected_at_the_deadline() {
     let directory = Fixture::new();
-    let (secured, plain) = (Site::new(https(directory.identity(50), None)), Site::new(Protection::default()));
+    let (secured, plain) =
+        (TestEndpoint::new(https(directory.identity(50), None)), TestEndpoint::new(Protection::default()));
     let clients = [
         (&secured, &b""[..], ""),
         (&secured, b"\x16", ""),
@@ -374,20 +379,24 @@ fn a_silent_client_is_disconnected_at_the_deadline() {
 #[test]
 fn metrics_cover_listeners_and_quotas() {
     let directory = Fixture::new();
-    let gate = Gate {
+    let listener_security = ListenerSecurityContext {
         protocol: Protocol::SaslSsl,
         identity: Some(Arc::new(ArcSwap::from_pointee(directory.identity(3)))),
-        ..Gate::default()
+        ..ListenerSecurityContext::default()
     };
-    let security = NodeSecurity::new(BTreeMap::from([("CLIENTS".to_owned(), Arc::new(gate))]), None, None);
+    let security =
+        NodeSecurity::new(BTreeMap::from([("CLIENTS".to_owned(), Arc::new(listener_security))]), None, None);
     let counts = &security.audit.counts;
-    counts.name_listeners(["CLIENTS".to_owned(), "PLAINTEXT".to_owned()].iter());
-    let (mut first, second, third) =
-        (counts.visit("CLIENTS"), counts.visit("CLIENTS"), counts.visit("PLAINTEXT"));
+    counts.register_listeners(["CLIENTS".to_owned(), "PLAINTEXT".to_owned()].iter());
+    let (mut first, second, third) = (
+        counts.track_connection("CLIENTS"),
+        counts.track_connection("CLIENTS"),
+        counts.track_connection("PLAINTEXT"),
+    );
     first.secured();
     second.failed();
     drop(second);
-    counts.login(Some(Mechanism::ScramSha512), true);
+    counts.record_authentication(Some(Mechanism::ScramSha512), true);
     let protection = Protection::new(Arc::new(security), None, None);
     let world = World::protected(vec![healthy(0), healthy(1)], true, protection);
     for shard in &world.state.view.get().unwrap().metrics {
@@ -420,7 +429,7 @@ fn metrics_cover_listeners_and_quotas() {
 
 #[test]
 fn no_response_contains_a_secret() {
-    let site = Site::new(http(authorization(false)));
+    let site = TestEndpoint::new(http(authorization(false)));
     let credentials = basic("alice", PASSWORD);
     let view = site.world.state.view.get().unwrap();
     let security = view.snapshot.load().security.clone();

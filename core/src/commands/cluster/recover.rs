@@ -4,14 +4,14 @@
 use std::io::{self, BufRead, Write};
 
 use chronik_wal::disk::OsDisk;
-use chronik_wal::identity::{identity_path, refuse_kafka_directory};
+use chronik_wal::identity::{identity_path, reject_kafka_directory};
 use chronik_wal::lock::DirectoryLock;
 use serde_json::json;
 
 use super::{Failure, Outcome};
 use crate::config::cli::RecoverArgs;
 use crate::node::repair::RepairError;
-use crate::node::repair::recover::{Survey, survey};
+use crate::node::repair::recover::{RecoverySummary, plan};
 
 /// Maximum number of partitions named. The reported count always includes all of them.
 const NAMED_MAX: usize = 20;
@@ -25,26 +25,26 @@ const STORE_NOTE: &str = "the node will only read the object store, because the 
 /// If the recovery is not possible or not confirmed.
 pub(super) fn command(args: &RecoverArgs) -> Result<Outcome, Failure> {
     let rejected = |error: RepairError| Failure::Refused(error.to_string());
-    refuse_kafka_directory(&OsDisk, &args.data_dir).map_err(|error| rejected(error.into()))?;
+    reject_kafka_directory(&OsDisk, &args.data_dir).map_err(|error| rejected(error.into()))?;
     if !identity_path(&args.data_dir).exists() {
         return Err(rejected(RepairError::NoData(args.data_dir.clone())));
     }
     let _lock = DirectoryLock::acquire(&args.data_dir).map_err(|error| rejected(error.into()))?;
     let disk = OsDisk;
-    let recovery = survey(&disk, &args.data_dir).map_err(rejected)?;
+    let recovery = plan(&disk, &args.data_dir).map_err(rejected)?;
     // The warning always goes to standard error, even with --yes.
-    let _ = write!(io::stderr(), "{}", warning(recovery.survey()));
-    if !args.yes && !confirmed(recovery.survey(), &mut io::stdin().lock())? {
+    let _ = write!(io::stderr(), "{}", warning(recovery.summary()));
+    if !args.yes && !confirmed(recovery.summary(), &mut io::stdin().lock())? {
         return Err(Failure::Refused("nothing was changed".to_owned()));
     }
     let store_note = if recovery.uses_store() { STORE_NOTE } else { "" };
-    let done = recovery.carry_out().map_err(rejected)?;
+    let done = recovery.execute().map_err(rejected)?;
     Ok(Outcome::done(summarize(&done) + store_note, json(&done, !store_note.is_empty())))
 }
 
-fn warning(survey: &Survey) -> String {
-    let node = survey.node;
-    let others: Vec<String> = survey.others.iter().map(ToString::to_string).collect();
+fn warning(summary: &RecoverySummary) -> String {
+    let node = summary.node;
+    let others: Vec<String> = summary.others.iter().map(ToString::to_string).collect();
     let mut text = format!(
         "WARNING: node {node} is about to continue ALONE as cluster {}.\n- The nodes [{}] are abandoned. \
          Every record stored only on them is LOST, acknowledged or not.\n- Their data directories must \
@@ -52,19 +52,19 @@ fn warning(survey: &Survey) -> String {
          the directories, then add the nodes again as new nodes (cluster add).\n- {} partition(s) continue \
          on this node with one replica each; restore their replication factor with cluster add and a \
          reassignment.\n",
-        survey.cluster_id,
+        summary.cluster_id,
         others.join(", "),
-        survey.kept
+        summary.kept
     );
-    if !survey.elsewhere.is_empty() {
-        let named = survey.elsewhere[..survey.elsewhere.len().min(NAMED_MAX)].join(", ");
+    if !summary.elsewhere.is_empty() {
+        let named = summary.elsewhere[..summary.elsewhere.len().min(NAMED_MAX)].join(", ");
         text.push_str(&format!(
             "- {} partition(s) have NO replica on this node and stay offline until they are deleted: \
              {named}\n",
-            survey.elsewhere.len()
+            summary.elsewhere.len()
         ));
     }
-    for (partition, reason) in &survey.damaged {
+    for (partition, reason) in &summary.damaged {
         text.push_str(&format!(
             "- {partition} is also corrupt on this node and keeps only its valid data: {reason}\n"
         ));
@@ -73,12 +73,12 @@ fn warning(survey: &Survey) -> String {
 }
 
 /// Returns the phrase that the user must type to confirm.
-fn phrase(survey: &Survey) -> String {
-    format!("node {} goes on alone", survey.node)
+fn phrase(summary: &RecoverySummary) -> String {
+    format!("node {} goes on alone", summary.node)
 }
 
-fn confirmed(survey: &Survey, input: &mut dyn BufRead) -> Result<bool, Failure> {
-    let wanted = phrase(survey);
+fn confirmed(summary: &RecoverySummary, input: &mut dyn BufRead) -> Result<bool, Failure> {
+    let wanted = phrase(summary);
     let mut err = io::stderr();
     write!(err, "Type '{wanted}' to confirm: ")?;
     err.flush()?;
@@ -87,23 +87,23 @@ fn confirmed(survey: &Survey, input: &mut dyn BufRead) -> Result<bool, Failure> 
     Ok(typed.trim() == wanted)
 }
 
-fn summarize(survey: &Survey) -> String {
+fn summarize(summary: &RecoverySummary) -> String {
     format!(
         "node {} is now the only node, with {} partition(s): start it, and empty the data directories of \
          the other nodes before they rejoin\n",
-        survey.node, survey.kept
+        summary.node, summary.kept
     )
 }
 
-fn json(survey: &Survey, is_store_read_only: bool) -> serde_json::Value {
+fn json(summary: &RecoverySummary, is_store_read_only: bool) -> serde_json::Value {
     json!({
-        "node": survey.node.0,
-        "cluster_id": survey.cluster_id,
-        "given_up": survey.others.iter().map(|node| node.0).collect::<Vec<_>>(),
-        "partitions_kept": survey.kept,
+        "node": summary.node.0,
+        "cluster_id": summary.cluster_id,
+        "given_up": summary.others.iter().map(|node| node.0).collect::<Vec<_>>(),
+        "partitions_kept": summary.kept,
         "store_read_only": is_store_read_only,
-        "partitions_without_a_replica": survey.elsewhere,
-        "damaged": survey.damaged.iter().map(|(partition, _)| partition).collect::<Vec<_>>(),
+        "partitions_without_a_replica": summary.elsewhere,
+        "damaged": summary.damaged.iter().map(|(partition, _)| partition).collect::<Vec<_>>(),
     })
 }
 
@@ -113,8 +113,8 @@ mod tests {
 
     use super::*;
 
-    fn lost_two() -> Survey {
-        Survey {
+    fn lost_two() -> RecoverySummary {
+        RecoverySummary {
             node: NodeId(1),
             cluster_id: "cid".to_owned(),
             others: vec![NodeId(2), NodeId(3)],
@@ -136,10 +136,10 @@ mod tests {
 
     #[test]
     fn only_the_whole_phrase_confirms() {
-        let survey = lost_two();
-        assert!(confirmed(&survey, &mut &b"node 1 goes on alone\n"[..]).unwrap());
+        let summary = lost_two();
+        assert!(confirmed(&summary, &mut &b"node 1 goes on alone\n"[..]).unwrap());
         for typed in ["yes\n", "node 2 goes on alone\n", "", "node 1 goes on\n"] {
-            assert!(!confirmed(&survey, &mut typed.as_bytes()).unwrap(), "{typed}");
+            assert!(!confirmed(&summary, &mut typed.as_bytes()).unwrap(), "{typed}");
         }
     }
 }

@@ -17,7 +17,7 @@ mod workers;
 
 use std::process::ExitCode;
 
-use chronik_core_cli::cluster::tell;
+use chronik_core_cli::cluster::print_outcome;
 
 use crate::config::cli::{StoreArgs, StoreCommand};
 
@@ -28,5 +28,5 @@ pub fn run(args: &StoreArgs) -> ExitCode {
         StoreCommand::Check(check) => check::run(&args.client, check),
         StoreCommand::TakeOver => take_over::run(&args.client),
     };
-    tell(args.client.json, outcome)
+    print_outcome(args.client.json, outcome)
 }

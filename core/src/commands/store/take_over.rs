@@ -5,7 +5,7 @@ use chronik_core_cli::cluster::{Failure, Outcome, access};
 use chronik_core_cli::store_view::StoreView;
 use chronik_net::codec::ApiKey;
 use chronik_net_client::brokers::Brokers;
-use chronik_net_client::error::said;
+use chronik_net_client::error::error_text;
 use kafka_protocol::messages::incremental_alter_configs_request::{AlterConfigsResource, AlterableConfig};
 use kafka_protocol::messages::{IncrementalAlterConfigsRequest, IncrementalAlterConfigsResponse};
 use serde_json::json;
@@ -25,11 +25,11 @@ pub(super) fn run(client: &ClientArgs) -> Result<Outcome, Failure> {
         AlterConfigsResource::default().with_resource_type(BROKER_RESOURCE).with_configs(vec![config]);
     let request = IncrementalAlterConfigsRequest::default().with_resources(vec![resource]);
     let response: IncrementalAlterConfigsResponse =
-        brokers.client.ask(ApiKey::IncrementalAlterConfigs, &request)?;
+        brokers.client.send(ApiKey::IncrementalAlterConfigs, &request)?;
     if let Some(row) = response.responses.iter().find(|row| row.error_code != 0) {
         return Err(Failure::Refused(format!(
             "cannot change {READ_ONLY}: {}",
-            said(row.error_code, row.error_message.as_ref())
+            error_text(row.error_code, row.error_message.as_ref())
         )));
     }
     let text = format!(

@@ -22,7 +22,7 @@ use chronik_net::codec::{Request, Response, WriteTxnMarkersRequest};
 use chronik_security::acl::Operation;
 use kafka_protocol::ResponseError;
 
-use super::{AuthorizationResult, RequestAuthorizer, message, sentence};
+use super::{AuthorizationResult, RequestAuthorizer, error_text, message};
 use crate::handlers::users;
 use crate::handlers::users::{acls, client_quotas};
 
@@ -33,7 +33,7 @@ const ELECTION_ERROR_FROM: i16 = 1;
 
 impl RequestAuthorizer<'_> {
     /// Authorizes a request that needs `operation` on the cluster.
-    pub(super) fn on_cluster(&self, operation: Operation, request: Request) -> AuthorizationResult {
+    pub(super) fn authorize_on_cluster(&self, operation: Operation, request: Request) -> AuthorizationResult {
         match self.access.may_on_cluster(operation) {
             true => AuthorizationResult::Allowed(request),
             false => AuthorizationResult::Denied(rejected(&request, self.version)),
@@ -50,7 +50,7 @@ fn rejected(request: &Request, version: i16) -> Option<Response> {
             <$response>::default().with_error_code(DENIED.code()).with_error_message(message(DENIED))
         };
     }
-    let reason = sentence(DENIED);
+    let reason = error_text(DENIED);
     Some(match request {
         Request::DescribeAcls(_) => R::DescribeAcls(acls::describe_error(DENIED, reason)),
         Request::CreateAcls(request) => R::CreateAcls(acls::create_error(request, DENIED, reason)),
@@ -77,9 +77,9 @@ fn rejected(request: &Request, version: i16) -> Option<Response> {
         Request::DescribeLogDirs(_) => {
             R::DescribeLogDirs(DescribeLogDirsResponse::default().with_error_code(DENIED.code()))
         }
-        Request::AlterReplicaLogDirs(request) => R::AlterReplicaLogDirs(moves(request)),
+        Request::AlterReplicaLogDirs(request) => R::AlterReplicaLogDirs(denied_log_dir_moves(request)),
         Request::DescribeQuorum(_) => R::DescribeQuorum(whole!(DescribeQuorumResponse)),
-        Request::ElectLeaders(request) => R::ElectLeaders(elections(request, version)),
+        Request::ElectLeaders(request) => R::ElectLeaders(denied_elections(request, version)),
         Request::AlterPartitionReassignments(request) => {
             let topics = request.topics.iter().map(|topic| {
                 let rows = topic.partitions.iter().map(|row| {
@@ -104,7 +104,7 @@ fn rejected(request: &Request, version: i16) -> Option<Response> {
         Request::UnregisterController(_) => R::UnregisterController(whole!(UnregisterBrokerResponse)),
         Request::AddRaftVoter(_) => R::AddRaftVoter(whole!(AddRaftVoterResponse)),
         Request::RemoveRaftVoter(_) => R::RemoveRaftVoter(whole!(RemoveRaftVoterResponse)),
-        Request::WriteTxnMarkers(request) => R::WriteTxnMarkers(markers(request)),
+        Request::WriteTxnMarkers(request) => R::WriteTxnMarkers(denied_markers(request)),
         Request::AddPartitionsToTxn(_) => {
             R::AddPartitionsToTxn(AddPartitionsToTxnResponse::default().with_error_code(DENIED.code()))
         }
@@ -112,7 +112,7 @@ fn rejected(request: &Request, version: i16) -> Option<Response> {
     })
 }
 
-fn moves(request: &AlterReplicaLogDirsRequest) -> AlterReplicaLogDirsResponse {
+fn denied_log_dir_moves(request: &AlterReplicaLogDirsRequest) -> AlterReplicaLogDirsResponse {
     let row = |partition: &i32| {
         AlterReplicaLogDirPartitionResult::default()
             .with_partition_index(*partition)
@@ -126,7 +126,7 @@ fn moves(request: &AlterReplicaLogDirsRequest) -> AlterReplicaLogDirsResponse {
     AlterReplicaLogDirsResponse::default().with_results(topics.collect())
 }
 
-fn elections(request: &ElectLeadersRequest, version: i16) -> ElectLeadersResponse {
+fn denied_elections(request: &ElectLeadersRequest, version: i16) -> ElectLeadersResponse {
     let row = |partition: &i32| {
         PartitionResult::default()
             .with_partition_id(*partition)
@@ -142,7 +142,7 @@ fn elections(request: &ElectLeadersRequest, version: i16) -> ElectLeadersRespons
     ElectLeadersResponse::default().with_error_code(whole).with_replica_election_results(topics.collect())
 }
 
-fn markers(request: &WriteTxnMarkersRequest) -> WriteTxnMarkersResponse {
+fn denied_markers(request: &WriteTxnMarkersRequest) -> WriteTxnMarkersResponse {
     let row = |partition: &i32| {
         WritableTxnMarkerPartitionResult::default()
             .with_partition_index(*partition)

@@ -22,8 +22,8 @@ impl RequestAuthorizer<'_> {
     /// Returns whether the client may perform `operation` on the configs of a resource.
     fn may_configure(&self, operation: Operation, kind: i8, name: &str) -> bool {
         match kind {
-            RESOURCE_TOPIC => self.may_topic(operation, name),
-            RESOURCE_GROUP => self.may_group(operation, name),
+            RESOURCE_TOPIC => self.allows_topic(operation, name),
+            RESOURCE_GROUP => self.allows_group(operation, name),
             RESOURCE_BROKER | RESOURCE_BROKER_LOGGER | RESOURCE_CLIENT_METRICS => {
                 self.access.may_on_cluster(operation)
             }
@@ -45,7 +45,7 @@ impl RequestAuthorizer<'_> {
                 .with_error_message(message)
         });
         let rejected = DescribeConfigsResponse::default().with_results(rows.collect());
-        AuthorizationResult::in_parts(
+        AuthorizationResult::from_counts(
             (request.resources.len(), Request::DescribeConfigs(request)),
             (denied.len(), Response::DescribeConfigs(rejected)),
         )
@@ -64,7 +64,7 @@ impl RequestAuthorizer<'_> {
                 .with_error_message(message)
         });
         let rejected = AlterConfigsResponse::default().with_responses(rows.collect());
-        AuthorizationResult::in_parts(
+        AuthorizationResult::from_counts(
             (request.resources.len(), Request::AlterConfigs(request)),
             (denied.len(), Response::AlterConfigs(rejected)),
         )
@@ -86,7 +86,7 @@ impl RequestAuthorizer<'_> {
                 .with_error_message(message)
         });
         let rejected = IncrementalAlterConfigsResponse::default().with_responses(rows.collect());
-        AuthorizationResult::in_parts(
+        AuthorizationResult::from_counts(
             (request.resources.len(), Request::IncrementalAlterConfigs(request)),
             (denied.len(), Response::IncrementalAlterConfigs(rejected)),
         )

@@ -45,7 +45,7 @@ impl RequestAuthorizer<'_> {
         allowed: fn(R) -> Request,
         rejected: fn(R) -> RequestKind,
     ) -> AuthorizationResult {
-        match self.may_group(Operation::Read, group(&request)) {
+        match self.allows_group(Operation::Read, group(&request)) {
             true => AuthorizationResult::Allowed(allowed(request)),
             false => self.deny_kind(rejected(request), DENIED),
         }
@@ -57,20 +57,21 @@ impl RequestAuthorizer<'_> {
     }
 
     pub(super) fn describe_groups(&self, mut request: DescribeGroupsRequest) -> AuthorizationResult {
-        let denied = take_denied(&mut request.groups, |group| self.may_group(Operation::Describe, group));
+        let denied = take_denied(&mut request.groups, |group| self.allows_group(Operation::Describe, group));
         let count = denied.len();
         let rejected = RequestKind::DescribeGroups(DescribeGroupsRequest::default().with_groups(denied));
-        AuthorizationResult::in_parts(
+        AuthorizationResult::from_counts(
             (request.groups.len(), Request::DescribeGroups(request)),
             (count, groups::rejected(self.version, rejected, DENIED)),
         )
     }
 
     pub(super) fn delete_groups(&self, mut request: DeleteGroupsRequest) -> AuthorizationResult {
-        let denied = take_denied(&mut request.groups_names, |group| self.may_group(Operation::Delete, group));
+        let denied =
+            take_denied(&mut request.groups_names, |group| self.allows_group(Operation::Delete, group));
         let count = denied.len();
         let rejected = RequestKind::DeleteGroups(DeleteGroupsRequest::default().with_groups_names(denied));
-        AuthorizationResult::in_parts(
+        AuthorizationResult::from_counts(
             (request.groups_names.len(), Request::DeleteGroups(request)),
             (count, groups::rejected(self.version, rejected, DENIED)),
         )
@@ -79,9 +80,9 @@ impl RequestAuthorizer<'_> {
     pub(super) fn find_coordinator(&self, mut request: FindCoordinatorRequest) -> AuthorizationResult {
         let key_type = if self.version == 0 { 0 } else { request.key_type };
         let check = |key: &str| match key_type {
-            0 => (self.may_group(Operation::Describe, key), DENIED),
+            0 => (self.allows_group(Operation::Describe, key), DENIED),
             1 => (
-                self.may_transaction(Operation::Describe, key),
+                self.allows_transactional_id(Operation::Describe, key),
                 ResponseError::TransactionalIdAuthorizationFailed,
             ),
             2 => (
@@ -106,8 +107,8 @@ impl RequestAuthorizer<'_> {
         }
         let mut rows = Vec::new();
         request.coordinator_keys.retain(|key| {
-            let (may, code) = check(key);
-            if !may {
+            let (is_allowed, code) = check(key);
+            if !is_allowed {
                 rows.push(
                     Coordinator::default()
                         .with_key(key.clone())
@@ -117,11 +118,11 @@ impl RequestAuthorizer<'_> {
                         .with_error_message(message(code)),
                 );
             }
-            may
+            is_allowed
         });
         let denied = rows.len();
         let rejected = Response::FindCoordinator(FindCoordinatorResponse::default().with_coordinators(rows));
-        AuthorizationResult::in_parts(
+        AuthorizationResult::from_counts(
             (request.coordinator_keys.len(), Request::FindCoordinator(request)),
             (denied, rejected),
         )

@@ -47,7 +47,7 @@ pub(crate) enum AuthorizationResult {
     Allowed(Request),
     /// The allowed part of the request, and the errors for the denied part, to be merged into the handler's
     /// response.
-    Partly(Request, Response),
+    PartlyAllowed(Request, Response),
     /// The whole request is denied, and the client gets this response. If there is no response (`None`), the
     /// connection is closed.
     Denied(Option<Response>),
@@ -100,7 +100,9 @@ pub(crate) fn authorize_request(
         | Request::DescribeLogDirs(_)
         | Request::DescribeQuorum(_)
         | Request::DescribeUserScramCredentials(_)
-        | Request::ListPartitionReassignments(_) => authorizer.on_cluster(Operation::Describe, request),
+        | Request::ListPartitionReassignments(_) => {
+            authorizer.authorize_on_cluster(Operation::Describe, request)
+        }
         Request::CreateAcls(_)
         | Request::DeleteAcls(_)
         | Request::AlterReplicaLogDirs(_)
@@ -111,19 +113,19 @@ pub(crate) fn authorize_request(
         | Request::UnregisterBroker(_)
         | Request::UnregisterController(_)
         | Request::AddRaftVoter(_)
-        | Request::RemoveRaftVoter(_) => authorizer.on_cluster(Operation::Alter, request),
+        | Request::RemoveRaftVoter(_) => authorizer.authorize_on_cluster(Operation::Alter, request),
         Request::DescribeClientQuotas(_) | Request::ListConfigResources(_) => {
-            authorizer.on_cluster(Operation::DescribeConfigs, request)
+            authorizer.authorize_on_cluster(Operation::DescribeConfigs, request)
         }
-        Request::AlterClientQuotas(_) => authorizer.on_cluster(Operation::AlterConfigs, request),
+        Request::AlterClientQuotas(_) => authorizer.authorize_on_cluster(Operation::AlterConfigs, request),
         // An administrator may end a hanging transaction. In Kafka, all other markers come from brokers.
         Request::WriteTxnMarkers(_) if access.has_on_cluster(Operation::Alter) => {
             AuthorizationResult::Allowed(request)
         }
-        Request::WriteTxnMarkers(_) => authorizer.on_cluster(Operation::ClusterAction, request),
+        Request::WriteTxnMarkers(_) => authorizer.authorize_on_cluster(Operation::ClusterAction, request),
 
         Request::ListOffsets(request) => authorizer.list_offsets(request),
-        Request::OffsetForLeaderEpoch(request) => authorizer.epoch_ends(request),
+        Request::OffsetForLeaderEpoch(request) => authorizer.offset_for_leader_epoch(request),
         Request::DeleteRecords(request) => authorizer.delete_records(request),
         Request::DescribeProducers(request) => authorizer.describe_producers(request),
         Request::CreateTopics(request) => authorizer.create_topics(request),
@@ -158,15 +160,15 @@ pub(crate) fn authorize_request(
 }
 
 impl RequestAuthorizer<'_> {
-    fn may_topic(&self, operation: Operation, name: &str) -> bool {
+    fn allows_topic(&self, operation: Operation, name: &str) -> bool {
         self.access.may(operation, ResourceType::Topic, name)
     }
 
-    fn may_group(&self, operation: Operation, id: &str) -> bool {
+    fn allows_group(&self, operation: Operation, id: &str) -> bool {
         self.access.may(operation, ResourceType::Group, id)
     }
 
-    fn may_transaction(&self, operation: Operation, id: &str) -> bool {
+    fn allows_transactional_id(&self, operation: Operation, id: &str) -> bool {
         self.access.may(operation, ResourceType::TransactionalId, id)
     }
 
@@ -179,7 +181,7 @@ impl RequestAuthorizer<'_> {
 }
 
 /// Returns Kafka's message for an error, which clients show to users.
-fn sentence(code: ResponseError) -> &'static str {
+fn error_text(code: ResponseError) -> &'static str {
     match code {
         ResponseError::TopicAuthorizationFailed => "Topic authorization failed.",
         ResponseError::GroupAuthorizationFailed => "Group authorization failed.",
@@ -191,9 +193,9 @@ fn sentence(code: ResponseError) -> &'static str {
     }
 }
 
-/// Returns [`sentence`] as a response's error message field.
+/// Returns [`error_text`] as a response's error message field.
 fn message(code: ResponseError) -> Option<StrBytes> {
-    Some(StrBytes::from_static_str(sentence(code)))
+    Some(StrBytes::from_static_str(error_text(code)))
 }
 
 /// Removes the unauthorized parts of a request and returns them.
@@ -203,11 +205,11 @@ fn take_denied<T>(parts: &mut Vec<T>, may: impl Fn(&T) -> bool) -> Vec<T> {
 
 impl AuthorizationResult {
     /// Builds the result from the numbers of allowed and denied parts.
-    fn in_parts((left, request): (usize, Request), (denied, rejected): (usize, Response)) -> Self {
+    fn from_counts((left, request): (usize, Request), (denied, rejected): (usize, Response)) -> Self {
         match (left, denied) {
             (_, 0) => Self::Allowed(request),
             (0, _) => Self::Denied(Some(rejected)),
-            _ => Self::Partly(request, rejected),
+            _ => Self::PartlyAllowed(request, rejected),
         }
     }
 }

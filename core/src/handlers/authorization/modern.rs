@@ -33,9 +33,9 @@ fn topic_denied() -> Fault {
 }
 
 fn check_topics<'a>(access: &Access, mut names: impl Iterator<Item = &'a Name>) -> Result<(), Fault> {
-    let may_all =
+    let are_all_allowed =
         !access.is_limited() || names.all(|name| access.may(Operation::Describe, ResourceType::Topic, name));
-    if may_all { Ok(()) } else { Err(topic_denied()) }
+    if are_all_allowed { Ok(()) } else { Err(topic_denied()) }
 }
 
 /// Authorizes a request: either rejects it or removes its unauthorized parts.
@@ -115,13 +115,13 @@ impl RemainingChecks {
     }
 
     fn complete(self, access: &Access, response: &mut ModernResponse) -> Result<(), Fault> {
-        let tell = |fault: &Fault, operations: &mut i32| {
+        let set_operations = |fault: &Fault, operations: &mut i32| {
             *operations = self.operations.filter(|_| fault.is_none()).unwrap_or(*operations)
         };
         match response {
             ModernResponse::ConsumerGroupDescribe(all) => {
                 for group in &mut all.groups {
-                    tell(&group.fault, &mut group.authorized_operations);
+                    set_operations(&group.fault, &mut group.authorized_operations);
                     let rows = group
                         .members
                         .iter()
@@ -131,7 +131,7 @@ impl RemainingChecks {
             }
             ModernResponse::ShareGroupDescribe(all) => {
                 for group in &mut all.groups {
-                    tell(&group.fault, &mut group.authorized_operations);
+                    set_operations(&group.fault, &mut group.authorized_operations);
                     check_topics(
                         access,
                         group
@@ -144,7 +144,7 @@ impl RemainingChecks {
             }
             ModernResponse::StreamsGroupDescribe(all) => {
                 for group in &mut all.groups {
-                    tell(&group.fault, &mut group.authorized_operations);
+                    set_operations(&group.fault, &mut group.authorized_operations);
                     for part in group.topology.iter().flat_map(|topology| &topology.subtopologies).flatten() {
                         let internal =
                             part.changelogs.iter().chain(&part.repartition_sources).map(|topic| &topic.name);

@@ -45,11 +45,11 @@ impl RequestAuthorizer<'_> {
     ) -> Option<ResponseError> {
         let name = id.map_or(Some(name), |id| self.name_of(&id));
         let Some(name) = name else { return Some(ResponseError::UnknownTopicId) };
-        (!self.may_topic(operation, name)).then_some(DENIED)
+        (!self.allows_topic(operation, name)).then_some(DENIED)
     }
 
     pub(super) fn commit_offsets(&self, mut request: OffsetCommitRequest) -> AuthorizationResult {
-        if !self.may_group(Operation::Read, &request.group_id) {
+        if !self.allows_group(Operation::Read, &request.group_id) {
             return self.deny_kind(RequestKind::OffsetCommit(request), GROUP_DENIED);
         }
         let mut rejected = OffsetCommitResponse::default();
@@ -66,7 +66,7 @@ impl RequestAuthorizer<'_> {
             false
         });
         let denied = rejected.topics.len();
-        AuthorizationResult::in_parts(
+        AuthorizationResult::from_counts(
             (request.topics.len(), Request::OffsetCommit(request)),
             (denied, Response::OffsetCommit(rejected)),
         )
@@ -76,11 +76,11 @@ impl RequestAuthorizer<'_> {
         &self,
         mut request: TxnOffsetCommitRequest,
     ) -> AuthorizationResult {
-        if !self.may_transaction(Operation::Write, &request.transactional_id) {
+        if !self.allows_transactional_id(Operation::Write, &request.transactional_id) {
             let code = ResponseError::TransactionalIdAuthorizationFailed;
             return self.deny_kind(RequestKind::TxnOffsetCommit(request), code);
         }
-        if !self.may_group(Operation::Read, &request.group_id) {
+        if !self.allows_group(Operation::Read, &request.group_id) {
             return self.deny_kind(RequestKind::TxnOffsetCommit(request), GROUP_DENIED);
         }
         let mut rejected = TxnOffsetCommitResponse::default();
@@ -94,17 +94,18 @@ impl RequestAuthorizer<'_> {
             }
             false
         });
-        AuthorizationResult::in_parts(
+        AuthorizationResult::from_counts(
             (request.topics.len(), Request::TxnOffsetCommit(request)),
             (rejected.topics.len(), Response::TxnOffsetCommit(rejected)),
         )
     }
 
     pub(super) fn delete_offsets(&self, mut request: OffsetDeleteRequest) -> AuthorizationResult {
-        if !self.may_group(Operation::Delete, &request.group_id) {
+        if !self.allows_group(Operation::Delete, &request.group_id) {
             return self.deny_kind(RequestKind::OffsetDelete(request), GROUP_DENIED);
         }
-        let denied = take_denied(&mut request.topics, |topic| self.may_topic(Operation::Read, &topic.name));
+        let denied =
+            take_denied(&mut request.topics, |topic| self.allows_topic(Operation::Read, &topic.name));
         let rows = denied.iter().map(|topic| {
             let partitions = topic.partitions.iter().map(|partition| {
                 OffsetDeleteResponsePartition::default()
@@ -116,7 +117,7 @@ impl RequestAuthorizer<'_> {
                 .with_partitions(partitions.collect())
         });
         let rejected = Response::OffsetDelete(OffsetDeleteResponse::default().with_topics(rows.collect()));
-        AuthorizationResult::in_parts(
+        AuthorizationResult::from_counts(
             (request.topics.len(), Request::OffsetDelete(request)),
             (denied.len(), rejected),
         )
@@ -132,13 +133,13 @@ impl RequestAuthorizer<'_> {
     /// Authorizes a single-group OffsetFetch. If all topics are denied, the coordinator still gets a request
     /// without topics, so that group-level errors are reported.
     fn fetch_offsets_of_one(&self, mut request: OffsetFetchRequest) -> AuthorizationResult {
-        if !self.may_group(Operation::Describe, &request.group_id) {
+        if !self.allows_group(Operation::Describe, &request.group_id) {
             return self.deny_kind(RequestKind::OffsetFetch(request), GROUP_DENIED);
         }
         let Some(topics) = &mut request.topics else {
             return AuthorizationResult::Allowed(Request::OffsetFetch(request));
         };
-        let denied = take_denied(topics, |topic| self.may_topic(Operation::Describe, &topic.name));
+        let denied = take_denied(topics, |topic| self.allows_topic(Operation::Describe, &topic.name));
         let rows = denied.iter().map(|topic| {
             let partitions = topic.partition_indexes.iter().map(|index| {
                 OffsetFetchResponsePartition::default()
@@ -152,12 +153,12 @@ impl RequestAuthorizer<'_> {
                 .with_partitions(partitions.collect())
         });
         let rejected = Response::OffsetFetch(OffsetFetchResponse::default().with_topics(rows.collect()));
-        AuthorizationResult::in_parts((1, Request::OffsetFetch(request)), (denied.len(), rejected))
+        AuthorizationResult::from_counts((1, Request::OffsetFetch(request)), (denied.len(), rejected))
     }
 
     fn fetch_offsets_of_many(&self, mut request: OffsetFetchRequest) -> AuthorizationResult {
         let denied =
-            take_denied(&mut request.groups, |group| self.may_group(Operation::Describe, &group.group_id));
+            take_denied(&mut request.groups, |group| self.allows_group(Operation::Describe, &group.group_id));
         let requested = RequestKind::OffsetFetch(OffsetFetchRequest::default().with_groups(denied));
         let mut rejected = match groups::rejected(self.version, requested, GROUP_DENIED) {
             Response::OffsetFetch(rejected) => rejected.groups,
@@ -166,7 +167,7 @@ impl RequestAuthorizer<'_> {
         rejected.extend(request.groups.iter_mut().filter_map(|group| self.take_topics(group)));
         let count = rejected.len();
         let rejected = Response::OffsetFetch(OffsetFetchResponse::default().with_groups(rejected));
-        AuthorizationResult::in_parts(
+        AuthorizationResult::from_counts(
             (request.groups.len(), Request::OffsetFetch(request)),
             (count, rejected),
         )
@@ -204,10 +205,11 @@ impl RequestAuthorizer<'_> {
 /// all offsets of a group names no topics. A row without a name is for a topic that was requested by id and
 /// has already been authorized.
 pub(super) fn hide_topics(access: &Access, response: &mut OffsetFetchResponse) {
-    let sees = |name: &str| name.is_empty() || access.sees(Operation::Describe, ResourceType::Topic, name);
-    response.topics.retain(|topic| sees(&topic.name));
+    let is_visible =
+        |name: &str| name.is_empty() || access.sees(Operation::Describe, ResourceType::Topic, name);
+    response.topics.retain(|topic| is_visible(&topic.name));
     for group in &mut response.groups {
-        group.topics.retain(|topic| sees(&topic.name));
+        group.topics.retain(|topic| is_visible(&topic.name));
     }
 }
 

@@ -72,7 +72,7 @@ impl<'a> From<&'a TopicKey> for Subject<'a> {
 #[derive(Debug, Default)]
 pub struct TopicPermissionCache {
     /// The version of the ACLs.
-    changes: u64,
+    acl_version: u64,
     /// Allowed operations, as a bit field per topic.
     by_id: BTreeMap<Uuid, i32>,
     by_name: BTreeMap<Box<str>, i32>,
@@ -82,13 +82,13 @@ pub struct TopicPermissionCache {
 
 impl TopicPermissionCache {
     /// Clears the cache if the ACL version has changed.
-    fn renew(&mut self, changes: u64) {
-        if self.changes != changes {
-            *self = Self { changes, ..Self::default() };
+    fn invalidate_if_stale(&mut self, acl_version: u64) {
+        if self.acl_version != acl_version {
+            *self = Self { acl_version, ..Self::default() };
         }
     }
 
-    fn knows(&self, operation: Operation, subject: Subject<'_>) -> bool {
+    fn contains(&self, operation: Operation, subject: Subject<'_>) -> bool {
         let operations = match subject {
             Subject::TopicId(id) => self.by_id.get(&id),
             Subject::TopicName(name) => self.by_name.get(name),
@@ -97,7 +97,7 @@ impl TopicPermissionCache {
         operations.is_some_and(|operations| operations & operation.bit() != 0)
     }
 
-    fn remember(&mut self, operation: Operation, subject: Subject<'_>) {
+    fn insert(&mut self, operation: Operation, subject: Subject<'_>) {
         let has_capacity = self.by_id.len() + self.by_name.len() < TOPICS_MAX;
         match subject {
             Subject::TopicId(id) if has_capacity => *self.by_id.entry(id).or_default() |= operation.bit(),
@@ -129,8 +129,8 @@ impl TopicAuthorizer<'_> {
     pub(crate) fn is_allowed<'a>(&mut self, subject: impl Into<Subject<'a>>) -> bool {
         let Some(config) = &self.context.security.authorization else { return true };
         let subject = subject.into();
-        self.connection.permissions.renew(self.snapshot.security.changes);
-        if self.connection.permissions.knows(self.operation, subject) {
+        self.connection.permissions.invalidate_if_stale(self.snapshot.security.changes);
+        if self.connection.permissions.contains(self.operation, subject) {
             return true;
         }
         let Some((resource, name)) = subject.resource(self.snapshot) else { return true };
@@ -138,21 +138,21 @@ impl TopicAuthorizer<'_> {
         // If ACLs are not enforced, a denied operation is logged and then allowed, so the result must not be
         // cached.
         if is_allowed && config.enforce {
-            self.connection.permissions.remember(self.operation, subject);
+            self.connection.permissions.insert(self.operation, subject);
         }
         is_allowed
     }
 }
 
 /// A client whose request is waiting. Its permissions may be revoked before the response is sent.
-pub(crate) struct Waiting {
+pub(crate) struct WaitingClient {
     identity: Arc<Identity>,
     from: IpAddr,
     /// The version of the ACLs that authorized the request.
-    changes: u64,
+    acl_version: u64,
 }
 
-impl Waiting {
+impl WaitingClient {
     /// Captures a client whose request starts to wait. Returns `None` if ACLs are disabled.
     #[must_use]
     pub(crate) fn new(
@@ -162,12 +162,12 @@ impl Waiting {
     ) -> Option<Self> {
         context.security.authorization.as_ref()?;
         let identity = connection.client.identity().cloned().unwrap_or_else(Identity::anonymous);
-        Some(Self { identity, from: connection.peer.ip(), changes: snapshot.security.changes })
+        Some(Self { identity, from: connection.peer.ip(), acl_version: snapshot.security.changes })
     }
 
     /// Returns whether a new request from this client would be rejected because the node's ACLs may be stale.
     #[must_use]
-    pub(crate) fn is_turned_away(&self, context: &HandlerContext) -> bool {
+    pub(crate) fn is_rejected(&self, context: &HandlerContext) -> bool {
         context.security.rejects(&self.identity, self.from, clock::boottime_ms)
     }
 
@@ -176,7 +176,7 @@ impl Waiting {
     pub(crate) fn changed_access(&self, context: &HandlerContext, api: &'static str) -> Option<Access> {
         let snapshot = context.router.snapshot();
         let state = &snapshot.security;
-        let has_changed = state.changes != self.changes;
+        let has_changed = state.changes != self.acl_version;
         has_changed.then(|| Access::new(&context.security, state, &self.identity, self.from, api))
     }
 }
@@ -191,28 +191,30 @@ mod tests {
         let id = Subject::TopicId(Uuid::from_u128(7));
         let (name, transaction) = (Subject::TopicName("a"), Subject::TransactionalId("a"));
         for subject in [id, name, transaction] {
-            assert!(!permissions.knows(Operation::Write, subject));
-            permissions.remember(Operation::Write, subject);
-            assert!(permissions.knows(Operation::Write, subject));
+            assert!(!permissions.contains(Operation::Write, subject));
+            permissions.insert(Operation::Write, subject);
+            assert!(permissions.contains(Operation::Write, subject));
         }
-        assert!(!permissions.knows(Operation::Read, id) && !permissions.knows(Operation::Read, name));
-        assert!(!permissions.knows(Operation::Write, Subject::TopicName("b")));
-        assert!(!permissions.knows(Operation::Write, Subject::TransactionalId("b")));
-        permissions.renew(0);
+        assert!(!permissions.contains(Operation::Read, id) && !permissions.contains(Operation::Read, name));
+        assert!(!permissions.contains(Operation::Write, Subject::TopicName("b")));
+        assert!(!permissions.contains(Operation::Write, Subject::TransactionalId("b")));
+        permissions.invalidate_if_stale(0);
         assert!(
-            permissions.knows(Operation::Write, id),
+            permissions.contains(Operation::Write, id),
             "the cache must be kept while the ACL version is unchanged"
         );
-        permissions.renew(1);
-        assert!([id, name, transaction].iter().all(|subject| !permissions.knows(Operation::Write, *subject)));
+        permissions.invalidate_if_stale(1);
+        assert!(
+            [id, name, transaction].iter().all(|subject| !permissions.contains(Operation::Write, *subject))
+        );
     }
 
     #[test]
     fn cache_holds_at_most_topics_max_entries() {
         let mut permissions = TopicPermissionCache::default();
         for number in 0..2 * TOPICS_MAX as u128 {
-            permissions.remember(Operation::Read, Subject::TopicId(Uuid::from_u128(number)));
-            permissions.remember(Operation::Read, Subject::TopicName(&number.to_string()));
+            permissions.insert(Operation::Read, Subject::TopicId(Uuid::from_u128(number)));
+            permissions.insert(Operation::Read, Subject::TopicName(&number.to_string()));
         }
         assert_eq!(permissions.by_id.len() + permissions.by_name.len(), TOPICS_MAX);
     }

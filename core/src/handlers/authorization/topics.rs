@@ -36,7 +36,7 @@ const DELETE_BY_ID_FROM: i16 = 6;
 impl RequestAuthorizer<'_> {
     pub(super) fn list_offsets(&self, mut request: ListOffsetsRequest) -> AuthorizationResult {
         let denied =
-            take_denied(&mut request.topics, |topic| self.may_topic(Operation::Describe, &topic.name));
+            take_denied(&mut request.topics, |topic| self.allows_topic(Operation::Describe, &topic.name));
         let rows = denied.iter().map(|topic| {
             let partitions = topic.partitions.iter().map(|partition| {
                 ListOffsetsPartitionResponse::default()
@@ -48,17 +48,20 @@ impl RequestAuthorizer<'_> {
                 .with_partitions(partitions.collect())
         });
         let rejected = Response::ListOffsets(ListOffsetsResponse::default().with_topics(rows.collect()));
-        AuthorizationResult::in_parts(
+        AuthorizationResult::from_counts(
             (request.topics.len(), Request::ListOffsets(request)),
             (denied.len(), rejected),
         )
     }
 
     /// Authorizes OffsetForLeaderEpoch, which in Kafka is sent by brokers as well as consumers.
-    pub(super) fn epoch_ends(&self, mut request: OffsetForLeaderEpochRequest) -> AuthorizationResult {
+    pub(super) fn offset_for_leader_epoch(
+        &self,
+        mut request: OffsetForLeaderEpochRequest,
+    ) -> AuthorizationResult {
         let is_broker = self.access.has_on_cluster(Operation::ClusterAction);
-        let may = |name: &str| is_broker || self.may_topic(Operation::Describe, name);
-        let denied = take_denied(&mut request.topics, |topic| may(&topic.topic));
+        let is_allowed = |name: &str| is_broker || self.allows_topic(Operation::Describe, name);
+        let denied = take_denied(&mut request.topics, |topic| is_allowed(&topic.topic));
         let rows = denied.iter().map(|topic| {
             let partitions = topic.partitions.iter().map(|partition| {
                 EpochEndOffset::default().with_partition(partition.partition).with_error_code(DENIED.code())
@@ -68,14 +71,15 @@ impl RequestAuthorizer<'_> {
                 .with_partitions(partitions.collect())
         });
         let rejected = OffsetForLeaderEpochResponse::default().with_topics(rows.collect());
-        AuthorizationResult::in_parts(
+        AuthorizationResult::from_counts(
             (request.topics.len(), Request::OffsetForLeaderEpoch(request)),
             (denied.len(), Response::OffsetForLeaderEpoch(rejected)),
         )
     }
 
     pub(super) fn delete_records(&self, mut request: DeleteRecordsRequest) -> AuthorizationResult {
-        let denied = take_denied(&mut request.topics, |topic| self.may_topic(Operation::Delete, &topic.name));
+        let denied =
+            take_denied(&mut request.topics, |topic| self.allows_topic(Operation::Delete, &topic.name));
         let rows = denied.iter().map(|topic| {
             let partitions = topic.partitions.iter().map(|partition| {
                 DeleteRecordsPartitionResult::default()
@@ -88,14 +92,15 @@ impl RequestAuthorizer<'_> {
                 .with_partitions(partitions.collect())
         });
         let rejected = Response::DeleteRecords(DeleteRecordsResponse::default().with_topics(rows.collect()));
-        AuthorizationResult::in_parts(
+        AuthorizationResult::from_counts(
             (request.topics.len(), Request::DeleteRecords(request)),
             (denied.len(), rejected),
         )
     }
 
     pub(super) fn describe_producers(&self, mut request: DescribeProducersRequest) -> AuthorizationResult {
-        let denied = take_denied(&mut request.topics, |topic| self.may_topic(Operation::Read, &topic.name));
+        let denied =
+            take_denied(&mut request.topics, |topic| self.allows_topic(Operation::Read, &topic.name));
         let rows = denied.iter().map(|topic| {
             let partitions = topic.partition_indexes.iter().map(|partition| {
                 PartitionResponse::default()
@@ -106,7 +111,7 @@ impl RequestAuthorizer<'_> {
             TopicResponse::default().with_name(topic.name.clone()).with_partitions(partitions.collect())
         });
         let rejected = DescribeProducersResponse::default().with_topics(rows.collect());
-        AuthorizationResult::in_parts(
+        AuthorizationResult::from_counts(
             (request.topics.len(), Request::DescribeProducers(request)),
             (denied.len(), Response::DescribeProducers(rejected)),
         )
@@ -114,7 +119,7 @@ impl RequestAuthorizer<'_> {
 
     pub(super) fn create_topics(&self, mut request: CreateTopicsRequest) -> AuthorizationResult {
         let denied = take_denied(&mut request.topics, |topic| {
-            self.access.may_here_or_everywhere(Operation::Create, ResourceType::Topic, &topic.name)
+            self.access.may_on_resource_or_cluster(Operation::Create, ResourceType::Topic, &topic.name)
         });
         let rows = denied.iter().map(|topic| {
             CreatableTopicResult::default()
@@ -125,14 +130,15 @@ impl RequestAuthorizer<'_> {
                 .with_replication_factor(-1)
         });
         let rejected = Response::CreateTopics(CreateTopicsResponse::default().with_topics(rows.collect()));
-        AuthorizationResult::in_parts(
+        AuthorizationResult::from_counts(
             (request.topics.len(), Request::CreateTopics(request)),
             (denied.len(), rejected),
         )
     }
 
     pub(super) fn create_partitions(&self, mut request: CreatePartitionsRequest) -> AuthorizationResult {
-        let denied = take_denied(&mut request.topics, |topic| self.may_topic(Operation::Alter, &topic.name));
+        let denied =
+            take_denied(&mut request.topics, |topic| self.allows_topic(Operation::Alter, &topic.name));
         let rows = denied.iter().map(|topic| {
             CreatePartitionsTopicResult::default()
                 .with_name(topic.name.clone())
@@ -140,7 +146,7 @@ impl RequestAuthorizer<'_> {
                 .with_error_message(message(DENIED))
         });
         let rejected = CreatePartitionsResponse::default().with_results(rows.collect());
-        AuthorizationResult::in_parts(
+        AuthorizationResult::from_counts(
             (request.topics.len(), Request::CreatePartitions(request)),
             (denied.len(), Response::CreatePartitions(rejected)),
         )
@@ -151,26 +157,26 @@ impl RequestAuthorizer<'_> {
             return AuthorizationResult::Allowed(Request::DeleteTopics(request));
         }
         let mut rows = Vec::new();
-        let mut stays = |topic: &DeleteTopicState| {
+        let mut is_kept = |topic: &DeleteTopicState| {
             let rejected = self.deletion_error(topic);
-            let stays = rejected.is_none();
+            let is_kept = rejected.is_none();
             rows.extend(rejected);
-            stays
+            is_kept
         };
         let left = match self.version >= DELETE_BY_ID_FROM {
             true => {
-                request.topics.retain(&mut stays);
+                request.topics.retain(&mut is_kept);
                 request.topics.len()
             }
             false => {
                 let by_name = |name: &TopicName| DeleteTopicState::default().with_name(Some(name.clone()));
-                request.topic_names.retain(|name| stays(&by_name(name)));
+                request.topic_names.retain(|name| is_kept(&by_name(name)));
                 request.topic_names.len()
             }
         };
         let denied = rows.len();
         let rejected = Response::DeleteTopics(DeleteTopicsResponse::default().with_responses(rows));
-        AuthorizationResult::in_parts((left, Request::DeleteTopics(request)), (denied, rejected))
+        AuthorizationResult::from_counts((left, Request::DeleteTopics(request)), (denied, rejected))
     }
 
     /// Returns the error row for a topic that the client may not delete. If the client may not describe the
@@ -180,21 +186,23 @@ impl RequestAuthorizer<'_> {
             let row = DeletableTopicResult::default().with_name(name).with_topic_id(topic.topic_id);
             Some(row.with_error_code(code.code()).with_error_message(message(code)))
         };
-        let sees = |name: &str| self.access.sees(Operation::Describe, ResourceType::Topic, name);
+        let is_visible = |name: &str| self.access.sees(Operation::Describe, ResourceType::Topic, name);
         match (&topic.name, topic.topic_id.is_nil()) {
             (Some(name), true) => {
-                if self.may_topic(Operation::Delete, name) && self.may_topic(Operation::Describe, name) {
+                if self.allows_topic(Operation::Delete, name) && self.allows_topic(Operation::Describe, name)
+                {
                     return None;
                 }
-                let is_known_absent = sees(name) && self.snapshot.topic(name).is_none();
+                let is_known_absent = is_visible(name) && self.snapshot.topic(name).is_none();
                 let code = if is_known_absent { ResponseError::UnknownTopicOrPartition } else { DENIED };
                 row(Some(name.clone()), code)
             }
             (None, false) => match self.name_of(&topic.topic_id) {
                 None => row(None, ResponseError::UnknownTopicId),
-                Some(name) if self.may_topic(Operation::Delete, name) => None,
+                Some(name) if self.allows_topic(Operation::Delete, name) => None,
                 Some(name) => {
-                    let reported = sees(name).then(|| TopicName(StrBytes::from_string(name.to_owned())));
+                    let reported =
+                        is_visible(name).then(|| TopicName(StrBytes::from_string(name.to_owned())));
                     row(reported, DENIED)
                 }
             },
@@ -207,8 +215,8 @@ impl RequestAuthorizer<'_> {
 /// Removes the configs of a newly created topic from the response if the client lacks DescribeConfigs on that
 /// topic.
 pub(super) fn hide_configs(access: &Access, response: &mut CreateTopicsResponse) {
-    let sees = |name: &str| access.sees(Operation::DescribeConfigs, ResourceType::Topic, name);
-    for row in response.topics.iter_mut().filter(|row| row.error_code == 0 && !sees(&row.name)) {
+    let is_visible = |name: &str| access.sees(Operation::DescribeConfigs, ResourceType::Topic, name);
+    for row in response.topics.iter_mut().filter(|row| row.error_code == 0 && !is_visible(&row.name)) {
         row.topic_config_error_code = DENIED.code();
         (row.num_partitions, row.replication_factor) = (-1, -1);
         row.configs = Some(Vec::new());

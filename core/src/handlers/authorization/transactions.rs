@@ -12,7 +12,7 @@ use chronik_net::codec::{ErrorCode, Request, Response};
 use chronik_security::acl::{Operation, ResourceType};
 
 use super::{AuthorizationResult, RequestAuthorizer, take_denied};
-use crate::handlers::transactions::{MANY_FROM, partition_error, results};
+use crate::handlers::transactions::{BATCHED_FROM, partition_error, results};
 use crate::security::access::Access;
 
 const DENIED: ErrorCode = ErrorCode::TransactionalIdAuthorizationFailed;
@@ -22,8 +22,12 @@ impl RequestAuthorizer<'_> {
     /// because every idempotent producer sends this request, and Java producers are idempotent by default.
     pub(super) fn init_producer(&self, request: InitProducerIdRequest) -> AuthorizationResult {
         let rejected = match &request.transactional_id {
-            Some(id) if !self.may_transaction(Operation::Write, id) => DENIED,
-            Some(id) if request.enable_2_pc && !self.may_transaction(Operation::TwoPhaseCommit, id) => DENIED,
+            Some(id) if !self.allows_transactional_id(Operation::Write, id) => DENIED,
+            Some(id)
+                if request.enable_2_pc && !self.allows_transactional_id(Operation::TwoPhaseCommit, id) =>
+            {
+                DENIED
+            }
             Some(_) => return AuthorizationResult::Allowed(Request::InitProducerId(request)),
             None if self.access.has_on_cluster(Operation::IdempotentWrite) => {
                 return AuthorizationResult::Allowed(Request::InitProducerId(request));
@@ -43,16 +47,17 @@ impl RequestAuthorizer<'_> {
     /// Authorizes AddPartitionsToTxn, which is atomic: if any topic is denied, the other valid partitions get
     /// OPERATION_NOT_ATTEMPTED.
     pub(super) fn add_partitions(&self, request: AddPartitionsToTxnRequest) -> AuthorizationResult {
-        if self.version >= MANY_FROM {
-            return self.on_cluster(Operation::ClusterAction, Request::AddPartitionsToTxn(request));
+        if self.version >= BATCHED_FROM {
+            return self.authorize_on_cluster(Operation::ClusterAction, Request::AddPartitionsToTxn(request));
         }
         let topics = &request.v3_and_below_topics;
-        let rows = if !self.may_transaction(Operation::Write, &request.v3_and_below_transactional_id) {
+        let rows = if !self.allows_transactional_id(Operation::Write, &request.v3_and_below_transactional_id)
+        {
             results(topics, |_, _, _| DENIED)
         } else {
             let names = topics.iter().map(|topic| topic.name.as_str());
             let denied: BTreeSet<&str> =
-                names.filter(|name| !self.may_topic(Operation::Write, name)).collect();
+                names.filter(|name| !self.allows_topic(Operation::Write, name)).collect();
             if denied.is_empty() {
                 return AuthorizationResult::Allowed(Request::AddPartitionsToTxn(request));
             }
@@ -67,9 +72,9 @@ impl RequestAuthorizer<'_> {
     }
 
     pub(super) fn add_offsets(&self, request: AddOffsetsToTxnRequest) -> AuthorizationResult {
-        let rejected = if !self.may_transaction(Operation::Write, &request.transactional_id) {
+        let rejected = if !self.allows_transactional_id(Operation::Write, &request.transactional_id) {
             DENIED
-        } else if !self.may_group(Operation::Read, &request.group_id) {
+        } else if !self.allows_group(Operation::Read, &request.group_id) {
             ErrorCode::GroupAuthorizationFailed
         } else {
             return AuthorizationResult::Allowed(Request::AddOffsetsToTxn(request));
@@ -79,7 +84,7 @@ impl RequestAuthorizer<'_> {
     }
 
     pub(super) fn end_transaction(&self, request: EndTxnRequest) -> AuthorizationResult {
-        if self.may_transaction(Operation::Write, &request.transactional_id) {
+        if self.allows_transactional_id(Operation::Write, &request.transactional_id) {
             return AuthorizationResult::Allowed(Request::EndTxn(request));
         }
         AuthorizationResult::Denied(Some(Response::EndTxn(
@@ -91,13 +96,14 @@ impl RequestAuthorizer<'_> {
         &self,
         mut request: DescribeTransactionsRequest,
     ) -> AuthorizationResult {
-        let denied =
-            take_denied(&mut request.transactional_ids, |id| self.may_transaction(Operation::Describe, id));
+        let denied = take_denied(&mut request.transactional_ids, |id| {
+            self.allows_transactional_id(Operation::Describe, id)
+        });
         let count = denied.len();
         let row = |id| TransactionState::default().with_transactional_id(id).with_error_code(DENIED.code());
         let rows = denied.into_iter().map(row).collect();
         let rejected = DescribeTransactionsResponse::default().with_transaction_states(rows);
-        AuthorizationResult::in_parts(
+        AuthorizationResult::from_counts(
             (request.transactional_ids.len(), Request::DescribeTransactions(request)),
             (count, Response::DescribeTransactions(rejected)),
         )
@@ -106,8 +112,8 @@ impl RequestAuthorizer<'_> {
 
 /// Removes the transactions that the client may not describe from a listing.
 pub(super) fn hide_transactions(access: &Access, response: &mut ListTransactionsResponse) {
-    let sees = |id: &str| access.sees(Operation::Describe, ResourceType::TransactionalId, id);
-    response.transaction_states.retain(|row| sees(&row.transactional_id));
+    let is_visible = |id: &str| access.sees(Operation::Describe, ResourceType::TransactionalId, id);
+    response.transaction_states.retain(|row| is_visible(&row.transactional_id));
 }
 
 /// Removes the topics that the client may not describe from transaction descriptions.

@@ -36,7 +36,7 @@ const MIRROR_CHANGE_BYTES_MAX: usize = 4_096;
 
 /// A change that a client has requested.
 pub(crate) struct RequestedChange {
-    who: Principal,
+    principal: Principal,
     from: IpAddr,
     request: Request,
 }
@@ -50,15 +50,15 @@ impl RequestedChange {
             return None;
         }
         let identity = connection.client.identity();
-        let who = identity.map_or_else(Principal::anonymous, |identity| identity.principal.clone());
-        Some(Self { who, from: connection.peer.ip(), request: request.clone() })
+        let principal = identity.map_or_else(Principal::anonymous, |identity| identity.principal.clone());
+        Some(Self { principal, from: connection.peer.ip(), request: request.clone() })
     }
 
     /// Writes the changes that took effect to the audit log.
     pub(crate) fn audit(&self, audit: &Audit, response: &Response) {
-        let (what, things) = done(&self.request, response);
-        for things in things.chunks(ITEMS_PER_LINE_MAX) {
-            audit.changed(&self.who, self.from, &format_args!("{what}: {}", things.join(", ")));
+        let (action, items) = applied_changes(&self.request, response);
+        for items in items.chunks(ITEMS_PER_LINE_MAX) {
+            audit.changed(&self.principal, self.from, &format_args!("{action}: {}", items.join(", ")));
         }
     }
 }
@@ -90,7 +90,7 @@ fn is_change(request: &Request) -> bool {
 }
 
 /// Returns the action and the items that it was applied to.
-fn done(request: &Request, response: &Response) -> (&'static str, Vec<String>) {
+fn applied_changes(request: &Request, response: &Response) -> (&'static str, Vec<String>) {
     match (request, response) {
         (_, Response::CreateTopics(response)) => {
             let rows = response.topics.iter().map(|row| (row.error_code, quoted(&row.name)));
@@ -153,7 +153,7 @@ fn security_changes(request: &Request, response: &Response) -> (&'static str, Ve
 }
 
 fn membership_changes(request: &Request, response: &Response) -> (&'static str, Vec<String>) {
-    let one = |code, what: String| applied([(code, what)].into_iter());
+    let one = |code, action: String| applied([(code, action)].into_iter());
     match (request, response) {
         (Request::UnregisterBroker(request), Response::UnregisterBroker(response)) => {
             ("broker removed", one(response.error_code, request.broker_id.0.to_string()))
@@ -194,12 +194,12 @@ fn membership_changes(request: &Request, response: &Response) -> (&'static str, 
 
 /// Takes items with their error codes and returns the items whose change took effect.
 fn applied(rows: impl Iterator<Item = (i16, String)>) -> Vec<String> {
-    const LATE: i16 = 7;
-    debug_assert_eq!(LATE, ResponseError::RequestTimedOut.code());
-    let reported = rows.filter_map(|(code, what)| match code {
-        0 => Some(what),
+    const REQUEST_TIMED_OUT: i16 = 7;
+    debug_assert_eq!(REQUEST_TIMED_OUT, ResponseError::RequestTimedOut.code());
+    let reported = rows.filter_map(|(code, action)| match code {
+        0 => Some(action),
         // The change is applied despite the timeout.
-        LATE => Some(format!("{what} (still pending when the response was sent)")),
+        REQUEST_TIMED_OUT => Some(format!("{action} (still pending when the response was sent)")),
         _ => None,
     });
     reported.collect()
@@ -243,9 +243,11 @@ fn passwords(
 ) -> Vec<String> {
     let codes: BTreeMap<&str, i16> =
         response.results.iter().map(|row| (&*row.user, row.error_code)).collect();
-    let row = |user: &str, mechanism: i8, what: &str| {
+    let row = |user: &str, mechanism: i8, action: &str| {
         let known = Mechanism::ALL.into_iter().find(|known| known.code() == Some(mechanism));
-        codes.get(user).map(|code| (*code, format!("{user:?} {} {what}", known.map_or("", Mechanism::name))))
+        codes
+            .get(user)
+            .map(|code| (*code, format!("{user:?} {} {action}", known.map_or("", Mechanism::name))))
     };
     let deleted = request.deletions.iter().filter_map(|one| row(&one.name, one.mechanism, "deleted"));
     let set = request.upsertions.iter().filter_map(|one| row(&one.name, one.mechanism, "set"));
@@ -298,9 +300,9 @@ mod tests {
         let response =
             CreateTopicsResponse::default().with_topics(vec![row("a", 0), row("b", 36), row("c", 7)]);
         let request = Request::CreateTopics(CreateTopicsRequest::default());
-        let (what, things) = done(&request, &Response::CreateTopics(response));
-        assert_eq!(what, "topics created");
-        assert_eq!(things, [r#""a""#, r#""c" (still pending when the response was sent)"#]);
+        let (action, items) = applied_changes(&request, &Response::CreateTopics(response));
+        assert_eq!(action, "topics created");
+        assert_eq!(items, [r#""a""#, r#""c" (still pending when the response was sent)"#]);
         assert!(is_change(&request));
         assert!(!is_change(&Request::CreateTopics(CreateTopicsRequest::default().with_validate_only(true))));
     }
@@ -313,8 +315,10 @@ mod tests {
         let request = IncrementalAlterConfigsRequest::default().with_resources(vec![resource]);
         let response = IncrementalAlterConfigsResponse::default()
             .with_responses(vec![AlterConfigsResourceResponse::default()]);
-        let reported =
-            done(&Request::IncrementalAlterConfigs(request), &Response::IncrementalAlterConfigs(response));
+        let reported = applied_changes(
+            &Request::IncrementalAlterConfigs(request),
+            &Response::IncrementalAlterConfigs(response),
+        );
         assert_eq!(reported, ("configs changed", vec![r#"all brokers ("x.password")"#.to_owned()]));
 
         let set = |user| {
@@ -329,7 +333,7 @@ mod tests {
         };
         let response =
             AlterUserScramCredentialsResponse::default().with_results(vec![row("a\n", 0), row("b", 93)]);
-        let reported = done(
+        let reported = applied_changes(
             &Request::AlterUserScramCredentials(request),
             &Response::AlterUserScramCredentials(response),
         );
@@ -347,7 +351,7 @@ mod tests {
         let request =
             Request::AlterClientQuotas(AlterClientQuotasRequest::default().with_entries(vec![entry]));
         let response = AlterClientQuotasResponse::default().with_entries(vec![AlteredEntry::default()]);
-        let reported = done(&request, &Response::AlterClientQuotas(response));
+        let reported = applied_changes(&request, &Response::AlterClientQuotas(response));
         assert_eq!(reported.1, [r#"user "a" client-id <default> (rate=1.5)"#]);
     }
 }

@@ -38,12 +38,12 @@ const NEVER_UNCLEAN: &str = "unclean.leader.election.enable";
 pub fn describe_configs(snapshot: &Snapshot, request: &DescribeConfigsRequest) -> DescribeConfigsResponse {
     // Describe a repeated resource only once, so that a small request cannot produce a million listings.
     let mut seen = BTreeSet::new();
-    let fresh = request.resources.iter().filter(|resource| {
+    let distinct = request.resources.iter().filter(|resource| {
         let keys: Option<Vec<&str>> =
             resource.configuration_keys.as_ref().map(|keys| keys.iter().map(|key| &**key).collect());
         seen.insert((resource.resource_type, &*resource.resource_name, keys))
     });
-    let results = fresh.map(|resource| {
+    let results = distinct.map(|resource| {
         let row = DescribeConfigsResult::default()
             .with_resource_type(resource.resource_type)
             .with_resource_name(resource.resource_name.clone());
@@ -192,7 +192,7 @@ impl Selection<'_> {
         chain: Vec<SourcedValue>,
         read_only: bool,
     ) -> DescribeConfigsResourceResult {
-        let shown = |value: String| match definition.is_sensitive() {
+        let redact = |value: String| match definition.is_sensitive() {
             true => None,
             false if definition.name == NEVER_UNCLEAN => Some(StrBytes::from_static_str("false")),
             false => Some(StrBytes::from_string(value)),
@@ -201,14 +201,14 @@ impl Selection<'_> {
         let synonym = |entry: SourcedValue| {
             DescribeConfigsSynonym::default()
                 .with_name(StrBytes::from_static_str(entry.name))
-                .with_value(shown(entry.value))
+                .with_value(redact(entry.value))
                 .with_source(entry.source as i8)
         };
         let synonyms = if self.synonyms { chain.into_iter().map(synonym).collect() } else { Vec::new() };
         let documentation = self.documentation && !definition.documentation.is_empty();
         DescribeConfigsResourceResult::default()
             .with_name(StrBytes::from_static_str(definition.name))
-            .with_value(value.and_then(shown))
+            .with_value(value.and_then(redact))
             .with_read_only(read_only)
             .with_config_source(source as i8)
             .with_is_sensitive(definition.is_sensitive())

@@ -43,19 +43,19 @@ pub(crate) async fn create_topics(
 ) -> CreateTopicsResponse {
     let timeout_ms = u32::try_from(request.timeout_ms).unwrap_or(0);
     let deadline_ms = clock::monotonic_ms() + u64::from(timeout_ms);
-    let pieces = pieces(request, &context.router.snapshot().config);
+    let chunks = split_into_chunks(request, &context.router.snapshot().config);
     let mut response = CreateTopicsResponse::default();
-    for piece in pieces {
+    for chunk in chunks {
         // If no time is left, the chunk is rejected and none of its topics are created.
-        let requested = ControllerRequest::CreateTopics(piece.clone());
-        let requested = meter.limited(requested, version >= QUOTA_EXCEEDED_FROM);
-        match send(context, requested, left_until(deadline_ms)).await {
+        let requested = ControllerRequest::CreateTopics(chunk.clone());
+        let requested = meter.with_mutation_quota(requested, version >= QUOTA_EXCEEDED_FROM);
+        match send(context, requested, remaining_ms(deadline_ms)).await {
             ControllerReply::CreateTopics(created) => {
                 response.throttle_time_ms = response.throttle_time_ms.max(created.throttle_time_ms);
                 response.topics.extend(created.topics);
             }
-            ControllerReply::Refused(code, _) => response.topics.extend(failed(&piece, code)),
-            _ => response.topics.extend(failed(&piece, ResponseError::NotController)),
+            ControllerReply::Refused(code, _) => response.topics.extend(failed(&chunk, code)),
+            _ => response.topics.extend(failed(&chunk, ResponseError::NotController)),
         }
     }
     response
@@ -72,13 +72,13 @@ pub(crate) async fn auto_create(
     let partitions = usize::try_from(context.router.snapshot().config.num_partitions).unwrap_or(1).max(1);
     let mut failed = Vec::new();
     // If a topic is not created in time, the client requests it again.
-    for piece in names.chunks((CHUNK_PARTITIONS_MAX / partitions).max(1)) {
-        let left_ms = left_until(deadline_ms);
+    for chunk in names.chunks((CHUNK_PARTITIONS_MAX / partitions).max(1)) {
+        let left_ms = remaining_ms(deadline_ms);
         if left_ms == 0 {
             break;
         }
         if let ControllerReply::AutoCreate(rows) =
-            send(context, ControllerRequest::AutoCreate(piece.to_vec()), left_ms).await
+            send(context, ControllerRequest::AutoCreate(chunk.to_vec()), left_ms).await
         {
             failed.extend(rows);
         }
@@ -87,7 +87,7 @@ pub(crate) async fn auto_create(
 }
 
 /// Returns the milliseconds left until the deadline.
-fn left_until(deadline_ms: u64) -> u32 {
+fn remaining_ms(deadline_ms: u64) -> u32 {
     u32::try_from(deadline_ms.saturating_sub(clock::monotonic_ms())).unwrap_or(u32::MAX)
 }
 
@@ -101,7 +101,7 @@ pub(crate) fn failed(request: &CreateTopicsRequest, code: ResponseError) -> Vec<
 
 /// Splits a request into chunks. Returns a single chunk if splitting would not help, or if the request must
 /// be validated as a whole.
-fn pieces(mut request: CreateTopicsRequest, config: &BrokerConfig) -> Vec<CreateTopicsRequest> {
+fn split_into_chunks(mut request: CreateTopicsRequest, config: &BrokerConfig) -> Vec<CreateTopicsRequest> {
     let partitions = |topic: &CreatableTopic| partitions_of(topic, config);
     let all = request.topics.iter().map(partitions).fold(0, usize::saturating_add);
     let values = request.topics.iter().flat_map(|topic| &topic.configs).flat_map(|config| &config.value);
@@ -124,7 +124,7 @@ fn pieces(mut request: CreateTopicsRequest, config: &BrokerConfig) -> Vec<Create
     for topic in singles {
         let needed = partitions(&topic).max(1);
         match cut.last_mut().filter(|_| needed <= capacity) {
-            Some(piece) => piece.push(topic),
+            Some(chunk) => chunk.push(topic),
             None => {
                 capacity = CHUNK_PARTITIONS_MAX;
                 cut.push(vec![topic]);
@@ -155,21 +155,24 @@ mod tests {
     }
 
     fn cut(request: CreateTopicsRequest) -> Vec<Vec<String>> {
-        let names = |piece: &CreateTopicsRequest| {
-            assert_eq!(piece.timeout_ms, 30_000);
-            piece.topics.iter().map(|topic| topic.name.to_string()).collect()
+        let names = |chunk: &CreateTopicsRequest| {
+            assert_eq!(chunk.timeout_ms, 30_000);
+            chunk.topics.iter().map(|topic| topic.name.to_string()).collect()
         };
-        pieces(request, &BrokerConfig::resolve(&BrokerLayers::default())).iter().map(names).collect()
+        split_into_chunks(request, &BrokerConfig::resolve(&BrokerLayers::default()))
+            .iter()
+            .map(names)
+            .collect()
     }
 
     #[test]
     fn splits_only_large_requests_and_keeps_their_order() {
         let many = |count: usize| request((0..count).map(|n| topic(&format!("t{n:04}"), 1)).collect());
         assert_eq!(cut(many(64)).len(), 1);
-        let pieces = cut(many(1_000));
-        assert!(pieces.iter().all(|piece| piece.len() <= CHUNK_PARTITIONS_MAX));
-        assert_eq!(pieces.len(), 16);
-        let names: Vec<String> = pieces.concat();
+        let chunks = cut(many(1_000));
+        assert!(chunks.iter().all(|chunk| chunk.len() <= CHUNK_PARTITIONS_MAX));
+        assert_eq!(chunks.len(), 16);
+        let names: Vec<String> = chunks.concat();
         assert_eq!(names.len(), 1_000);
         assert!(names.is_sorted());
     }

@@ -8,7 +8,7 @@
 //! out to be down, the response waits briefly for the new leader. If a node is merely slow, the response is
 //! built from the snapshot as usual, at most [`WAIT_MS`] later.
 //!
-//! [`LeaderCheck`] makes the decisions, and [`settle`] executes them on the connection's shard.
+//! [`LeaderCheck`] makes the decisions, and [`wait_for_live_leaders`] executes them on the connection's shard.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -46,7 +46,7 @@ pub enum Step {
 #[derive(Debug)]
 pub struct LeaderCheck {
     deadline_ms: u64,
-    there: BTreeSet<NodeId>,
+    alive: BTreeSet<NodeId>,
     lost: BTreeSet<NodeId>,
 }
 
@@ -54,7 +54,7 @@ impl LeaderCheck {
     /// Starts a check on node `own`.
     #[must_use]
     pub fn new(own: NodeId, now_ms: u64) -> Self {
-        Self { deadline_ms: now_ms + WAIT_MS, there: BTreeSet::from([own]), lost: BTreeSet::new() }
+        Self { deadline_ms: now_ms + WAIT_MS, alive: BTreeSet::from([own]), lost: BTreeSet::new() }
     }
 
     /// Returns the next action, given the currently known leaders.
@@ -63,8 +63,8 @@ impl LeaderCheck {
         if now_ms >= self.deadline_ms {
             return Step::Answer;
         }
-        let is_open = |node: &NodeId| !self.there.contains(node) && !self.lost.contains(node);
-        if let Some(node) = leaders.iter().map(|leader| leader.node).find(is_open) {
+        let is_unprobed = |node: &NodeId| !self.alive.contains(node) && !self.lost.contains(node);
+        if let Some(node) = leaders.iter().map(|leader| leader.node).find(is_unprobed) {
             return Step::Ask(node);
         }
         // The new leader will appear in one of the next snapshots.
@@ -73,9 +73,9 @@ impl LeaderCheck {
     }
 
     /// Records the result of [`Step::Ask`].
-    pub fn on_response(&mut self, node: NodeId, is_there: bool) {
-        if is_there {
-            self.there.insert(node)
+    pub fn on_response(&mut self, node: NodeId, is_alive: bool) {
+        if is_alive {
+            self.alive.insert(node)
         } else {
             self.lost.insert(node)
         };
@@ -90,7 +90,7 @@ impl LeaderCheck {
 
 /// Waits, for at most `WAIT_MS`, until the leaders that a response will name are known to be reachable. The
 /// `leaders` callback extracts them from the latest snapshot. Returns the nodes that were found to be down.
-pub async fn settle(
+pub async fn wait_for_live_leaders(
     context: &HandlerContext,
     leaders: impl Fn(&Snapshot) -> Vec<Leader>,
 ) -> BTreeSet<NodeId> {
@@ -107,8 +107,8 @@ pub async fn settle(
                     sleep(rest).await;
                     true
                 };
-                let is_there = or(context.node_probe.is_alive(node), too_late).await;
-                check.on_response(node, is_there);
+                let is_alive = or(context.node_probe.is_alive(node), too_late).await;
+                check.on_response(node, is_alive);
             }
         }
     }

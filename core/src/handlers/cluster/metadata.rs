@@ -1,7 +1,7 @@
 //! Metadata, versions 0 to 13: brokers, topics and leaders. Any shard of any node can serve it from the
 //! metadata snapshot at any time.
 //!
-//! The response holds references into the snapshot. The codec iterates over [`MetadataAnswer::topics`] and
+//! The response holds references into the snapshot. The codec iterates over [`MetadataReply::topics`] and
 //! their [`TopicRow::partitions`], so listing 3,000 topics copies no names.
 //!
 //! Invariant: if the client may not describe a topic, neither the response nor its timing reveals whether
@@ -87,12 +87,12 @@ impl MetadataQuery<'_> {
     #[must_use]
     pub fn leaders(&self, snapshot: &Snapshot, max: usize) -> Vec<Leader> {
         let TopicSelection::These(keys) = &self.topics else { return Vec::new() };
-        let views = keys.iter().filter_map(|key| key.find(snapshot)).filter(|view| self.sees(view));
+        let views = keys.iter().filter_map(|key| key.find(snapshot)).filter(|view| self.is_visible(view));
         let partitions = views.flat_map(|view| view.partitions.iter());
         partitions.take(max).filter_map(|partition| partition.leader).collect()
     }
 
-    fn sees(&self, view: &TopicView) -> bool {
+    fn is_visible(&self, view: &TopicView) -> bool {
         self.access.sees(Operation::Describe, ResourceType::Topic, &view.name)
     }
 
@@ -145,7 +145,7 @@ impl TopicRow {
     }
 
     /// Returns the partitions in index order.
-    pub fn partitions<'a>(&'a self, response: &'a MetadataAnswer) -> impl Iterator<Item = PartitionRow> + 'a {
+    pub fn partitions<'a>(&'a self, response: &'a MetadataReply) -> impl Iterator<Item = PartitionRow> + 'a {
         let views = self.view.iter().flat_map(|view| (0i32..).zip(&view.partitions));
         views.map(|(number, view)| {
             PartitionRow::new(
@@ -162,7 +162,7 @@ impl TopicRow {
 
 /// The response to a Metadata request.
 #[derive(Clone, Debug)]
-pub struct MetadataAnswer {
+pub struct MetadataReply {
     /// The snapshot that the response was built from.
     pub snapshot: Arc<Snapshot>,
     /// The topics.
@@ -182,7 +182,7 @@ pub struct MetadataAnswer {
     version: i16,
 }
 
-impl MetadataAnswer {
+impl MetadataReply {
     /// Returns the brokers that the client can reach through its listener.
     pub fn brokers(&self) -> impl Iterator<Item = BrokerRow<'_>> {
         self.snapshot.reachable(&self.listener).map(|(node, endpoint, rack)| BrokerRow {
@@ -219,26 +219,27 @@ impl MetadataAnswer {
 
 /// Handles a Metadata request.
 #[must_use]
-pub fn metadata(snapshot: &Arc<Snapshot>, query: &MetadataQuery<'_>) -> MetadataAnswer {
+pub fn metadata(snapshot: &Arc<Snapshot>, query: &MetadataQuery<'_>) -> MetadataReply {
     let mut to_create = Vec::new();
     let mut seen = BTreeSet::new();
     let topics = match &query.topics {
         TopicSelection::All => {
-            let visible = snapshot.topics.values().filter(|view| query.sees(view));
+            let visible = snapshot.topics.values().filter(|view| query.is_visible(view));
             visible.map(|view| known_row(view, query)).collect()
         }
         TopicSelection::These(keys) => {
             // As in Kafka, a repeated topic gets one entry, so that a small request cannot produce a huge
             // response.
-            let fresh = keys.iter().filter(|key| seen.insert(**key));
-            fresh.map(|key| named_row(snapshot, query, key, &mut to_create)).collect()
+            let distinct = keys.iter().filter(|key| seen.insert(**key));
+            distinct.map(|key| named_row(snapshot, query, key, &mut to_create)).collect()
         }
     };
-    let is_cluster_asked = query.include_cluster_authorized_operations && (8..=10).contains(&query.version);
-    MetadataAnswer {
+    let includes_cluster_operations =
+        query.include_cluster_authorized_operations && (8..=10).contains(&query.version);
+    MetadataReply {
         snapshot: Arc::clone(snapshot),
         topics,
-        cluster_authorized_operations: cluster_operations(query.access, is_cluster_asked),
+        cluster_authorized_operations: cluster_operations(query.access, includes_cluster_operations),
         error_code: NONE,
         to_create,
         lost: BTreeSet::new(),
@@ -301,7 +302,7 @@ fn row_by_name(
         return known_row(view, query);
     }
     let is_wanted = query.allow_auto_topic_creation && snapshot.config.auto_create_topics_enable;
-    let may_create = || query.access.may_here_or_everywhere(Operation::Create, ResourceType::Topic, name);
+    let may_create = || query.access.may_on_resource_or_cluster(Operation::Create, ResourceType::Topic, name);
     if is_wanted && !may_create() {
         return TopicRow {
             is_internal: is_internal(name),

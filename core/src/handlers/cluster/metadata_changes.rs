@@ -23,8 +23,8 @@ use chronik_net::codec::{
 use chronik_wal::types::{NodeId, ShardId};
 use kafka_protocol::ResponseError;
 
-use super::leader_check::{LEADERS_MAX, settle};
-use super::metadata::{MetadataAnswer, MetadataQuery, TopicKey, TopicSelection, metadata};
+use super::leader_check::{LEADERS_MAX, wait_for_live_leaders};
+use super::metadata::{MetadataQuery, MetadataReply, TopicKey, TopicSelection, metadata};
 use super::{config_resources, configs, creation, elections, topic_partitions};
 use crate::handlers::cluster;
 use crate::handlers::context::HandlerContext;
@@ -52,7 +52,7 @@ const PARTITIONS_QUOTA_FROM: i16 = 3;
 
 /// Handles a metadata request. Returns `None` if the protocol has no suitable response and the connection
 /// must be closed.
-pub async fn answer(
+pub async fn handle(
     context: Rc<HandlerContext>,
     header: &RequestHeader,
     listener: &str,
@@ -66,7 +66,9 @@ pub async fn answer(
         Request::Metadata(request) => {
             return respond_with_metadata(&context, header, listener, access, request).await;
         }
-        Request::FindCoordinator(request) => find(&context, request, version, listener).await,
+        Request::FindCoordinator(request) => {
+            handle_find_coordinator(&context, request, version, listener).await
+        }
         Request::DescribeCluster(request) => {
             Response::DescribeCluster(cluster::describe_cluster(&snapshot, &request, listener, access))
         }
@@ -74,7 +76,7 @@ pub async fn answer(
             match topic_partitions::describe_topic_partitions(&snapshot, &request, listener, access) {
                 Ok(response) => response,
                 Err(_) if request.topics.is_empty() => return None,
-                Err(code) => topic_partitions::refused(&request, code),
+                Err(code) => topic_partitions::rejected(&request, code),
             },
         ),
         Request::DescribeConfigs(request) => {
@@ -116,13 +118,13 @@ async fn change(
         Request::DeleteTopics(request) => {
             let timeout_ms = timeout(request.timeout_ms);
             let requested = ControllerRequest::DeleteTopics(request.clone(), version);
-            let requested = meter.limited(requested, version >= DELETION_QUOTA_FROM);
+            let requested = meter.with_mutation_quota(requested, version >= DELETION_QUOTA_FROM);
             (requested, Request::DeleteTopics(request), timeout_ms)
         }
         Request::CreatePartitions(request) => {
             let timeout_ms = timeout(request.timeout_ms);
             let requested = ControllerRequest::CreatePartitions(request.clone());
-            let requested = meter.limited(requested, version >= PARTITIONS_QUOTA_FROM);
+            let requested = meter.with_mutation_quota(requested, version >= PARTITIONS_QUOTA_FROM);
             (requested, Request::CreatePartitions(request), timeout_ms)
         }
         Request::AlterConfigs(request) => {
@@ -315,13 +317,15 @@ fn rejected(request: &Request, code: ResponseError) -> Option<Response> {
 
 /// Handles a FindCoordinator request. The first lookup of a group creates `__consumer_offsets`, and the first
 /// lookup of a transactional id creates `__transaction_state`.
-async fn find(
+async fn handle_find_coordinator(
     context: &Rc<HandlerContext>,
     request: FindCoordinatorRequest,
     version: i16,
     listener: &str,
 ) -> Response {
-    let lost = settle(context, |snapshot| find_coordinator::leaders(snapshot, &request, version)).await;
+    let lost =
+        wait_for_live_leaders(context, |snapshot| find_coordinator::leaders(snapshot, &request, version))
+            .await;
     let find = || {
         let snapshot = context.router.snapshot();
         find_coordinator::find_coordinator(&snapshot, &request, version, listener, &lost)
@@ -352,7 +356,7 @@ async fn respond_with_metadata(
         include_topic_authorized_operations: request.include_topic_authorized_operations,
         access,
     };
-    let lost = settle(context, |snapshot| query.leaders(snapshot, LEADERS_MAX)).await;
+    let lost = wait_for_live_leaders(context, |snapshot| query.leaders(snapshot, LEADERS_MAX)).await;
     let mut response = metadata(&context.router.snapshot(), &query);
     if !response.to_create.is_empty() {
         let names = std::mem::take(&mut response.to_create);
@@ -365,7 +369,7 @@ async fn respond_with_metadata(
 }
 
 /// Encodes the response directly from the snapshot, so that each name is copied only once.
-fn write_metadata(header: &RequestHeader, response: &MetadataAnswer) -> Option<Response> {
+fn write_metadata(header: &RequestHeader, response: &MetadataReply) -> Option<Response> {
     let brokers: Vec<MetadataBroker<'_>> = response
         .brokers()
         .map(|row| MetadataBroker { node_id: row.node_id, host: row.host, port: row.port, rack: row.rack })

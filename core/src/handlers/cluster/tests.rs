@@ -39,7 +39,7 @@ fn only_partitions_that_move_are_listed() {
     world.topic(7, "t", 2);
     assert_eq!(list(&world, None), []);
     let topic = world.state.topic("t").unwrap().clone();
-    let stays = topic.partitions[1].replicas[0];
+    let kept = topic.partitions[1].replicas[0];
     let peer = world.state.next_ids().1;
     let command = Command::RegisterBroker {
         node: NodeId(4),
@@ -50,11 +50,11 @@ fn only_partitions_that_move_are_listed() {
         raft: None,
     };
     world.apply(&command);
-    let newcomer = Replica { node: NodeId(4), peer: PeerId(peer.0 + 10) };
-    world.apply(&Command::PlaceReplicas { id: topic.id, partition: 1, replicas: vec![stays, newcomer] });
-    let goes: Vec<i32> = topic.partitions[1].replicas[1..].iter().map(|replica| replica.node.0).collect();
-    let all: Vec<i32> = [vec![stays.node.0, 4], goes.clone()].concat();
-    let expected = [(1, all, vec![4], goes)];
+    let adding = Replica { node: NodeId(4), peer: PeerId(peer.0 + 10) };
+    world.apply(&Command::PlaceReplicas { id: topic.id, partition: 1, replicas: vec![kept, adding] });
+    let removing: Vec<i32> = topic.partitions[1].replicas[1..].iter().map(|replica| replica.node.0).collect();
+    let all: Vec<i32> = [vec![kept.node.0, 4], removing.clone()].concat();
+    let expected = [(1, all, vec![4], removing)];
     assert_eq!(list(&world, None), expected);
     assert_eq!(list(&world, Some(("t", 1))), expected);
     assert_eq!(list(&world, Some(("t", 0))), []);

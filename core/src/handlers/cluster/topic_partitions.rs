@@ -47,8 +47,10 @@ pub fn describe_topic_partitions(
     };
     let first_partition = |name: &str| if name == from_topic { from_partition } else { 0 };
     if request.topics.is_empty() {
-        let sees = |name: &str| access.sees(Operation::Describe, ResourceType::Topic, name);
-        for (name, view) in snapshot.topics.range_from(from_topic.as_str()).filter(|(name, _)| sees(name)) {
+        let is_visible = |name: &str| access.sees(Operation::Describe, ResourceType::Topic, name);
+        for (name, view) in
+            snapshot.topics.range_from(from_topic.as_str()).filter(|(name, _)| is_visible(name))
+        {
             if !page.add(name, Some(view), first_partition(name)) {
                 break;
             }
@@ -70,7 +72,7 @@ pub fn describe_topic_partitions(
 
 /// Builds a response in which every requested topic has the given error.
 #[must_use]
-pub fn refused(
+pub fn rejected(
     request: &DescribeTopicPartitionsRequest,
     code: ResponseError,
 ) -> DescribeTopicPartitionsResponse {

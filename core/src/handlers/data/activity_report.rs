@@ -53,7 +53,7 @@ pub(super) async fn add(context: &HandlerContext, access: &Access, response: &mu
         mirrors: context.mirrors.status(&snapshot),
         store_url: store_url.as_deref(),
         shows_store_details: !access.is_limited(),
-        has_stale_acls: context.security.is_behind(clock::boottime_ms),
+        has_stale_acls: context.security.has_stale_acls(clock::boottime_ms),
     };
     report.conditions = state.conditions();
     report.conditions.retain_topics(is_visible);

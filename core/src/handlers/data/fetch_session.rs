@@ -50,7 +50,7 @@ pub struct PartitionKey {
 
 /// The client's fetch parameters for one partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Wanted {
+pub struct PartitionFetchParams {
     /// Fetch offset.
     pub offset: KafkaOffset,
     /// Maximum number of bytes to return.
@@ -63,7 +63,7 @@ pub struct Wanted {
 
 /// The state of a partition as last reported to the client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Told {
+pub struct ReportedState {
     /// The high watermark.
     pub high_watermark: KafkaOffset,
     /// The log start offset.
@@ -72,22 +72,22 @@ pub struct Told {
     pub error: bool,
 }
 
-impl Told {
-    const NOTHING: Told =
-        Told { high_watermark: KafkaOffset(-1), log_start_offset: KafkaOffset(-1), error: false };
+impl ReportedState {
+    const NOTHING: ReportedState =
+        ReportedState { high_watermark: KafkaOffset(-1), log_start_offset: KafkaOffset(-1), error: false };
 }
 
 #[derive(Debug)]
 struct Slot {
     key: PartitionKey,
-    params: Wanted,
-    reported: Told,
+    params: PartitionFetchParams,
+    reported: ReportedState,
 }
 
 /// One client's session.
 #[derive(Debug)]
 struct Session {
-    who: Option<Principal>,
+    principal: Option<Principal>,
     epoch: i32,
     by_id: bool,
     used_ms: u64,
@@ -98,9 +98,9 @@ struct Session {
 }
 
 impl Session {
-    fn new(who: Option<&Principal>, by_id: bool, now_ms: u64) -> Self {
+    fn new(principal: Option<&Principal>, by_id: bool, now_ms: u64) -> Self {
         Self {
-            who: who.cloned(),
+            principal: principal.cloned(),
             epoch: 1,
             by_id,
             used_ms: now_ms,
@@ -111,13 +111,13 @@ impl Session {
     }
 
     /// Adds or changes a partition, and returns its slot.
-    fn put(&mut self, key: PartitionKey, params: Wanted) -> u64 {
+    fn put(&mut self, key: PartitionKey, params: PartitionFetchParams) -> u64 {
         if let Some(&position) = self.positions.get(&key) {
             self.slots.entry(position).and_modify(|slot| slot.params = params);
             return position;
         }
         self.positions.insert(key.clone(), self.next_position);
-        self.slots.insert(self.next_position, Slot { key, params, reported: Told::NOTHING });
+        self.slots.insert(self.next_position, Slot { key, params, reported: ReportedState::NOTHING });
         self.next_position += 1;
         self.next_position - 1
     }
@@ -133,7 +133,7 @@ impl Session {
 #[derive(Debug)]
 pub struct SessionRequest<'a> {
     /// The user who sent the request.
-    pub who: Option<&'a Principal>,
+    pub principal: Option<&'a Principal>,
     /// Session id; 0 for none.
     pub id: i32,
     /// Session epoch: 0 opens a session, −1 closes it.
@@ -141,7 +141,7 @@ pub struct SessionRequest<'a> {
     /// Whether the request identifies topics by id.
     pub by_id: bool,
     /// The requested partitions, in order.
-    pub partitions: Vec<(PartitionKey, Wanted)>,
+    pub partitions: Vec<(PartitionKey, PartitionFetchParams)>,
     /// The partitions to remove from the session.
     pub forgotten: Vec<PartitionKey>,
 }
@@ -154,7 +154,7 @@ pub struct Plan {
     /// Whether the response contains only partitions that have changed.
     pub incremental: bool,
     /// The partitions to read, in order.
-    pub partitions: Vec<(PartitionKey, Wanted)>,
+    pub partitions: Vec<(PartitionKey, PartitionFetchParams)>,
 }
 
 /// A session that is being moved to another shard.
@@ -253,7 +253,7 @@ impl SessionCache {
     }
 
     /// Returns the partition in a slot.
-    pub(super) fn partition(&self, id: i32, slot: u64) -> Option<(PartitionKey, Wanted)> {
+    pub(super) fn partition(&self, id: i32, slot: u64) -> Option<(PartitionKey, PartitionFetchParams)> {
         self.sessions.get(&id)?.slots.get(&slot).map(|slot| (slot.key.clone(), slot.params))
     }
 
@@ -272,8 +272,8 @@ impl SessionCache {
     /// Inserts a session that comes from another shard. The session is dropped, as if evicted, if the cache
     /// is full or already has a session with the same id. Ids can collide only after a shard's id counter has
     /// wrapped around.
-    pub fn put(&mut self, parcel: MovedSession, now_ms: u64) {
-        let MovedSession { id, session } = parcel;
+    pub fn put(&mut self, moved: MovedSession, now_ms: u64) {
+        let MovedSession { id, session } = moved;
         let partition_count = session.slots.len();
         if !self.sessions.contains_key(&id) && self.evict_idle(partition_count, now_ms) {
             self.partition_count += partition_count;
@@ -286,7 +286,7 @@ impl SessionCache {
         if partition_count == 0 || has_invalid_name(&request) || !self.evict_idle(partition_count, now_ms) {
             return Plan { session_id: 0, incremental: false, partitions: request.partitions };
         }
-        let mut session = Session::new(request.who, request.by_id, now_ms);
+        let mut session = Session::new(request.principal, request.by_id, now_ms);
         for (key, params) in &request.partitions {
             session.put(key.clone(), *params);
         }
@@ -301,8 +301,10 @@ impl SessionCache {
         request: SessionRequest<'_>,
         now_ms: u64,
     ) -> Result<(Plan, Vec<u64>), ErrorCode> {
-        let session =
-            self.sessions.get_mut(&request.id).filter(|session| session.who.as_ref() == request.who);
+        let session = self
+            .sessions
+            .get_mut(&request.id)
+            .filter(|session| session.principal.as_ref() == request.principal);
         let session = session.ok_or(ErrorCode::FetchSessionIdNotFound)?;
         if session.epoch != request.epoch {
             return Err(ErrorCode::InvalidFetchSessionEpoch);
@@ -333,16 +335,22 @@ impl SessionCache {
 
     /// Records the partition state that is being reported, and returns whether an incremental response must
     /// include the partition. A partition that returned records moves to the end of the serving order.
-    pub fn tell(&mut self, session_id: i32, key: &PartitionKey, reported: Told, has_records: bool) -> bool {
+    pub fn record_reported(
+        &mut self,
+        session_id: i32,
+        key: &PartitionKey,
+        reported: ReportedState,
+        has_records: bool,
+    ) -> bool {
         self.report(session_id, key, reported, has_records).is_none_or(|(_, should_log)| should_log)
     }
 
-    /// Like [`Self::tell`], but also returns the partition's slot, or `None` if the session has none for it.
+    /// Like [`Self::record_reported`], but also returns the partition's slot, or `None` if the session has none for it.
     pub(super) fn report(
         &mut self,
         id: i32,
         key: &PartitionKey,
-        reported: Told,
+        reported: ReportedState,
         has_records: bool,
     ) -> Option<(u64, bool)> {
         let session = self.sessions.get_mut(&id)?;
@@ -359,7 +367,11 @@ impl SessionCache {
     }
 
     fn close(&mut self, request: &SessionRequest<'_>) {
-        if self.sessions.get(&request.id).is_some_and(|session| session.who.as_ref() == request.who) {
+        if self
+            .sessions
+            .get(&request.id)
+            .is_some_and(|session| session.principal.as_ref() == request.principal)
+        {
             self.drop_session(request.id);
         }
     }
@@ -422,7 +434,7 @@ mod tests {
     fn incremental_fetches_cannot_grow_a_session_beyond_the_limit() {
         let mut cache = SessionCache::new(10, 0, 1, 0);
         let adding = |id, epoch, partitions: Vec<PartitionKey>| SessionRequest {
-            who: None,
+            principal: None,
             id,
             epoch,
             by_id: false,
@@ -441,8 +453,8 @@ mod tests {
         PartitionKey { topic: TopicKey::Name(Bytes::from_static(b"t")), partition }
     }
 
-    fn wanted(offset: i64) -> Wanted {
-        Wanted {
+    fn wanted(offset: i64) -> PartitionFetchParams {
+        PartitionFetchParams {
             offset: KafkaOffset(offset),
             max_bytes: 100,
             current_epoch: LeaderEpoch(-1),
@@ -452,7 +464,7 @@ mod tests {
 
     fn request(id: i32, epoch: i32, partitions: &[(i32, i64)], forgotten: &[i32]) -> SessionRequest<'static> {
         SessionRequest {
-            who: None,
+            principal: None,
             id,
             epoch,
             by_id: false,
@@ -461,8 +473,12 @@ mod tests {
         }
     }
 
-    fn reported(high_watermark: i64) -> Told {
-        Told { high_watermark: KafkaOffset(high_watermark), log_start_offset: KafkaOffset(0), error: false }
+    fn reported(high_watermark: i64) -> ReportedState {
+        ReportedState {
+            high_watermark: KafkaOffset(high_watermark),
+            log_start_offset: KafkaOffset(0),
+            error: false,
+        }
     }
 
     #[test]
@@ -472,17 +488,20 @@ mod tests {
         assert!(opened.session_id > 0 && opened.session_id % 2 == 1 && !opened.incremental);
         let id = opened.session_id;
         assert!(
-            cache.tell(id, &key(0), reported(9), false),
+            cache.record_reported(id, &key(0), reported(9), false),
             "a partition that has never been reported must be included"
         );
-        assert!(cache.tell(id, &key(1), reported(9), true));
+        assert!(cache.record_reported(id, &key(1), reported(9), true));
 
         let next = cache.plan(request(id, 1, &[(1, 7)], &[]), 1).unwrap();
         assert!(next.incremental);
         assert_eq!(next.partitions, [(key(0), wanted(5)), (key(1), wanted(7))]);
-        assert!(!cache.tell(id, &key(0), reported(9), false), "an unchanged partition must be omitted");
         assert!(
-            cache.tell(id, &key(0), reported(10), false),
+            !cache.record_reported(id, &key(0), reported(9), false),
+            "an unchanged partition must be omitted"
+        );
+        assert!(
+            cache.record_reported(id, &key(0), reported(10), false),
             "a partition whose high watermark changed must be included"
         );
 
@@ -495,13 +514,13 @@ mod tests {
     fn a_partition_that_got_records_waits_behind_the_others() {
         let mut cache = SessionCache::new(10, 0, 1, 1);
         let id = cache.plan(request(0, 0, &[(0, 0), (1, 0)], &[]), 0).unwrap().session_id;
-        cache.tell(id, &key(0), reported(1), true);
+        cache.record_reported(id, &key(0), reported(1), true);
         let next = cache.plan(request(id, 1, &[], &[]), 0).unwrap();
         assert_eq!(next.partitions[0].0, key(1));
     }
 
     #[test]
-    fn wrong_epochs_and_unknown_sessions_are_refused() {
+    fn wrong_epochs_and_unknown_sessions_are_rejected() {
         let mut cache = SessionCache::new(10, 0, 1, 1);
         let id = cache.plan(request(0, 0, &[(0, 0)], &[]), 0).unwrap().session_id;
         assert_eq!(cache.plan(request(id, 5, &[], &[]), 0), Err(ErrorCode::InvalidFetchSessionEpoch));
@@ -517,8 +536,11 @@ mod tests {
     fn only_the_user_who_opened_a_session_can_continue_it() {
         let (alice, bob) = (Principal::user("alice"), Principal::user("bob"));
         let mut cache = SessionCache::new(10, 0, 1, 1);
-        let by = |who, id, epoch| SessionRequest { who: Some(who), ..request(id, epoch, &[], &[]) };
-        let opening = SessionRequest { who: Some(&alice), ..request(0, 0, &[(0, 5)], &[]) };
+        let by = |principal, id, epoch| SessionRequest {
+            principal: Some(principal),
+            ..request(id, epoch, &[], &[])
+        };
+        let opening = SessionRequest { principal: Some(&alice), ..request(0, 0, &[(0, 5)], &[]) };
         let id = cache.plan(opening, 0).unwrap().session_id;
         assert_eq!(cache.plan(by(&bob, id, 1), 0), Err(ErrorCode::FetchSessionIdNotFound));
         for epoch in [0, -1] {
@@ -533,19 +555,22 @@ mod tests {
     fn session_keeps_its_state_when_moved_to_another_shard() {
         let (mut here, mut there) = (SessionCache::new(1, 0, 2, 1), SessionCache::new(1, 1, 2, 1));
         let id = here.plan(request(0, 0, &[(0, 5), (1, 6)], &[]), 0).unwrap().session_id;
-        here.tell(id, &key(0), reported(9), true);
-        let parcel = here.take(id).expect("the session exists");
+        here.record_reported(id, &key(0), reported(9), true);
+        let moved = here.take(id).expect("the session exists");
         assert!(here.take(id).is_none() && here.take(0).is_none());
         assert_eq!(here.sizes(), (0, 0));
         assert_eq!(here.plan(request(id, 1, &[], &[]), 1), Err(ErrorCode::FetchSessionIdNotFound));
 
-        there.put(parcel, 1);
+        there.put(moved, 1);
         assert_eq!(there.sizes(), (1, 2));
         let next = there.plan(request(id, 1, &[(0, 9)], &[]), 2).unwrap();
         assert!(next.incremental);
         assert_eq!(next.session_id, id);
         assert_eq!(next.partitions, [(key(1), wanted(6)), (key(0), wanted(9))]);
-        assert!(!there.tell(id, &key(0), reported(9), false), "the reported state moved with the session");
+        assert!(
+            !there.record_reported(id, &key(0), reported(9), false),
+            "the reported state moved with the session"
+        );
     }
 
     #[test]
@@ -559,10 +584,10 @@ mod tests {
         assert!(there.plan(request(own, 1, &[], &[]), 1).is_ok());
 
         let id = here.plan(request(0, 0, &[(0, 5)], &[]), 0).unwrap().session_id;
-        let mut twin = SessionCache::new(9, 0, 2, 1);
-        while twin.plan(request(0, 0, &[(0, 7), (1, 7)], &[]), 0).unwrap().session_id != id {}
+        let mut other_cache = SessionCache::new(9, 0, 2, 1);
+        while other_cache.plan(request(0, 0, &[(0, 7), (1, 7)], &[]), 0).unwrap().session_id != id {}
         let before = here.sizes();
-        here.put(twin.take(id).unwrap(), 1);
+        here.put(other_cache.take(id).unwrap(), 1);
         assert_eq!(here.sizes(), before);
         assert_eq!(here.plan(request(id, 1, &[], &[]), 1).unwrap().partitions, [(key(0), wanted(5))]);
     }

@@ -129,7 +129,7 @@ pub(crate) fn alter_replica_log_dirs(
         for topic in &wanted.topics {
             for partition in &topic.partitions {
                 let outcome = match *wanted.path == *directory {
-                    true => replica_here(snapshot, &topic.name, *partition),
+                    true => check_local_replica(snapshot, &topic.name, *partition),
                     false => ErrorCode::LogDirNotFound,
                 };
                 outcomes.entry(&topic.name).or_default().insert(*partition, outcome);
@@ -151,7 +151,7 @@ pub(crate) fn alter_replica_log_dirs(
 
 /// Returns `ErrorCode::None` if this node holds a replica of the partition, and otherwise the error for the
 /// client.
-fn replica_here(snapshot: &Snapshot, topic: &str, partition: i32) -> ErrorCode {
+fn check_local_replica(snapshot: &Snapshot, topic: &str, partition: i32) -> ErrorCode {
     match snapshot.topic(topic).and_then(|view| view.partition(partition)) {
         None => ErrorCode::UnknownTopicOrPartition,
         Some(partition) if partition.replica_on(snapshot.node).is_none() => ErrorCode::ReplicaNotAvailable,

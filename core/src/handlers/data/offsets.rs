@@ -24,7 +24,7 @@ use chronik_wal::types::{KafkaOffset, LeaderEpoch, RaftGroupId, ShardId};
 use crate::handlers::context::{HandlerContext, resolve_name};
 use crate::shard::clients::special;
 use crate::shard::message::{
-    DeleteItem, EpochAnswer, EpochQuery, Isolation, OffsetAnswer, OffsetQuery, Reply, Request as Question,
+    DeleteItem, EpochOutcome, EpochQuery, Isolation, OffsetOutcome, OffsetQuery, Reply, Request as Question,
 };
 
 /// Sends each owning shard its items. Returns each item's position in the response with its result, which is
@@ -33,7 +33,7 @@ pub(crate) async fn scatter<P, I: Copy, A>(
     context: &Rc<HandlerContext>,
     items: Vec<(P, RaftGroupId, I)>,
     request: impl Fn(Vec<I>) -> Question,
-    answers_of: impl Fn(Reply) -> Vec<A>,
+    responses_of: impl Fn(Reply) -> Vec<A>,
 ) -> impl Iterator<Item = (P, Option<A>)> {
     let mut slices: Vec<(Vec<I>, Vec<usize>)> =
         context.router.shards().map(|_| (Vec::new(), Vec::new())).collect();
@@ -51,7 +51,7 @@ pub(crate) async fn scatter<P, I: Copy, A>(
     let mut responses: Vec<Option<A>> = items.iter().map(|_| None).collect();
     for (indexes, response) in requested {
         let Some(reply) = response.await else { continue };
-        for (index, response) in indexes.into_iter().zip(answers_of(reply)) {
+        for (index, response) in indexes.into_iter().zip(responses_of(reply)) {
             responses[index] = Some(response);
         }
     }
@@ -105,7 +105,7 @@ pub async fn list(context: Rc<HandlerContext>, version: i16, request: ListOffset
     for ((topic, partition), result) in responses {
         let row = &mut response.topics[topic].partitions[partition];
         match result {
-            Some(OffsetAnswer { error, offset, timestamp, epoch }) => {
+            Some(OffsetOutcome { error, offset, timestamp, epoch }) => {
                 row.error_code = error.code();
                 row.offset = offset.0;
                 row.timestamp = timestamp;
@@ -120,7 +120,10 @@ pub async fn list(context: Rc<HandlerContext>, version: i16, request: ListOffset
 }
 
 /// Handles an OffsetForLeaderEpoch request.
-pub async fn epoch_ends(context: Rc<HandlerContext>, request: OffsetForLeaderEpochRequest) -> Response {
+pub async fn offset_for_leader_epoch(
+    context: Rc<HandlerContext>,
+    request: OffsetForLeaderEpochRequest,
+) -> Response {
     let snapshot = context.router.snapshot();
     let mut response = OffsetForLeaderEpochResponse::default();
     let mut items = Vec::new();
@@ -156,7 +159,7 @@ pub async fn epoch_ends(context: Rc<HandlerContext>, request: OffsetForLeaderEpo
     for ((topic, partition), result) in responses {
         let row = &mut response.topics[topic].partitions[partition];
         match result {
-            Some(EpochAnswer { error, epoch, end_offset }) => {
+            Some(EpochOutcome { error, epoch, end_offset }) => {
                 row.error_code = error.code();
                 row.leader_epoch = epoch.0;
                 row.end_offset = end_offset.0;

@@ -122,7 +122,7 @@ pub fn start(
         done: Some(done),
     };
     let slices = pending.split_by_shard(request, &mut authorizer);
-    connection.note_owners(&context.router, slices.iter().map(|(shard, _)| *shard));
+    connection.record_owners(&context.router, slices.iter().map(|(shard, _)| *shard));
     pending.pending_replies = slices.len();
     if pending.pending_replies == 0 {
         return pending.respond();
@@ -171,7 +171,7 @@ impl PendingProduce {
                         ErrorCode::None
                     }
                 };
-                partitions.push(ProducePartitionResponse::refused(partition.index, error));
+                partitions.push(ProducePartitionResponse::rejected(partition.index, error));
             }
             self.response.topics.push(ProduceTopicResponse { topic: topic.topic, partitions });
         }
@@ -182,7 +182,7 @@ impl PendingProduce {
     fn on_reply(&mut self, slots: &[ResponseSlot], reply: Reply) {
         let outcomes = match reply {
             Reply::Produce(outcomes) => outcomes,
-            _ => vec![ProduceOutcome::refused(ErrorCode::NotLeaderOrFollower); slots.len()],
+            _ => vec![ProduceOutcome::rejected(ErrorCode::NotLeaderOrFollower); slots.len()],
         };
         for (slot, outcome) in slots.iter().zip(outcomes) {
             self.is_orphaned |= outcome.is_orphaned;
@@ -303,7 +303,7 @@ fn reject_all(
         partitions: topic
             .partitions
             .iter()
-            .map(|partition| ProducePartitionResponse::refused(partition.index, error))
+            .map(|partition| ProducePartitionResponse::rejected(partition.index, error))
             .collect(),
     };
     let response = ProduceResponse {

@@ -15,7 +15,7 @@ use crate::handlers::context::HandlerContext;
 use crate::metadata::command::TIERING_IDENTIFIED;
 use crate::metadata::snapshot::Snapshot;
 use crate::shard::message::{Reply, Request};
-use crate::shard::{PartitionObjects, TieringFigures};
+use crate::shard::{PartitionObjects, TieringStats};
 
 /// Adds the fields to a log directory, its topics and its partitions, if the node has a store.
 pub(super) async fn add(
@@ -35,7 +35,7 @@ pub(super) async fn add(
     }
     let url = settings.url.to_string();
     let store = NodeStore {
-        warnings: TieringFigures::warnings(&url, &stats.iter().map(Box::as_ref).collect::<Vec<_>>(), true),
+        warnings: TieringStats::warnings(&url, &stats.iter().map(Box::as_ref).collect::<Vec<_>>(), true),
         url,
         endpoint: settings.endpoint.clone(),
         region: settings.region.clone(),

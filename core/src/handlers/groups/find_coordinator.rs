@@ -20,7 +20,7 @@ const TRANSACTION: i8 = 1;
 
 /// A FindCoordinator response, and the internal topic that must be created first, if any.
 #[derive(Clone, Debug, PartialEq)]
-pub struct FindCoordinatorAnswer {
+pub struct FindCoordinatorReply {
     /// The response. If the topic is missing, it has COORDINATOR_NOT_AVAILABLE, which clients retry.
     pub response: FindCoordinatorResponse,
     /// The missing internal topic. The caller asks the controller to create it, then either rebuilds the
@@ -62,7 +62,7 @@ pub fn find_coordinator(
     version: i16,
     listener: &str,
     lost: &BTreeSet<NodeId>,
-) -> FindCoordinatorAnswer {
+) -> FindCoordinatorReply {
     let coordinator = |key: &StrBytes, key_type| coordinator(snapshot, key, key_type, listener, lost);
     let key_type = if version == 0 { GROUP } else { request.key_type };
     let needs_topic = topic_of(key_type).filter(|topic| snapshot.topic(topic).is_none());
@@ -85,7 +85,7 @@ pub fn find_coordinator(
             FindCoordinatorResponse::default().with_coordinators(found.collect())
         }
     };
-    FindCoordinatorAnswer { response, needs_topic }
+    FindCoordinatorReply { response, needs_topic }
 }
 
 fn coordinator(

@@ -35,7 +35,7 @@ const OPERATIONS_FROM: i16 = 3;
 
 /// Handles a group request that has already been authorized. `access` supplies the client's authorized
 /// operations.
-pub async fn answer(
+pub async fn handle(
     context: Rc<HandlerContext>,
     caller: Caller,
     access: &Access,
@@ -43,28 +43,29 @@ pub async fn answer(
 ) -> Option<Response> {
     Some(match request {
         Request::JoinGroup(request) => {
-            one(&context, &caller, &request.group_id.clone(), RequestKind::JoinGroup(request)).await
+            handle_one(&context, &caller, &request.group_id.clone(), RequestKind::JoinGroup(request)).await
         }
         Request::SyncGroup(request) => {
-            one(&context, &caller, &request.group_id.clone(), RequestKind::SyncGroup(request)).await
+            handle_one(&context, &caller, &request.group_id.clone(), RequestKind::SyncGroup(request)).await
         }
         Request::Heartbeat(request) => {
-            one(&context, &caller, &request.group_id.clone(), RequestKind::Heartbeat(request)).await
+            handle_one(&context, &caller, &request.group_id.clone(), RequestKind::Heartbeat(request)).await
         }
         Request::LeaveGroup(request) => {
-            one(&context, &caller, &request.group_id.clone(), RequestKind::LeaveGroup(request)).await
+            handle_one(&context, &caller, &request.group_id.clone(), RequestKind::LeaveGroup(request)).await
         }
         Request::OffsetCommit(request) => {
-            one(&context, &caller, &request.group_id.clone(), RequestKind::OffsetCommit(request)).await
+            handle_one(&context, &caller, &request.group_id.clone(), RequestKind::OffsetCommit(request)).await
         }
         Request::TxnOffsetCommit(request) => {
-            one(&context, &caller, &request.group_id.clone(), RequestKind::TxnOffsetCommit(request)).await
+            handle_one(&context, &caller, &request.group_id.clone(), RequestKind::TxnOffsetCommit(request))
+                .await
         }
         Request::OffsetDelete(request) => {
-            one(&context, &caller, &request.group_id.clone(), RequestKind::OffsetDelete(request)).await
+            handle_one(&context, &caller, &request.group_id.clone(), RequestKind::OffsetDelete(request)).await
         }
         Request::OffsetFetch(request) if caller.version < FETCH_BATCH_FROM => {
-            one(&context, &caller, &request.group_id.clone(), RequestKind::OffsetFetch(request)).await
+            handle_one(&context, &caller, &request.group_id.clone(), RequestKind::OffsetFetch(request)).await
         }
         Request::OffsetFetch(request) => fetch_many(&context, &caller, request).await,
         Request::DescribeGroups(request) => describe(&context, &caller, access, request).await,
@@ -118,7 +119,7 @@ async fn call(
     let request = caller.request(kind);
     send(context, group, request.clone())
         .await
-        .unwrap_or_else(|| request.refused(ResponseError::NotCoordinator))
+        .unwrap_or_else(|| request.rejected(ResponseError::NotCoordinator))
 }
 
 /// Sends a request to the shard of the group's coordinator, without waiting for the future to be polled. The
@@ -142,13 +143,18 @@ pub(super) fn send(
     }
 }
 
-async fn one(context: &Rc<HandlerContext>, caller: &Caller, group: &GroupId, kind: RequestKind) -> Response {
+async fn handle_one(
+    context: &Rc<HandlerContext>,
+    caller: &Caller,
+    group: &GroupId,
+    kind: RequestKind,
+) -> Response {
     response(call(context, caller, group, kind).await)
 }
 
 /// Builds the response to a request that fails as a whole.
 pub(super) fn rejected(version: i16, kind: RequestKind, error: ResponseError) -> Response {
-    response(GroupRequest::of_nobody(version, kind).refused(error))
+    response(GroupRequest::of_nobody(version, kind).rejected(error))
 }
 
 fn response(reply: GroupResponse) -> Response {
@@ -190,7 +196,7 @@ async fn describe(
     access: &Access,
     request: DescribeGroupsRequest,
 ) -> Response {
-    let tells_operations = request.include_authorized_operations && caller.version >= OPERATIONS_FROM;
+    let includes_operations = request.include_authorized_operations && caller.version >= OPERATIONS_FROM;
     let mut merged = DescribeGroupsResponse::default();
     for group in request.groups {
         let part = DescribeGroupsRequest::default()
@@ -205,7 +211,7 @@ async fn describe(
             ),
         }
     }
-    for group in merged.groups.iter_mut().filter(|group| tells_operations && group.error_code == 0) {
+    for group in merged.groups.iter_mut().filter(|group| includes_operations && group.error_code == 0) {
         group.authorized_operations = access.operations(ResourceType::Group, &group.group_id);
     }
     Response::DescribeGroups(merged)
@@ -245,3 +251,6 @@ async fn list(context: &Rc<HandlerContext>, caller: &Caller, request: ListGroups
     merged.groups.sort_by(|one, other| one.group_id.cmp(&other.group_id));
     Response::ListGroups(merged)
 }
+
+#[doc(hidden)]
+pub use crate::former::names::handlers_groups::*;

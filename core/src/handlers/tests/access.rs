@@ -109,7 +109,7 @@ fn send_fetch(
 
 /// Returns whether a row contains only TOPIC_AUTHORIZATION_FAILED (29).
 fn is_bare_denial(row: &FetchPartitionResponse) -> bool {
-    *row == FetchPartitionResponse::refused(0, ErrorCode::TopicAuthorizationFailed)
+    *row == FetchPartitionResponse::rejected(0, ErrorCode::TopicAuthorizationFailed)
 }
 
 #[test]
@@ -225,7 +225,7 @@ fn authorized_operations_match_the_acls() {
     let (access, everything) = (rig.access(), Access::default());
     assert_eq!(send(&access).cluster_authorized_operations, bits(&[Create, Describe]));
     assert_eq!(send(&everything).cluster_authorized_operations, 8096);
-    rig.forbid(Describe, Cluster, "");
+    rig.revoke(Describe, Cluster, "");
     let response = describe_cluster(&rig.world.snapshot(), &request, LISTENER, &rig.access());
     assert_eq!((response.cluster_authorized_operations, response.brokers.len()), (0, 3));
 }
@@ -271,7 +271,7 @@ fn produce_needs_write_on_each_topic_and_sees_acl_changes() {
         assert_eq!(send_produce(&mut rig, 13, by_id), Some(vec![0, 29, 100]), "round {round}");
     }
     assert_eq!(rig.requests.len(), 6);
-    rig.forbid(Write, Topic, "a");
+    rig.revoke(Write, Topic, "a");
     assert_eq!(send_produce(&mut rig, 12, produce(&[named("a")], batch())), Some(vec![29]));
     assert_eq!(send_produce(&mut rig, 13, produce(&[with_id(1)], batch())), Some(vec![29]));
     rig.allow(Write, Topic, "*");
@@ -302,7 +302,7 @@ fn transactional_batch_needs_write_on_its_transactional_id() {
         assert_eq!(send_produce(&mut rig, 12, request(Some("other"), -1)), Some(vec![53, 53]));
         assert_eq!(send_produce(&mut rig, 12, request(None, -1)), Some(vec![53, 53]));
     }
-    rig.forbid(Write, TransactionalId, "tx");
+    rig.revoke(Write, TransactionalId, "tx");
     assert_eq!(send_produce(&mut rig, 12, request(Some("tx"), -1)), Some(vec![53, 53]));
     let mut plain = produce(&[named("a")], batch());
     plain.transactional_id = Some(text("tx"));
@@ -340,7 +340,7 @@ fn revoking_read_affects_fetch_sessions_and_waiting_fetches() {
         let mut next = FetchRequest { session_id, ..fetch(&[]) };
         next.session_epoch = 1;
         // The permission is revoked while the fetch waits, so the records that the shard found are withheld.
-        let (_, rows) = send_fetch(&mut rig, version, &next, |rig| rig.forbid(Read, Topic, "a"));
+        let (_, rows) = send_fetch(&mut rig, version, &next, |rig| rig.revoke(Read, Topic, "a"));
         assert_eq!(rows.iter().map(is_bare_denial).collect::<Vec<_>>(), [true, false]);
         assert_eq!(rows[1].high_watermark, 9);
         for epoch in 2..4 {
@@ -372,7 +372,7 @@ fn revoking_read_affects_the_idle_partitions_that_a_fetch_skips() {
         };
         assert!((0..4).all(|_| rejections(&mut rig) == 0));
         assert_eq!(rig.requests.len(), 1, "only the first fetch reads the partition");
-        rig.forbid(Read, Topic, "a");
+        rig.revoke(Read, Topic, "a");
         assert!((0..4).all(|_| rejections(&mut rig) == 1));
         rig.allow(Read, Topic, "a");
         assert_eq!(rejections(&mut rig), 0);

@@ -14,19 +14,20 @@ use super::rig::Rig;
 use super::*;
 use crate::handlers::service::BrokerService;
 use crate::handlers::users;
-use crate::security::{Gate, NodeSecurity};
+use crate::security::{ListenerSecurityContext, NodeSecurity};
 
 /// Returns security settings whose listener maps only application certificates (`CN=app-*`) to users.
 fn security(protocol: Protocol) -> NodeSecurity {
     let mapping = MappingRules::parse("RULE:^CN=app-(.*)$/$1/").unwrap();
-    let gate = Arc::new(Gate { protocol, mapping, ..Gate::default() });
-    NodeSecurity::new([(LISTENER.to_owned(), gate)].into(), None, None)
+    let listener_security =
+        Arc::new(ListenerSecurityContext { protocol, mapping, ..ListenerSecurityContext::default() });
+    NodeSecurity::new([(LISTENER.to_owned(), listener_security)].into(), None, None)
 }
 
 #[test]
 fn certificate_identifies_the_client_only_without_sasl() {
     let authority = Authority::new("tests", 1).unwrap();
-    for (protocol, subject, stays, user) in [
+    for (protocol, subject, stays_open, user) in [
         (Protocol::Ssl, "app-billing", true, Some("billing")),
         (Protocol::Ssl, "laptop", false, None),
         (Protocol::SaslSsl, "app-billing", true, None),
@@ -34,10 +35,10 @@ fn certificate_identifies_the_client_only_without_sasl() {
     ] {
         let mut rig = Rig::secured(World::new(), security(protocol));
         let pem = authority.client(subject, 1).unwrap().certificate_pem;
-        let shown = vec![CertificateDer::from_pem_slice(pem.as_bytes()).unwrap()];
-        let outcome = BrokerService(rig.context.clone()).secured(&mut rig.connection, Some(shown));
-        let known = rig.connection.client.identity().map(|identity| identity.principal.name());
-        assert_eq!((outcome.is_ok(), known), (stays, user), "{protocol:?}, {subject}");
+        let chain = vec![CertificateDer::from_pem_slice(pem.as_bytes()).unwrap()];
+        let outcome = BrokerService(rig.context.clone()).secured(&mut rig.connection, Some(chain));
+        let principal = rig.connection.client.identity().map(|identity| identity.principal.name());
+        assert_eq!((outcome.is_ok(), principal), (stays_open, user), "{protocol:?}, {subject}");
     }
 }
 
@@ -49,7 +50,7 @@ fn rejects_passwords_sent_unencrypted_over_a_network() {
         .with_iterations(4_096)
         .with_salt(vec![1; 16].into())
         .with_salted_password(vec![2; 32].into());
-    for (protocol, from, is_allowed, is_taken) in [
+    for (protocol, from, is_allowed, is_accepted) in [
         (Protocol::SaslPlaintext, "192.0.2.1", false, false),
         (Protocol::Plaintext, "::ffff:192.0.2.1", false, false),
         (Protocol::SaslPlaintext, "192.0.2.1", true, true),
@@ -64,7 +65,7 @@ fn rejects_passwords_sent_unencrypted_over_a_network() {
         let response =
             block_on(poll_once(users::handle(&rig.context, LISTENER, from.parse().unwrap(), request)));
         let is_rejected = matches!(response, Some(Some(Response::AlterUserScramCredentials(all))) if all.results[0].error_code == 44);
-        let has_asked_leader = rig.context.router.next().is_some();
-        assert_eq!((has_asked_leader, is_rejected), (is_taken, !is_taken), "{protocol:?}, {from}");
+        let has_sent_request = rig.context.router.next().is_some();
+        assert_eq!((has_sent_request, is_rejected), (is_accepted, !is_accepted), "{protocol:?}, {from}");
     }
 }

@@ -35,9 +35,9 @@ use crate::shard::controller::{ControllerReply, ControllerRequest};
 use crate::shard::message::{FetchItem, FetchOutcome, ProduceOutcome, Reply, Request};
 
 /// A probe that reports every node as reachable.
-struct Present;
+struct AlwaysReachable;
 
-impl NodeProbe for Present {
+impl NodeProbe for AlwaysReachable {
     fn is_alive(&self, _: NodeId) -> Pin<Box<dyn Future<Output = bool>>> {
         Box::pin(std::future::ready(true))
     }
@@ -70,7 +70,7 @@ impl Rig {
         let context = HandlerContext {
             router: Rc::new(Router::new(ShardId(0), &[sender], published.clone())),
             own_shard: Weak::new(),
-            node_probe: Box::new(Present),
+            node_probe: Box::new(AlwaysReachable),
             metrics: Arc::clone(&metrics),
             of_all: vec![metrics],
             share_sessions: Arc::default(),
@@ -98,7 +98,7 @@ impl Rig {
     }
 
     /// Revokes a permission granted by `allow`.
-    pub(super) fn forbid(&mut self, operation: Operation, resource: ResourceType, name: &str) {
+    pub(super) fn revoke(&mut self, operation: Operation, resource: ResourceType, name: &str) {
         let removed = vec![binding(operation, resource, name)];
         self.change(&Command::ChangeAcls { removed, added: Vec::new() });
     }
@@ -162,7 +162,7 @@ impl Rig {
             self.requests.push(format!("{request:?}"));
             let response = match request {
                 Request::Produce(slice) => Reply::Produce(
-                    slice.items.iter().map(|_| ProduceOutcome::refused(ErrorCode::None)).collect(),
+                    slice.items.iter().map(|_| ProduceOutcome::rejected(ErrorCode::None)).collect(),
                 ),
                 Request::Fetch(slice) | Request::FetchFrom { slice, .. } => {
                     Reply::Fetch(slice.items.iter().map(found).collect())
@@ -183,7 +183,7 @@ impl Rig {
 
 /// Returns the fetch result of a partition that ends at offset 9.
 fn found(item: &FetchItem) -> FetchOutcome {
-    let mut outcome = FetchOutcome::refused(ErrorCode::None);
+    let mut outcome = FetchOutcome::rejected(ErrorCode::None);
     outcome.high_watermark = KafkaOffset(9);
     outcome.records.extend((item.offset < outcome.high_watermark).then(|| Bytes::from_static(b"secret")));
     outcome

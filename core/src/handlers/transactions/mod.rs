@@ -34,13 +34,13 @@ use crate::shard::controller::ControllerRequest;
 use crate::shard::message::{Reply, Request as Question};
 
 /// First version of AddPartitionsToTxn that carries several transactions. It is meant for brokers.
-pub(super) const MANY_FROM: i16 = 4;
+pub(super) const BATCHED_FROM: i16 = 4;
 /// First version of AddPartitionsToTxn whose senders know TRANSACTION_ABORTABLE.
 const ABORTABLE_FROM: i16 = 5;
 /// First version of these three APIs whose clients know PRODUCER_FENCED.
 const FENCED_FROM: i16 = 2;
 /// First version of EndTxn that returns a new epoch (KIP-890).
-const BUMPS_FROM: i16 = 5;
+const EPOCH_BUMP_FROM: i16 = 5;
 
 /// Sends a request to the coordinator of a transactional id, which must be on this node.
 pub(super) async fn send(
@@ -77,9 +77,9 @@ pub(super) async fn send_with_id(
 }
 
 /// Maps PRODUCER_FENCED to INVALID_PRODUCER_EPOCH for clients that do not know PRODUCER_FENCED.
-pub(super) fn downgrade_fenced_error(knows_fenced: bool, error: ErrorCode) -> ErrorCode {
+pub(super) fn downgrade_fenced_error(supports_producer_fenced: bool, error: ErrorCode) -> ErrorCode {
     match error {
-        ErrorCode::ProducerFenced if !knows_fenced => ErrorCode::InvalidProducerEpoch,
+        ErrorCode::ProducerFenced if !supports_producer_fenced => ErrorCode::InvalidProducerEpoch,
         error => error,
     }
 }
@@ -92,7 +92,7 @@ pub(crate) async fn add_partitions(
     request: AddPartitionsToTxnRequest,
 ) -> Response {
     let mut response = AddPartitionsToTxnResponse::default();
-    if version >= MANY_FROM {
+    if version >= BATCHED_FROM {
         for transaction in request.transactions {
             let result = AddPartitionsToTxnResult::default()
                 .with_transactional_id(transaction.transactional_id.clone())
@@ -160,7 +160,7 @@ pub(super) fn partition_error(
     partition: i32,
 ) -> Option<ErrorCode> {
     match resolve_name(snapshot, topic, partition) {
-        _ if version < MANY_FROM && is_internal(topic) => Some(ErrorCode::TopicAuthorizationFailed),
+        _ if version < BATCHED_FROM && is_internal(topic) => Some(ErrorCode::TopicAuthorizationFailed),
         found => found.err(),
     }
 }
@@ -222,15 +222,15 @@ pub(crate) async fn add_offsets(
 /// Handles an EndTxn request, which commits or aborts the transaction.
 pub(crate) async fn end(context: Rc<HandlerContext>, version: i16, request: EndTxnRequest) -> Response {
     let producer = ProducerEpoch { id: request.producer_id.0, epoch: request.producer_epoch };
-    let bumps = version >= BUMPS_FROM;
+    let bumps_epoch = version >= EPOCH_BUMP_FROM;
     let query = |spare| TransactionOperation::End {
         producer,
         commits: request.committed,
-        version: if bumps { 2 } else { 1 },
+        version: if bumps_epoch { 2 } else { 1 },
         spare,
     };
     let response = match send_with_id(&context, &request.transactional_id, query).await {
-        TransactionResponse::Producer(next) if bumps => {
+        TransactionResponse::Producer(next) if bumps_epoch => {
             EndTxnResponse::default().with_producer_id(ProducerId(next.id)).with_producer_epoch(next.epoch)
         }
         TransactionResponse::Producer(_) => EndTxnResponse::default(),

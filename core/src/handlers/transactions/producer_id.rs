@@ -20,7 +20,7 @@ const FENCED_FROM: i16 = 4;
 
 /// Handles an InitProducerId request.
 pub async fn init(context: Rc<HandlerContext>, version: i16, request: InitProducerIdRequest) -> Response {
-    let outcome = match (former(&request), &request.transactional_id) {
+    let outcome = match (previous_producer(&request), &request.transactional_id) {
         (Err(error), _) => Err(error),
         // KIP-360: a producer may send its previous id. Without transactions, a new id works just as well.
         (Ok(_), None) => new_id(&context).await.map(|id| ProducerEpoch { id, epoch: 0 }),
@@ -59,7 +59,7 @@ pub(crate) async fn new_id(context: &HandlerContext) -> Result<i64, ErrorCode> {
 
 /// Returns the previous id and epoch that the producer sent. Sending only one of the two is INVALID_REQUEST,
 /// which clients do not retry.
-fn former(request: &InitProducerIdRequest) -> Result<Option<ProducerEpoch>, ErrorCode> {
+fn previous_producer(request: &InitProducerIdRequest) -> Result<Option<ProducerEpoch>, ErrorCode> {
     let (id, epoch) = (request.producer_id.0, request.producer_epoch);
     match (id < 0, epoch < 0) {
         (true, true) => Ok(None),
@@ -77,9 +77,9 @@ mod tests {
         let request = |id, epoch| {
             InitProducerIdRequest::default().with_producer_id(ProducerId(id)).with_producer_epoch(epoch)
         };
-        assert_eq!(former(&request(-1, -1)), Ok(None));
-        assert_eq!(former(&request(7, 3)), Ok(Some(ProducerEpoch { id: 7, epoch: 3 })));
-        assert_eq!(former(&request(7, -1)), Err(ErrorCode::InvalidRequest));
-        assert_eq!(former(&request(-1, 3)), Err(ErrorCode::InvalidRequest));
+        assert_eq!(previous_producer(&request(-1, -1)), Ok(None));
+        assert_eq!(previous_producer(&request(7, 3)), Ok(Some(ProducerEpoch { id: 7, epoch: 3 })));
+        assert_eq!(previous_producer(&request(7, -1)), Err(ErrorCode::InvalidRequest));
+        assert_eq!(previous_producer(&request(-1, 3)), Err(ErrorCode::InvalidRequest));
     }
 }

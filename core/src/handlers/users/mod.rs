@@ -53,7 +53,10 @@ pub(crate) async fn handle(
             Response::DescribeUserScramCredentials(describe(&context.router.snapshot().security, &request))
         }
         Request::AlterUserScramCredentials(request) => {
-            let has_tls = context.security.gate(listener).is_some_and(|gate| gate.protocol.has_tls());
+            let has_tls = context
+                .security
+                .listener_security(listener)
+                .is_some_and(|listener_security| listener_security.protocol.has_tls());
             let is_safe =
                 has_tls || from.to_canonical().is_loopback() || context.security.sets_users_without_tls;
             if !is_safe && !request.upsertions.is_empty() {
@@ -208,7 +211,7 @@ mod tests {
 
     use super::*;
 
-    fn set(user: &str, mechanism: i8, iterations: i32) -> ScramCredentialUpsertion {
+    fn upsertion(user: &str, mechanism: i8, iterations: i32) -> ScramCredentialUpsertion {
         let key_bytes = if mechanism == 1 { 32 } else { 64 };
         ScramCredentialUpsertion::default()
             .with_name(text(user))
@@ -218,7 +221,7 @@ mod tests {
             .with_salted_password(vec![7; key_bytes].into())
     }
 
-    fn forget(user: &str, mechanism: i8) -> ScramCredentialDeletion {
+    fn deletion(user: &str, mechanism: i8) -> ScramCredentialDeletion {
         ScramCredentialDeletion::default().with_name(text(user)).with_mechanism(mechanism)
     }
 
@@ -240,25 +243,26 @@ mod tests {
     #[test]
     fn invalid_change_for_one_user_does_not_block_other_users() {
         let (changes, rejected) = sorted(
-            vec![forget("a", 1), forget("b", 3), forget("", 1)],
+            vec![deletion("a", 1), deletion("b", 3), deletion("", 1)],
             vec![
-                set("a", 2, 4096),
-                set("b", 1, 4096),
-                set("c", 1, 4095),
-                set("d", 0, 0),
-                set("e", 1, 16_385),
+                upsertion("a", 2, 4096),
+                upsertion("b", 1, 4096),
+                upsertion("c", 1, 4095),
+                upsertion("d", 0, 0),
+                upsertion("e", 1, 16_385),
             ],
         );
         assert_eq!(changes, ["-a SCRAM-SHA-256", "+a SCRAM-SHA-512"]);
         let code = |user: &str, code| (user.to_owned(), code);
         assert_eq!(rejected, [code("", 93), code("b", 33), code("c", 93), code("d", 33), code("e", 93)]);
-        assert_eq!(sorted(vec![], vec![set("a\nb", 1, 4096)]).1, [code("a\nb", 93)]);
-        assert_eq!(sorted(vec![], vec![set("a", 1, -1)]).1, [code("a", 93)]);
+        assert_eq!(sorted(vec![], vec![upsertion("a\nb", 1, 4096)]).1, [code("a\nb", 93)]);
+        assert_eq!(sorted(vec![], vec![upsertion("a", 1, -1)]).1, [code("a", 93)]);
     }
 
     #[test]
     fn forwarded_change_does_not_contain_the_salted_password() {
-        let request = AlterUserScramCredentialsRequest::default().with_upsertions(vec![set("a", 1, 4096)]);
+        let request =
+            AlterUserScramCredentialsRequest::default().with_upsertions(vec![upsertion("a", 1, 4096)]);
         let (changes, _) = validate_changes(&request);
         let forwarded = serde_json::to_string(&changes).unwrap();
         let stored = Credential::of_salted_password(Mechanism::ScramSha256, b"salt".to_vec(), 4096, &[7; 32]);

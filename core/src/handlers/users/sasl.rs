@@ -15,14 +15,14 @@ use chronik_net::codec::{
 };
 use chronik_net::rt::clock;
 use chronik_net::rt::executor::sleep;
-use chronik_security::sasl::{Mechanism, PasswordCheck, Refusal};
+use chronik_security::sasl::{AuthenticationError, Mechanism, PasswordCheck};
 use kafka_protocol::protocol::StrBytes;
 
 use crate::handlers::context::{Connection, HandlerContext};
 use crate::handlers::dispatch::{Outcome, Started, frame};
 use crate::metadata::security::SecurityState;
 use crate::security::authentication::{Admission, Pending, Progress};
-use crate::security::verifiers::Known;
+use crate::security::verifiers::CredentialSource;
 
 /// `connection.failed.authentication.delay.ms`: the time from receiving an invalid token to sending the error
 /// response.
@@ -38,7 +38,7 @@ const LIFETIME_FROM: i16 = 1;
 ///
 /// # Errors
 /// Returns the frame unchanged if it is a regular request to be served.
-pub(crate) fn take(
+pub(crate) fn handle_frame(
     context: &Rc<HandlerContext>,
     connection: &mut Connection,
     request_frame: BytesMut,
@@ -46,8 +46,8 @@ pub(crate) fn take(
     let snapshot = context.router.snapshot();
     let key = request_frame.first_chunk::<2>().map(|key| i16::from_be_bytes(*key));
     match connection.client.admit(key, &snapshot.security, wall_ms()) {
-        Admission::Serve if is_turned_away(context, connection) => {
-            return Ok(Started::Ended(Outcome::Refuse(STALE_ACLS_REASON)));
+        Admission::Serve if is_rejected(context, connection) => {
+            return Ok(Started::Ended(Outcome::Reject(STALE_ACLS_REASON)));
         }
         Admission::Serve | Admission::Versions => return Err(request_frame),
         Admission::Close(reason) => return Ok(reject(context, connection, &reason)),
@@ -61,7 +61,7 @@ pub(crate) fn take(
         Err(error) => return Ok(reject(context, connection, &error)),
     };
     Ok(match request {
-        Request::SaslHandshake(request) => choose(connection, &header, &request.mechanism),
+        Request::SaslHandshake(request) => handshake(connection, &header, &request.mechanism),
         Request::SaslAuthenticate(request) => {
             authenticate(context, connection, &snapshot.security, &request.auth_bytes, Some(header))
         }
@@ -70,14 +70,15 @@ pub(crate) fn take(
 }
 
 /// Handles a SaslHandshake request.
-fn choose(connection: &mut Connection, header: &RequestHeader, mechanism: &str) -> Started {
-    let is_known = !connection.client.is_stranger();
-    let (error, mechanisms) = connection.client.choose(mechanism, header.api_version, wall_ms());
+fn handshake(connection: &mut Connection, header: &RequestHeader, mechanism: &str) -> Started {
+    let is_authenticated = !connection.client.is_unauthenticated();
+    let (error, mechanisms) =
+        connection.client.handle_sasl_handshake(mechanism, header.api_version, wall_ms());
     let response = SaslHandshakeResponse::default()
         .with_error_code(error.code())
         .with_mechanisms(mechanisms.into_iter().map(StrBytes::from_static_str).collect());
     let outcome = frame(encode_response(header, Response::SaslHandshake(response)));
-    Started::Ended(if error == ErrorCode::None || is_known {
+    Started::Ended(if error == ErrorCode::None || is_authenticated {
         outcome
     } else {
         outcome.then_close("unsupported SASL mechanism")
@@ -99,14 +100,14 @@ fn authenticate(
         mechanism: connection.client.mechanism(),
         peer: connection.peer.ip(),
         listener: connection.listener.clone(),
-        came_ms: clock::monotonic_ms(),
+        received_at_ms: clock::monotonic_ms(),
     };
-    let verifiers = Known { security: &context.security, state };
-    let progress = connection.client.take_token(token, &verifiers, state, wall_ms());
+    let verifiers = CredentialSource { security: &context.security, state };
+    let progress = connection.client.handle_sasl_token(token, &verifiers, state, wall_ms());
     match progress {
         None => Started::Ended(reply.send(ErrorCode::IllegalSaslState, None, Vec::new(), 0)),
         Some(Progress::More(response)) => Started::Ended(reply.send(ErrorCode::None, None, response, 0)),
-        Some(Progress::Known(response, lifetime_ms)) => Started::Ended(reply.welcome(response, lifetime_ms)),
+        Some(Progress::Known(response, lifetime_ms)) => Started::Ended(reply.succeed(response, lifetime_ms)),
         Some(Progress::Refused(reason)) => Started::Later(Box::pin(reply.reject(reason))),
         Some(Progress::Check(check, pending)) => {
             Started::Later(Box::pin(async move { reply.check(check, pending).await }))
@@ -122,7 +123,7 @@ struct Reply {
     mechanism: Option<Mechanism>,
     peer: IpAddr,
     listener: Arc<str>,
-    came_ms: u64,
+    received_at_ms: u64,
 }
 
 impl Reply {
@@ -144,22 +145,22 @@ impl Reply {
     }
 
     /// Counts a successful authentication and builds its response.
-    fn welcome(&self, token: Vec<u8>, lifetime_ms: u64) -> Outcome {
-        self.context.security.audit.counts.login(self.mechanism, true);
+    fn succeed(&self, token: Vec<u8>, lifetime_ms: u64) -> Outcome {
+        self.context.security.audit.counts.record_authentication(self.mechanism, true);
         self.send(ErrorCode::None, None, token, lifetime_ms)
     }
 
     /// Records a failure, then waits. The delay slows down guessing and keeps the response time from
     /// revealing what was wrong.
     async fn fail(&self, reason: &dyn std::fmt::Display) {
-        self.context.security.audit.counts.login(self.mechanism, false);
-        self.context.security.audit.failed_login(self.peer, &self.listener, reason);
-        let left_ms = (self.came_ms + FAILURE_DELAY_MS).saturating_sub(clock::monotonic_ms());
+        self.context.security.audit.counts.record_authentication(self.mechanism, false);
+        self.context.security.audit.log_failed_authentication(self.peer, &self.listener, reason);
+        let left_ms = (self.received_at_ms + FAILURE_DELAY_MS).saturating_sub(clock::monotonic_ms());
         sleep(Duration::from_millis(left_ms)).await;
     }
 
     /// Rejects the token with a message that reveals only the mechanism.
-    async fn reject(self, reason: Refusal) -> Outcome {
+    async fn reject(self, reason: AuthenticationError) -> Outcome {
         self.fail(&reason).await;
         let name = self.mechanism.map_or("", Mechanism::name);
         let text = format!(
@@ -174,18 +175,18 @@ impl Reply {
             Some(thread) => thread.check(self.peer, check).await,
             None => None,
         };
-        let known = match checked {
+        let authenticated = match checked {
             // The client will retry later.
             None => {
                 let reason = "too many concurrent authentication attempts";
                 self.fail(&reason).await;
-                return Outcome::Refuse(reason);
+                return Outcome::Reject(reason);
             }
             Some(Err(reason)) => Err(reason),
-            Some(Ok(login)) => pending.settle(&login, &self.context.router.snapshot().security, wall_ms()),
+            Some(Ok(login)) => pending.complete(&login, &self.context.router.snapshot().security, wall_ms()),
         };
-        match known {
-            Ok(lifetime_ms) => self.welcome(Vec::new(), lifetime_ms),
+        match authenticated {
+            Ok(lifetime_ms) => self.succeed(Vec::new(), lifetime_ms),
             Err(reason) => self.reject(reason).await,
         }
     }
@@ -193,12 +194,12 @@ impl Reply {
 
 /// Closes a connection whose client sent a request that is not allowed in its authentication state.
 fn reject(context: &HandlerContext, connection: &Connection, reason: &dyn std::fmt::Display) -> Started {
-    context.security.audit.counts.login(connection.client.mechanism(), false);
-    context.security.audit.failed_login(connection.peer.ip(), &connection.listener, reason);
-    Started::Ended(Outcome::Refuse("the request is not allowed in the connection's authentication state"))
+    context.security.audit.counts.record_authentication(connection.client.mechanism(), false);
+    context.security.audit.log_failed_authentication(connection.peer.ip(), &connection.listener, reason);
+    Started::Ended(Outcome::Reject("the request is not allowed in the connection's authentication state"))
 }
 
-fn is_turned_away(context: &HandlerContext, connection: &Connection) -> bool {
+fn is_rejected(context: &HandlerContext, connection: &Connection) -> bool {
     let identity = connection.client.identity();
     identity
         .is_some_and(|identity| context.security.rejects(identity, connection.peer.ip(), clock::boottime_ms))

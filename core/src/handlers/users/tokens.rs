@@ -53,7 +53,7 @@ pub(crate) struct Requester<'a> {
 impl Requester<'_> {
     /// Handles the four delegation token APIs. Returns `None` for any other request.
     pub(crate) async fn handle(&self, request: Request) -> Option<Response> {
-        let in_answer = |end: Result<u64, ResponseError>| match end {
+        let to_response_fields = |end: Result<u64, ResponseError>| match end {
             Ok(end_ms) => (0, signed(end_ms)),
             Err(code) => (code.code(), -1),
         };
@@ -64,15 +64,15 @@ impl Requester<'_> {
                 }))
             }
             Request::RenewDelegationToken(request) => {
-                let most_ms = self.context.router.snapshot().config.delegation_token_expiry_time_ms;
-                let after_ms = at_most(request.renew_period_ms, most_ms);
-                let (code, end_ms) = in_answer(self.end(&request.hmac, Some(after_ms)).await);
+                let max_ms = self.context.router.snapshot().config.delegation_token_expiry_time_ms;
+                let after_ms = at_most(request.renew_period_ms, max_ms);
+                let (code, end_ms) = to_response_fields(self.set_expiry(&request.hmac, Some(after_ms)).await);
                 let response = RenewDelegationTokenResponse::default().with_error_code(code);
                 Response::RenewDelegationToken(response.with_expiry_timestamp_ms(end_ms))
             }
             Request::ExpireDelegationToken(request) => {
                 let after_ms = u64::try_from(request.expiry_time_period_ms).ok();
-                let (code, end_ms) = in_answer(self.end(&request.hmac, after_ms).await);
+                let (code, end_ms) = to_response_fields(self.set_expiry(&request.hmac, after_ms).await);
                 let response = ExpireDelegationTokenResponse::default().with_error_code(code);
                 Response::ExpireDelegationToken(response.with_expiry_timestamp_ms(end_ms))
             }
@@ -136,19 +136,20 @@ impl Requester<'_> {
         let renewers = request.renewers.iter().map(|one| user(&one.principal_type, &one.principal_name));
         let (snapshot, now_ms) = (self.context.router.snapshot(), clock::wall_ms().unsigned_abs());
         let lifetime_ms = at_most(request.max_lifetime_ms, snapshot.config.delegation_token_max_lifetime_ms);
-        let first_ms = lifetime_ms.min(snapshot.config.delegation_token_expiry_time_ms.unsigned_abs());
+        let initial_expiry_ms =
+            lifetime_ms.min(snapshot.config.delegation_token_expiry_time_ms.unsigned_abs());
         Ok(Grant {
             owner,
             requester,
             renewers: renewers.collect::<Result<_, _>>()?,
             issued_at_ms: now_ms,
-            expires_at_ms: now_ms + first_ms,
+            expires_at_ms: now_ms + initial_expiry_ms,
             expires_at_ms_max: now_ms + lifetime_ms,
         })
     }
 
     /// Sets a token to expire after `after_ms`, or immediately for `None`. Returns the new expiry time.
-    async fn end(&self, hmac: &[u8], after_ms: Option<u64>) -> Result<u64, ResponseError> {
+    async fn set_expiry(&self, hmac: &[u8], after_ms: Option<u64>) -> Result<u64, ResponseError> {
         self.secret()?;
         let (fingerprint, now_ms) = (fingerprint(hmac), clock::wall_ms().unsigned_abs());
         let stored = || self.context.router.snapshot().security.token_by(&fingerprint).cloned();
@@ -175,8 +176,8 @@ impl Requester<'_> {
         }
     }
 
-    fn audit(&self, what: &dyn std::fmt::Display) {
-        self.context.security.audit.changed(&self.identity.principal, self.from, what);
+    fn audit(&self, action: &dyn std::fmt::Display) {
+        self.context.security.audit.changed(&self.identity.principal, self.from, action);
     }
 
     fn describe(
@@ -195,14 +196,15 @@ impl Requester<'_> {
         };
         // Apply the ACLs even if the node is configured only to log denials, because the response contains
         // the HMACs, which are the tokens' passwords.
-        let is_seen = |token: &Token| {
+        let is_visible = |token: &Token| {
             let owner = Principal::user(&token.grant.owner).to_string();
-            token.grant.concerns(self.identity.principal.name())
+            token.grant.is_visible_to(self.identity.principal.name())
                 || self.access.has(Operation::Describe, ResourceType::DelegationToken, &token.id)
                 || self.access.has(Operation::DescribeTokens, ResourceType::User, &owner)
         };
-        let good = snapshot.security.tokens.values().filter(|token| token.grant.expires_at_ms >= now_ms);
-        good.filter(|token| is_requested(&token.grant) && is_seen(token))
+        let unexpired = snapshot.security.tokens.values().filter(|token| token.grant.expires_at_ms >= now_ms);
+        unexpired
+            .filter(|token| is_requested(&token.grant) && is_visible(token))
             .filter_map(|token| Some(self.row(token, secret.hmac(token)?)))
             .collect()
     }
@@ -241,9 +243,9 @@ fn user(kind: &str, name: &str) -> Result<String, ResponseError> {
     Ok(name.to_owned())
 }
 
-/// Caps a requested duration at `most_ms`. A value that is not positive selects the maximum.
-fn at_most(requested_ms: i64, most_ms: i64) -> u64 {
-    (if requested_ms > 0 { requested_ms.min(most_ms) } else { most_ms }).unsigned_abs()
+/// Caps a requested duration at `max_ms`. A value that is not positive selects the maximum.
+fn at_most(requested_ms: i64, max_ms: i64) -> u64 {
+    (if requested_ms > 0 { requested_ms.min(max_ms) } else { max_ms }).unsigned_abs()
 }
 
 fn signed(time_ms: u64) -> i64 {

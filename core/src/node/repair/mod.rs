@@ -31,17 +31,17 @@ use std::sync::Arc;
 
 use chronik_wal::disk::{Disk, OsDisk};
 use chronik_wal::entry::{EntryKind, GroupState};
-use chronik_wal::identity::{Identity, IdentityError, identity_path, refuse_kafka_directory, shard_of};
+use chronik_wal::identity::{Identity, IdentityError, identity_path, reject_kafka_directory, shard_of};
 use chronik_wal::lock::{DirectoryLock, LockError};
 use chronik_wal::partition::{FileCache, FileStore, FilesError, PartitionIdentity, PartitionLog, Salvaged};
 use chronik_wal::recovery::{EntryReader, Recovered, recover};
-use chronik_wal::reshard::{RepairedGroup, ReshardError, finish_switch, mend};
+use chronik_wal::reshard::{RepairedGroup, ReshardError, finish_switch, repair_wals};
 use chronik_wal::shard_wal::{WalConfig, WalError};
 use chronik_wal::types::{KafkaOffset, NodeId, PeerId, RaftGroupId, RaftIndex, ShardId};
 use chronik_wal::write_cache::{cache_path, recover_with_cache};
 
 use self::prefix::Prefix;
-pub use self::report::{Damage, Report};
+pub use self::report::{CorruptPartition, Report};
 use crate::config::cli::RepairArgs;
 use crate::metadata::image;
 use crate::metadata::snapshot::{Snapshot, SnapshotBuilder, TopicView};
@@ -95,7 +95,7 @@ pub enum RepairError {
 /// # Errors
 /// A one-line reason why nothing was done.
 pub fn run(args: &RepairArgs) -> Result<Report, RepairError> {
-    refuse_kafka_directory(&OsDisk, &args.data_dir)?;
+    reject_kafka_directory(&OsDisk, &args.data_dir)?;
     let disk = OsDisk;
     if !identity_path(&args.data_dir).exists() {
         return Err(RepairError::NoData(args.data_dir.clone()));
@@ -215,7 +215,7 @@ impl<'a> Repair<'a> {
         let Some((prefix, state)) = self.metadata_prefix(identity)? else {
             return Ok(MetadataState::default());
         };
-        self.note(ShardId(0), metadata_identity(), prefix, state.brokers().len() > 1);
+        self.report_if_corrupt(ShardId(0), metadata_identity(), prefix, state.brokers().len() > 1);
         Ok(state)
     }
 
@@ -256,7 +256,9 @@ impl<'a> Repair<'a> {
             undecodable = undecodable.take().or_else(|| try_apply_batch(&mut state, batch).err())
         };
         if let Some(files) = &prefix.files {
-            PartitionLog::visit_salvaged(self.disk, &self.store, &name, files, &mut |_, batch| apply(batch))?;
+            PartitionLog::for_each_salvaged(self.disk, &self.store, &name, files, &mut |_, batch| {
+                apply(batch)
+            })?;
         }
         let mut reader = EntryReader::new(self.disk, &config);
         for location in prefix.entries.iter().filter(|location| location.kind == EntryKind::Batch) {
@@ -314,7 +316,7 @@ impl<'a> Repair<'a> {
                     shard_of(partition.group, identity.shards),
                 );
                 if let Some(prefix) = self.partition_prefix(shard, topic, &name, own.peer)? {
-                    self.note(shard, name, prefix, partition.replicas.len() > 1);
+                    self.report_if_corrupt(shard, name, prefix, partition.replicas.len() > 1);
                 }
             }
         }
@@ -325,7 +327,7 @@ impl<'a> Repair<'a> {
                 .filter(|_| self.report.damaged.iter().all(|corruption| corruption.shard != shard))
             {
                 let (partition, zero) = ("(none)".to_owned(), KafkaOffset(0));
-                self.report.damaged.push(Damage {
+                self.report.damaged.push(CorruptPartition {
                     shard,
                     partition,
                     survives: (zero, zero),
@@ -361,7 +363,13 @@ impl<'a> Repair<'a> {
     }
 
     /// If the Raft group is corrupt, adds it to the report and plans its repair.
-    fn note(&mut self, shard: ShardId, name: PartitionIdentity, mut prefix: Prefix, has_replicas: bool) {
+    fn report_if_corrupt(
+        &mut self,
+        shard: ShardId,
+        name: PartitionIdentity,
+        mut prefix: Prefix,
+        has_replicas: bool,
+    ) {
         let Some(mut reason) = prefix.corruption else { return };
         if has_replicas && prefix.raft_state.is_some() {
             reason.push_str(
@@ -370,7 +378,7 @@ impl<'a> Repair<'a> {
         }
         let partition = name.directory_name();
         let start = prefix.tiered_start.unwrap_or(prefix.state.log_start.offset);
-        self.report.damaged.push(Damage {
+        self.report.damaged.push(CorruptPartition {
             shard,
             partition,
             survives: (start, prefix.next_offset.max(start)),
@@ -414,7 +422,7 @@ impl<'a> Repair<'a> {
         for (name, salvaged) in &self.files {
             PartitionLog::sync_salvaged(self.disk, &self.store, name, salvaged)?;
         }
-        mend(self.disk, data_dir, identity, template, &self.repaired)?;
+        repair_wals(self.disk, data_dir, identity, template, &self.repaired)?;
         self.report.repaired = true;
         Ok(())
     }
@@ -422,3 +430,6 @@ impl<'a> Repair<'a> {
 
 #[cfg(test)]
 mod tests;
+
+#[doc(hidden)]
+pub use crate::former::names::node_repair::*;

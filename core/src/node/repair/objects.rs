@@ -41,7 +41,7 @@ impl Repair<'_> {
         let commit = prefix
             .raft_state
             .filter(|_| !is_alone)
-            .map_or(prefix.last, |(hard, _)| hard.commit.max(in_files));
+            .map_or(prefix.last, |(hard_state, _)| hard_state.commit.max(in_files));
         let checkpoint = match (newest_object(&entries, commit), stored) {
             (Some((index, log_start, row)), stored) if row.next() >= start.base_offset => {
                 let log_start = if is_tiered { log_start.max(prefix.known_start) } else { start.offset };

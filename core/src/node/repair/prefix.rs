@@ -86,7 +86,7 @@ impl Repair<'_> {
             prefix.files = Some(files);
         }
         prefix.known_term = prefix.known_term.max(term);
-        prefix.note_point(found.flushed);
+        prefix.record_flush_point(found.flushed);
         for location in located.values() {
             prefix.known_term = prefix.known_term.max(location.term);
         }
@@ -112,8 +112,9 @@ impl Repair<'_> {
         }
         let last = found.entries.last().map(|entry| entry.index).or(found.flushed.map(|point| point.index));
         if !in_wal && found.state.is_some() && Some(prefix.last) == last {
-            let hard = HardState { commit: prefix.state.hard.commit.max(found.commit), ..prefix.state.hard };
-            prefix.raft_state = Some((hard, prefix.state.configuration_index));
+            let hard_state =
+                HardState { commit: prefix.state.hard.commit.max(found.commit), ..prefix.state.hard };
+            prefix.raft_state = Some((hard_state, prefix.state.configuration_index));
         }
         prefix.finish(in_wal);
         Ok(prefix)
@@ -151,7 +152,7 @@ impl Repair<'_> {
 }
 
 impl Prefix {
-    fn note_point(&mut self, point: Option<FlushPoint>) {
+    fn record_flush_point(&mut self, point: Option<FlushPoint>) {
         let point = point.unwrap_or_default();
         self.known_end = self.known_end.max(point.next_offset).max(self.next_offset);
         self.known_term = self.known_term.max(point.term);
@@ -159,8 +160,8 @@ impl Prefix {
 
     /// Computes the Raft state with which the group continues.
     fn finish(&mut self, in_wal: bool) {
-        let leap = if in_wal { TERM_INCREASE } else { 1 };
-        let term = Term(self.known_term.0 + leap);
+        let term_increase = if in_wal { TERM_INCREASE } else { 1 };
+        let term = Term(self.known_term.0 + term_increase);
         self.state.hard = HardState { term, vote: PeerId(0), commit: self.last };
         self.state.configuration_index = self.state.configuration_index.min(self.last);
         if let Some(files) =

@@ -6,7 +6,7 @@ use chronik_wal::types::{KafkaOffset, ShardId};
 
 /// One corrupt partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Damage {
+pub struct CorruptPartition {
     /// The shard.
     pub shard: ShardId,
     /// `<topic>-<partition>`.
@@ -24,7 +24,7 @@ pub struct Damage {
     pub reason: String,
 }
 
-impl Damage {
+impl CorruptPartition {
     /// Describes the offsets that a repair drops.
     #[must_use]
     pub fn lost(&self) -> String {
@@ -47,7 +47,7 @@ impl Damage {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Report {
     /// The corrupt partitions.
-    pub damaged: Vec<Damage>,
+    pub damaged: Vec<CorruptPartition>,
     /// Whether the partitions have been repaired.
     pub repaired: bool,
 }
@@ -55,7 +55,7 @@ pub struct Report {
 impl Report {
     /// Returns whether no corruption remains.
     #[must_use]
-    pub fn is_sound(&self) -> bool {
+    pub fn is_valid(&self) -> bool {
         self.damaged.is_empty() || self.repaired
     }
 }
@@ -65,7 +65,7 @@ impl fmt::Display for Report {
         if self.damaged.is_empty() {
             return writeln!(f, "No corruption found: nothing to do.");
         }
-        let survives = |corruption: &Damage| {
+        let survives = |corruption: &CorruptPartition| {
             format!(
                 "offsets {}..{} ({} entries in the WAL)",
                 corruption.survives.0, corruption.survives.1, corruption.wal_entries

@@ -5,10 +5,10 @@
 use bytes::Bytes;
 use chronik_raft::sole_voter_configuration;
 use chronik_wal::disk::SimDisk;
-use chronik_wal::disk::sim::Survival;
+use chronik_wal::disk::sim::CrashPolicy;
 use chronik_wal::entry::{GroupState, HardState, LogEntry, LogSink};
 use chronik_wal::records::BatchBuilder;
-use chronik_wal::shard_wal::{ShardWal, shard_directory, slot_path, write_turn_blocking};
+use chronik_wal::shard_wal::{ShardWal, perform_write_blocking, shard_directory, slot_path};
 use chronik_wal::types::{KafkaOffset, Term};
 use uuid::Uuid;
 
@@ -69,9 +69,9 @@ fn state(term: u64) -> GroupState {
 }
 
 pub(super) fn flush(disk: &SimDisk, wal: &mut ShardWal) {
-    while let Some(wal_write) = wal.start_turn() {
-        write_turn_blocking(disk, &wal_write).unwrap();
-        wal.turn_done(wal_write.turn);
+    while let Some(wal_write) = wal.start_write() {
+        perform_write_blocking(disk, &wal_write).unwrap();
+        wal.on_write_done(wal_write.turn);
     }
 }
 
@@ -152,7 +152,7 @@ fn partition_keeps_the_entries_before_the_corruption() {
     let disk = node_with(9);
     corrupt(&disk, GROUPS[0], 4);
     let report = run(&disk, false).unwrap();
-    assert!(!report.is_sound());
+    assert!(!report.is_valid());
     let [corruption] = &report.damaged[..] else { panic!("{report}") };
     assert_eq!(corruption.partition, "orders-0");
     assert_eq!(
@@ -164,13 +164,13 @@ fn partition_keeps_the_entries_before_the_corruption() {
         "without --accept-loss, nothing must be changed"
     );
 
-    assert!(run(&disk, true).unwrap().is_sound());
+    assert!(run(&disk, true).unwrap().is_valid());
     let after = recovered(&disk);
     assert!(after.damage.is_empty());
     let repaired = &after.groups[&GROUPS[0]];
     assert_eq!(repaired.entries.len(), 5, "the term's initial empty entry and four batches must survive");
-    let hard = repaired.state.as_ref().unwrap().hard;
-    assert_eq!((hard.term, hard.commit), (Term(3 + TERM_INCREASE), RaftIndex(5)));
+    let hard_state = repaired.state.as_ref().unwrap().hard;
+    assert_eq!((hard_state.term, hard_state.commit), (Term(3 + TERM_INCREASE), RaftIndex(5)));
     assert_eq!(after.groups[&GROUPS[1]].entries.len(), 10, "the other partition is unchanged");
     assert_eq!(run(&disk, true).unwrap(), Report::default());
 }
@@ -180,13 +180,14 @@ fn repair_is_atomic_under_a_crash_at_any_write() {
     let before = node_with(6);
     corrupt(&before, GROUPS[1], 3);
     for step in 1.. {
-        let disk = before.crash(Survival::All);
+        let disk = before.crash(CrashPolicy::All);
         disk.crash_after(step);
         let done = run(&disk, true).is_ok();
-        let crash_policy = [Survival::SyncedOnly, Survival::Random, Survival::All][(step % 3) as usize];
+        let crash_policy =
+            [CrashPolicy::SyncedOnly, CrashPolicy::Random, CrashPolicy::All][(step % 3) as usize];
         let disk = disk.crash(crash_policy);
         let report = run(&disk, true).unwrap();
-        assert!(report.is_sound() && report.damaged.len() <= 1, "step {step}: {report}");
+        assert!(report.is_valid() && report.damaged.len() <= 1, "step {step}: {report}");
         let after = recovered(&disk);
         assert!(after.damage.is_empty(), "step {step}");
         assert_eq!(after.groups[&GROUPS[1]].entries.len(), 4, "step {step}");

@@ -39,7 +39,7 @@ use chronik_net::peer::listener::MovedLink;
 use chronik_net::peer::security::{LinkSecurity, LinkTls};
 use chronik_net::peer::{
     ClusterId, DownReason, Frame, FrameSink, Identity, IncomingLinks, Link, LinkEvent, NotSentReason,
-    PeerConfig, PeerInfo, RefusalCode, Registry,
+    PeerConfig, PeerInfo, Registry, RejectionCode,
 };
 use chronik_net::rt::clock;
 use chronik_net::rt::mailbox::{Full, Receiver, Sender};
@@ -95,7 +95,7 @@ impl PeerNetwork {
     #[must_use]
     pub fn new(
         incarnation: Uuid,
-        ours: &Identity,
+        own_identity: &Identity,
         configured: BTreeMap<NodeId, Endpoint>,
         snapshot: &Snapshot,
         security: LinkSecurity,
@@ -108,9 +108,9 @@ impl PeerNetwork {
             *ms = timing.scaled(*ms);
         }
         let registry =
-            Registry::secured(ours, members::members(&configured, snapshot, incarnation), security);
+            Registry::secured(own_identity, members::members(&configured, snapshot, incarnation), security);
         Arc::new(Self {
-            node: NodeId(ours.node),
+            node: NodeId(own_identity.node),
             incarnation,
             registry,
             config,
@@ -132,7 +132,7 @@ impl PeerNetwork {
     }
 
     /// Installs this node's new certificate. New connections present it.
-    pub fn renew(&self, tls: LinkTls) {
+    pub fn set_certificate(&self, tls: LinkTls) {
         self.registry.security().replace(tls);
     }
 
@@ -162,7 +162,7 @@ enum ReportedState {
 }
 
 struct Outgoing {
-    link: Link,
+    connection: Link,
     address: Arc<str>,
 }
 
@@ -180,9 +180,9 @@ pub struct Peers {
     mailboxes: RefCell<Vec<Sender<MailboxItem>>>,
     addresses: RefCell<Addresses>,
     /// The time at which an established connection last went down, by node.
-    went_ms: RefCell<BTreeMap<NodeId, u64>>,
+    disconnected_at_ms: RefCell<BTreeMap<NodeId, u64>>,
     /// The metadata snapshot from which the connections and members were derived.
-    adopted: RefCell<Option<Arc<Snapshot>>>,
+    applied_snapshot: RefCell<Option<Arc<Snapshot>>>,
     stats: Cell<PeerStats>,
     /// The handler of the requests of consoles.
     serve: OnceCell<relay::Serve>,
@@ -208,8 +208,8 @@ impl Peers {
             incoming: RefCell::default(),
             mailboxes: RefCell::default(),
             addresses: RefCell::default(),
-            went_ms: RefCell::default(),
-            adopted: RefCell::default(),
+            disconnected_at_ms: RefCell::default(),
+            applied_snapshot: RefCell::default(),
             stats: Cell::default(),
             serve: OnceCell::new(),
         });
@@ -231,14 +231,14 @@ impl Peers {
     }
 
     /// Enables moving each incoming connection to the shard that its frames are addressed to.
-    pub fn move_links_by(&self, mailboxes: &[Sender<MailboxItem>]) {
+    pub fn enable_connection_moves(&self, mailboxes: &[Sender<MailboxItem>]) {
         *self.mailboxes.borrow_mut() = mailboxes.to_vec();
     }
 
     /// Serves a connection that another shard has accepted.
-    pub fn take_in(&self, link: MovedLink) {
+    pub fn serve_moved(&self, link: MovedLink) {
         if let Some(incoming) = &*self.incoming.borrow() {
-            incoming.take_in(link);
+            incoming.adopt_moved(link);
         }
     }
 
@@ -250,7 +250,7 @@ impl Peers {
         let outgoing = self.outgoing.borrow();
         let mut unsent = 0;
         for PeerOut { node, message } in messages {
-            let link = outgoing.get(&node).map(|outgoing| &outgoing.link);
+            let link = outgoing.get(&node).map(|outgoing| &outgoing.connection);
             let Some((link, shard_count)) = link.and_then(|link| Some((link, link.shard_count()?))) else {
                 unsent += 1;
                 continue;
@@ -286,7 +286,7 @@ impl Peers {
 
     /// Applies new metadata, in which nodes may have joined, left or changed address.
     pub fn metadata(&self, snapshot: &Arc<Snapshot>) {
-        let before = self.adopted.borrow().clone();
+        let before = self.applied_snapshot.borrow().clone();
         let same_nodes = before.as_ref().is_some_and(|before| {
             Arc::ptr_eq(&before.brokers, &snapshot.brokers)
                 && Arc::ptr_eq(&before.guests, &snapshot.guests)
@@ -305,7 +305,7 @@ impl Peers {
         if same_nodes && same_cluster {
             return;
         }
-        *self.adopted.borrow_mut() = Some(snapshot.clone());
+        *self.applied_snapshot.borrow_mut() = Some(snapshot.clone());
         if self.shard == ShardId(0)
             && !same_cluster
             && let Some(id) = &snapshot.cluster_id
@@ -315,23 +315,23 @@ impl Peers {
         }
         let Some(network) = &self.network else { return };
         if snapshot.has_client_metrics {
-            network.registry.refuse_below(CLIENT_METRICS_FROM);
+            network.registry.raise_min_version(CLIENT_METRICS_FROM);
         } else if snapshot.kafka_4_4_level >= KAFKA_4_4_USED {
-            network.registry.refuse_below(KAFKA_4_4_FROM);
+            network.registry.raise_min_version(KAFKA_4_4_FROM);
         } else if snapshot.has_mirrors {
-            network.registry.refuse_below(MIRRORS_FROM);
+            network.registry.raise_min_version(MIRRORS_FROM);
         } else if snapshot.tiering_level > 0 {
-            network.registry.refuse_below(TIERING_FROM);
+            network.registry.raise_min_version(TIERING_FROM);
         } else if snapshot.has_write_caching {
-            network.registry.refuse_below(WRITE_CACHING_FROM);
+            network.registry.raise_min_version(WRITE_CACHING_FROM);
         } else if snapshot.has_groups {
-            network.registry.refuse_below(GROUPS_FROM);
+            network.registry.raise_min_version(GROUPS_FROM);
         } else if snapshot.has_security {
-            network.registry.refuse_below(SECURITY_FROM);
+            network.registry.raise_min_version(SECURITY_FROM);
         } else if snapshot.has_transactions {
-            network.registry.refuse_below(TRANSACTIONS_FROM);
+            network.registry.raise_min_version(TRANSACTIONS_FROM);
         } else if snapshot.has_compacted {
-            network.registry.refuse_below(COMPACTION_FROM);
+            network.registry.raise_min_version(COMPACTION_FROM);
         }
         if self.shard == ShardId(0) {
             network.set_members(snapshot);
@@ -346,41 +346,41 @@ impl Peers {
         let addresses = self.addresses.borrow().all();
         let mut outgoing = self.outgoing.borrow_mut();
         outgoing.retain(|node, outgoing| {
-            let stays = addresses.contains_key(node);
-            if !stays {
-                outgoing.link.stop();
+            let is_kept = addresses.contains_key(node);
+            if !is_kept {
+                outgoing.connection.stop();
             }
-            stays
+            is_kept
         });
         for (node, address) in &addresses {
             match outgoing.get_mut(node) {
                 Some(outgoing) if outgoing.address == *address => {}
                 Some(outgoing) => {
-                    outgoing.link.set_address(address);
+                    outgoing.connection.set_address(address);
                     outgoing.address.clone_from(address);
                 }
                 None => {
-                    let link = self.start_link(network, *node, address);
+                    let link = self.start_connection(network, *node, address);
                     if let Some(in_file) = network.configured.get(node) {
                         link.set_alternative(&members::address(in_file));
                     }
-                    outgoing.insert(*node, Outgoing { link, address: address.clone() });
+                    outgoing.insert(*node, Outgoing { connection: link, address: address.clone() });
                 }
             }
         }
     }
 
-    fn start_link(&self, network: &PeerNetwork, node: NodeId, address: &str) -> Link {
+    fn start_connection(&self, network: &PeerNetwork, node: NodeId, address: &str) -> Link {
         let (peers, reported) = (self.own.clone(), Cell::new(ReportedState::Down));
         let events = move |event| {
             let Some(peers) = peers.upgrade() else { return };
             if matches!(event, LinkEvent::Down { .. }) {
                 peers.forget_advertised_address(node);
                 if reported.get() == ReportedState::Up {
-                    peers.went_ms.borrow_mut().insert(node, clock::monotonic_ms());
+                    peers.disconnected_at_ms.borrow_mut().insert(node, clock::monotonic_ms());
                 }
             }
-            if is_expulsion(&event) && peers.shard == ShardId(0) {
+            if is_removal_notice(&event) && peers.shard == ShardId(0) {
                 peers.router.send(peers.shard, Message::Event(Event::Expelled { by: node }));
             }
             if let LinkEvent::Up(peer) = &event {
@@ -418,9 +418,9 @@ impl Peers {
 
     /// Called when a node has connected to this one, so it is reachable now. `address` is the address it
     /// advertised, if any.
-    pub fn heard(&self, node: NodeId, address: Option<Arc<str>>) {
+    pub fn on_peer_connected(&self, node: NodeId, address: Option<Arc<str>>) {
         let Some(network) = &self.network else { return };
-        let up = self.outgoing.borrow().get(&node).is_some_and(|to| to.link.shard_count().is_some());
+        let up = self.outgoing.borrow().get(&node).is_some_and(|to| to.connection.shard_count().is_some());
         if up || node == network.node {
             return;
         }
@@ -429,7 +429,7 @@ impl Peers {
             self.dial(network);
         }
         if let Some(outgoing) = self.outgoing.borrow().get(&node) {
-            outgoing.link.hurry();
+            outgoing.connection.skip_backoff();
         }
     }
 
@@ -456,7 +456,7 @@ impl Peers {
     #[must_use]
     pub fn report(&self) -> (Vec<LinkReport>, IncomingReport) {
         let outgoing = self.outgoing.borrow();
-        let links = outgoing.iter().map(|(node, Outgoing { link, .. })| {
+        let links = outgoing.iter().map(|(node, Outgoing { connection: link, .. })| {
             let stats = link.stats();
             LinkReport {
                 node: *node,
@@ -483,7 +483,7 @@ impl Peers {
         self.stats.set(stats);
     }
 
-    fn malformed(&self, from: &PeerInfo, kind: u8, error: wire::Malformed) {
+    fn on_malformed(&self, from: &PeerInfo, kind: u8, error: wire::Malformed) {
         self.count(|stats| stats.malformed_frames += 1);
         let was_logged =
             self.network.as_ref().is_none_or(|n| n.is_malformed_logged.swap(true, Ordering::Relaxed));
@@ -494,9 +494,9 @@ impl Peers {
 }
 
 /// Returns whether the other node reports that this node was removed from the cluster.
-fn is_expulsion(event: &LinkEvent) -> bool {
+fn is_removal_notice(event: &LinkEvent) -> bool {
     let LinkEvent::Down { reason: DownReason::RefusedByPeer(rejection), .. } = event else { return false };
-    rejection.code == RefusalCode::Removed
+    rejection.code == RejectionCode::Removed
 }
 
 /// Receives the frames of incoming peer connections.
@@ -512,8 +512,8 @@ impl FrameSink for Sink {
         let Some(target) = target.filter(|target| *target != usize::from(peers.shard.0)) else {
             return Err(link);
         };
-        match mailboxes[target].try_send(MailboxItem::Link(link)) {
-            Err(Full(MailboxItem::Link(link))) => Err(link),
+        match mailboxes[target].try_send(MailboxItem::MovedPeerConnection(link)) {
+            Err(Full(MailboxItem::MovedPeerConnection(link))) => Err(link),
             _ => Ok(()),
         }
     }
@@ -523,7 +523,7 @@ impl FrameSink for Sink {
         let kind = frame.kind;
         if relay::is_relayed(&frame) {
             if let Err(error) = peers.receive_relayed(NodeId(from.node), frame) {
-                peers.malformed(from, kind, error);
+                peers.on_malformed(from, kind, error);
             }
             return Ok(());
         }
@@ -536,7 +536,7 @@ impl FrameSink for Sink {
                 let event = Event::Peer { from: NodeId(from.node), message };
                 peers.router.send(target, Message::Event(event));
             }
-            Err(error) => peers.malformed(from, kind, error),
+            Err(error) => peers.on_malformed(from, kind, error),
         }
         Ok(())
     }
@@ -554,7 +554,7 @@ impl FrameSink for Sink {
     fn link_up(&self, from: &PeerInfo) {
         let Some(peers) = self.peers.upgrade() else { return };
         let node = NodeId(from.node);
-        peers.heard(node, from.address.clone());
+        peers.on_peer_connected(node, from.address.clone());
         // Each shard has its own connection to that node.
         peers.router.broadcast_connected(node, from.address.as_ref());
     }

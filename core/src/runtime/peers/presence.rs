@@ -12,7 +12,7 @@ use super::Peers;
 /// A node counts as dead for this long after its connection went down, because its partitions are about to
 /// elect new leaders. After that, the connection state proves nothing, because other nodes may reach a node
 /// that this node cannot.
-const JUST_GONE_MS: u64 = 1_000;
+const RECENT_DISCONNECT_MS: u64 = 1_000;
 
 /// Checks whether other nodes are alive.
 pub trait NodeProbe {
@@ -23,14 +23,13 @@ pub trait NodeProbe {
 
 impl NodeProbe for Rc<Peers> {
     fn is_alive(&self, node: NodeId) -> Pin<Box<dyn Future<Output = bool>>> {
-        let response = self.outgoing.borrow().get(&node).and_then(|outgoing| outgoing.link.probe());
-        let went_ms = self.went_ms.borrow().get(&node).copied();
+        let response = self.outgoing.borrow().get(&node).and_then(|outgoing| outgoing.connection.probe());
+        let disconnected_at_ms = self.disconnected_at_ms.borrow().get(&node).copied();
         Box::pin(async move {
             match response {
                 Some(response) => response.await.is_some(),
-                None => {
-                    went_ms.is_none_or(|at_ms| clock::monotonic_ms().saturating_sub(at_ms) > JUST_GONE_MS)
-                }
+                None => disconnected_at_ms
+                    .is_none_or(|at_ms| clock::monotonic_ms().saturating_sub(at_ms) > RECENT_DISCONNECT_MS),
             }
         })
     }

@@ -83,7 +83,7 @@ impl Peers {
     /// Serves a request of this node's console, or sends it to its node.
     pub fn relay(&self, RelayCall { node, request, reply }: RelayCall) {
         let Some(network) = self.network.as_ref().filter(|network| network.node != node) else {
-            return self.serve_here(request, Box::new(move |result| drop(reply.send(result))));
+            return self.serve_locally(request, Box::new(move |result| drop(reply.send(result))));
         };
         let id = network.relayed.add((node, reply));
         if let Err(reason) = self.send_relayed(node, encode_request(id, request)) {
@@ -102,14 +102,14 @@ impl Peers {
         }
         let request = decode_request(frame).ok_or(Malformed::Other("invalid request of a console"))?;
         let peers = self.clone();
-        self.serve_here(
+        self.serve_locally(
             request,
             Box::new(move |result| _ = peers.send_relayed(from, encode_response(id, result))),
         );
         Ok(())
     }
 
-    fn serve_here(&self, request: Relayed, done: Box<dyn FnOnce(RelayResult)>) {
+    fn serve_locally(&self, request: Relayed, done: Box<dyn FnOnce(RelayResult)>) {
         match self.serve.get() {
             Some(serve) => serve(request, done),
             None => done(Err("the node is starting".to_owned())),
@@ -119,7 +119,7 @@ impl Peers {
     fn send_relayed(&self, node: NodeId, frame: Frame) -> Result<(), &'static str> {
         const DOWN: &str = "the node is unreachable";
         let outgoing = self.outgoing.borrow();
-        let link = &outgoing.get(&node).ok_or(DOWN)?.link;
+        let link = &outgoing.get(&node).ok_or(DOWN)?.connection;
         if link.peer().ok_or(DOWN)?.version < CONSOLE_FROM {
             return Err("the node runs a version of chronik without the console");
         }

@@ -26,7 +26,7 @@ use tokio_rustls::TlsAcceptor;
 use super::{Activity, ClientInfo, Port, Request, Response};
 
 /// Time within which the TLS handshake and the head of the first request must arrive.
-const FIRST_REQUEST: Duration = Duration::from_secs(5);
+const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Time within which a client must send a request body, or read a response and send its next request.
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -50,7 +50,7 @@ const HEADERS_MAX: usize = 256;
 /// Serves a connection until it ends. An error closes only this connection.
 pub(super) async fn serve(port: &Port, socket: TcpStream, client: SocketAddr, activity: &Activity) {
     let _ = socket.set_nodelay(true);
-    let deadline = Instant::now() + FIRST_REQUEST;
+    let deadline = Instant::now() + FIRST_REQUEST_TIMEOUT;
     let peer = ClientInfo { address: client.ip(), certificates: None };
     let mut connection =
         Connection { port, client: peer, activity, has_request: Cell::new(false), rejection: None };
@@ -107,8 +107,8 @@ impl Connection<'_> {
             let _ = served.await;
             false
         };
-        let is_late = or(ended, self.expiry(first_deadline)).await;
-        let last = if is_late && !self.has_request.get() { self.timed_out() } else { Vec::new() };
+        let is_timed_out = or(ended, self.expiry(first_deadline)).await;
+        let last = if is_timed_out && !self.has_request.get() { self.timed_out() } else { Vec::new() };
         close(stream, &last).await;
     }
 
@@ -156,7 +156,7 @@ impl Connection<'_> {
         {
             return Err((431, "the request headers are too long"));
         }
-        let (mut whole, mut _budget) = (Bytes::new(), None);
+        let (mut body_bytes, mut _budget) = (Bytes::new(), None);
         if port.limits.body_bytes > 0 {
             let length = body.size_hint().exact().filter(|_| !head.headers.contains_key(TRANSFER_ENCODING));
             let length =
@@ -167,30 +167,31 @@ impl Connection<'_> {
             if length > SMALL_BODY_BYTES {
                 _budget = Some(port.bodies.acquire_many(length).await.map_err(|_| STOPPING)?);
             }
-            whole = body.collect().await.map_err(|_| (400, "the request body is incomplete"))?.to_bytes();
+            body_bytes =
+                body.collect().await.map_err(|_| (400, "the request body is incomplete"))?.to_bytes();
         }
         self.activity.since.set(None);
         let worker = Arc::new(port.workers.clone().acquire_owned().await.map_err(|_| STOPPING)?);
         self.activity.unsent.replace(Arc::downgrade(&worker));
         let (site, client, request) =
-            (port.site.clone(), self.client.clone(), Request::from_parts(head, whole));
+            (port.site.clone(), self.client.clone(), Request::from_parts(head, body_bytes));
         let respond = move || {
             let (started_at, response) = (Instant::now(), site.respond(&request, &client));
             let (path, status) = (request.uri().path(), response.status().as_u16());
             tracing::debug!(path, status, millis = started_at.elapsed().as_millis() as u64, "HTTP request");
-            response.map(|body| Bytes::from_owner(Unsent { body, _worker: worker }))
+            response.map(|body| Bytes::from_owner(PendingBody { body, _worker: worker }))
         };
         spawn_blocking(respond).await.map_err(|_| STOPPING)
     }
 }
 
 /// A response body that occupies its worker slot until it has been sent, which limits the memory of responses.
-struct Unsent {
+struct PendingBody {
     body: Bytes,
     _worker: Arc<OwnedSemaphorePermit>,
 }
 
-impl AsRef<[u8]> for Unsent {
+impl AsRef<[u8]> for PendingBody {
     fn as_ref(&self) -> &[u8] {
         &self.body
     }

@@ -34,7 +34,7 @@ pub const CONNECTIONS_MIN: usize = 32;
 const CONNECTIONS_MAX: usize = 256;
 
 /// Time for which a client must have been silent before its connection is closed for another client.
-const SILENT_MIN: Duration = Duration::from_millis(250);
+const IDLE_MIN: Duration = Duration::from_millis(250);
 
 /// Pause when the port is full of active connections, or the process is out of file descriptors.
 const BACK_OFF: Duration = Duration::from_millis(50);
@@ -153,7 +153,7 @@ struct Activity {
 
 impl Activity {
     /// Returns the time since which the client has been silent, unless it is being sent a response.
-    fn silent_since(&self) -> Option<Instant> {
+    fn idle_since(&self) -> Option<Instant> {
         self.since.get().filter(|_| self.unsent.borrow().strong_count() == 0)
     }
 }
@@ -166,7 +166,7 @@ struct Port {
     /// One permit per byte of a large request body.
     bodies: Semaphore,
     open: RefCell<BTreeMap<u64, (Rc<Activity>, AbortHandle)>>,
-    one_closed: Notify,
+    connection_closed: Notify,
 }
 
 impl Port {
@@ -178,7 +178,7 @@ impl Port {
             workers: Arc::new(Semaphore::new(limits.workers)),
             bodies: Semaphore::new(BODIES_BYTES_MAX.max(limits.body_bytes)),
             open: RefCell::default(),
-            one_closed: Notify::new(),
+            connection_closed: Notify::new(),
         }
     }
 
@@ -190,8 +190,8 @@ impl Port {
                 sleep(BACK_OFF).await;
                 continue;
             };
-            while self.open.borrow().len() >= connections_max && !self.close_most_silent() {
-                or(self.one_closed.notified(), sleep(BACK_OFF)).await;
+            while self.open.borrow().len() >= connections_max && !self.close_longest_idle() {
+                or(self.connection_closed.notified(), sleep(BACK_OFF)).await;
             }
             let activity =
                 Rc::new(Activity { since: Cell::new(Some(Instant::now())), ..Activity::default() });
@@ -199,7 +199,7 @@ impl Port {
             let task = spawn_local(async move {
                 Box::pin(connection::serve(&port, socket, client, &own)).await;
                 port.open.borrow_mut().remove(&id);
-                port.one_closed.notify_one();
+                port.connection_closed.notify_one();
             });
             self.open.borrow_mut().insert(id, (activity, task.abort_handle()));
             // Lets a closed connection release its descriptor, and the new one read its request.
@@ -208,11 +208,10 @@ impl Port {
     }
 
     /// Closes the connection whose client has been silent the longest. Returns false if all clients are active.
-    fn close_most_silent(&self) -> bool {
+    fn close_longest_idle(&self) -> bool {
         let mut open = self.open.borrow_mut();
-        let oldest =
-            open.iter().filter_map(|(id, (activity, _))| Some((activity.silent_since()?, *id))).min();
-        let silent = oldest.filter(|(since, _)| since.elapsed() >= SILENT_MIN);
-        silent.and_then(|(_, id)| open.remove(&id)).map(|(_, task)| task.abort()).is_some()
+        let oldest = open.iter().filter_map(|(id, (activity, _))| Some((activity.idle_since()?, *id))).min();
+        let idle = oldest.filter(|(since, _)| since.elapsed() >= IDLE_MIN);
+        idle.and_then(|(_, id)| open.remove(&id)).map(|(_, task)| task.abort()).is_some()
     }
 }

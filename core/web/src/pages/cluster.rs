@@ -12,7 +12,7 @@ use maud::{Markup, html};
 use crate::activity::{NodeActivity, Sample};
 use crate::charts;
 use crate::charts::Series;
-use crate::format::{UNKNOWN, byte_rate, count, known, latency, record_rate, size};
+use crate::format::{UNKNOWN, byte_rate, count, latency, or_unknown, record_rate, size};
 use crate::layout::{Page, Tone, badge, stat_row, table};
 use crate::page_request::{PageRequest, Problem};
 use crate::params::topic_link;
@@ -83,8 +83,8 @@ fn summary(nodes: &Nodes, reports: &Reports) -> Markup {
         (stat_row(&[
             ("Health", &health),
             ("Nodes up", &format!("{} of {}", reports.len(), nodes.all.len())),
-            ("Topics", &known(any, |one| count(one.topics))),
-            ("Partitions", &known(any, |one| count(one.partitions))),
+            ("Topics", &or_unknown(any, |one| count(one.topics))),
+            ("Partitions", &or_unknown(any, |one| count(one.partitions))),
             ("Stored, with replicas", &size(reports.values().map(|one| one.activity.log_bytes).sum::<u64>())),
             ("Connections", &count(reports.values().map(|one| one.activity.connections).sum::<u64>())),
         ]))
@@ -122,7 +122,7 @@ fn busiest(reports: &Reports) -> Markup {
         .collect();
     rows.sort_by_key(|(_, row)| Reverse(row.bytes_in + row.bytes_out));
     rows.truncate(BUSIEST_MAX);
-    let Some(most) = rows.first().map(|(_, row)| row.bytes_in + row.bytes_out) else {
+    let Some(traffic_max) = rows.first().map(|(_, row)| row.bytes_in + row.bytes_out) else {
         return html! { p.card.muted { "No client has produced or consumed records in the last seconds." } };
     };
     table(
@@ -133,7 +133,7 @@ fn busiest(reports: &Reports) -> Markup {
                 td { a href=(topic_link(&row.topic, "/partitions")) { (row.topic) } }
                 td.num { (row.partition) } td.num { (node) } td.num { (row.shard) }
                 td.num { (byte_rate(row.bytes_in as f64)) } td.num { (byte_rate(row.bytes_out as f64)) }
-                td { progress max=(most) value=(row.bytes_in + row.bytes_out) aria-label="Relative to the busiest partition" {} }
+                td { progress max=(traffic_max) value=(row.bytes_in + row.bytes_out) aria-label="Relative to the busiest partition" {} }
             } }
         },
     )
@@ -159,10 +159,10 @@ fn node_table(nodes: &Nodes, reports: &Reports) -> Markup {
                     }
                     td { code { (node.host.as_str()) ":" (node.port) } }
                     td { (node.rack.as_deref().unwrap_or(UNKNOWN)) }
-                    td { (known(activity, |one| one.version.clone())) }
-                    td.num { (known(activity, |one| count(one.leaders))) }
-                    td.num { (known(activity, |one| count(one.replicas))) }
-                    td.num { (known(activity, |one| size(one.log_bytes))) }
+                    td { (or_unknown(activity, |one| one.version.clone())) }
+                    td.num { (or_unknown(activity, |one| count(one.leaders))) }
+                    td.num { (or_unknown(activity, |one| count(one.replicas))) }
+                    td.num { (or_unknown(activity, |one| size(one.log_bytes))) }
                     td {
                         @if let Some((total, free)) = report.map(|report| report.disk).filter(|disk| disk.0 > 0) {
                             progress max=(total) value=(total - free) aria-label="Used disk space" {} " " (size(free)) " free"

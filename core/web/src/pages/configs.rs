@@ -9,9 +9,9 @@ use chronik_net_codec::messages::{
 };
 use maud::{Markup, html};
 
-use super::topic::framed;
+use super::topic::topic_page;
 use crate::format::{duration, size};
-use crate::layout::{Page, Tone, badge, done, table};
+use crate::layout::{Page, Tone, badge, success_notice, table};
 use crate::page_request::{PageRequest, Problem};
 use crate::params::{link, topic_link};
 
@@ -57,11 +57,11 @@ pub(super) fn page(page_request: &mut PageRequest<'_>) -> Result<Page, Problem> 
     };
     let columns = ["Name", "Value", "Source", "Change"];
     let body = html! {
-        @if page_request.params.has("saved") { (done("The config was changed.")) }
-        @if result.configs.iter().any(|config| config.name.as_str() == name) { section.card.narrow { (page_request.form(&path, &fields)) } }
+        @if page_request.params.has("saved") { (success_notice("The config was changed.")) }
+        @if result.configs.iter().any(|config| config.name.as_str() == name) { section.card.isolate_rejected { (page_request.form(&path, &fields)) } }
         (table("Configs", &columns[..columns.len() - usize::from(page_request.is_read_only)], &rows))
     };
-    Ok(framed(page_request, "Configs", body))
+    Ok(topic_page(page_request, "Configs", body))
 }
 
 /// Returns a long duration or a large size in a more readable unit.

@@ -6,12 +6,12 @@ use chronik_net_client::coordinator::{Coordinator, TopicPartition};
 use chronik_net_client::group::{Group, assignment};
 use chronik_net_client::modern_group::SHARE;
 use chronik_net_client::offsets::resolve_topics;
-use chronik_net_client::position::Place;
+use chronik_net_client::position::OffsetSpec;
 use maud::{Markup, html};
 
-use super::groups::{ends, state, total_lag, type_name};
-use crate::format::{UNKNOWN, count, counted, known, list};
-use crate::layout::{Page, done, empty, paginate, stat_row, table, tabs};
+use super::groups::{end_offsets, state, total_lag, type_name};
+use crate::format::{UNKNOWN, count, count_with_noun, list, or_unknown};
+use crate::layout::{Page, empty, paginate, stat_row, success_notice, table, tabs};
 use crate::page_request::{PageRequest, Problem};
 use crate::params::{group_link, link, topic_link};
 use crate::queries::ByPartition;
@@ -30,7 +30,7 @@ fn describe(page_request: &mut PageRequest<'_>) -> Result<(Coordinator, Group), 
 }
 
 /// Returns a page with the group's heading and tabs.
-fn framed(page_request: &PageRequest<'_>, tab: &str, body: Markup) -> Page {
+fn group_page(page_request: &PageRequest<'_>, tab: &str, body: Markup) -> Page {
     let id = page_request.params.get("id");
     let mut links =
         vec![(group_link(id), "Offsets"), (link("/group", &[("id", id), ("members", "1")]), "Members")];
@@ -46,25 +46,25 @@ fn framed(page_request: &PageRequest<'_>, tab: &str, body: Markup) -> Page {
 pub(super) fn page(page_request: &mut PageRequest<'_>) -> Result<Page, Problem> {
     let (_, group) = describe(page_request)?;
     let offsets: ByPartition = group.offsets.iter().cloned().collect();
-    let ends = ends(page_request, offsets.keys().chain(group.readers().keys()))?;
+    let ends = end_offsets(page_request, offsets.keys().chain(group.readers().keys()))?;
     let shows_members = page_request.params.has("members");
     let body = html! {
-        @if page_request.params.has("reset") { (done("The offsets were reset.")) }
+        @if page_request.params.has("reset") { (success_notice("The offsets were reset.")) }
         (stat_row(&[
             ("State", &state(&group.description.group_state)),
             ("Type", &type_name(&group.kind)),
             ("Members", &count(group.description.members.len())),
-            ("Total lag", &known(total_lag(&offsets, &ends), count)),
+            ("Total lag", &or_unknown(total_lag(&offsets, &ends), count)),
         ]))
         @if shows_members { (members(page_request, &group)) } @else { (lags(page_request, &group, &offsets, &ends)) }
     };
-    Ok(framed(page_request, if shows_members { "Members" } else { "Offsets" }, body))
+    Ok(group_page(page_request, if shows_members { "Members" } else { "Offsets" }, body))
 }
 
 fn lags(page_request: &PageRequest<'_>, group: &Group, offsets: &ByPartition, ends: &ByPartition) -> Markup {
-    let readers = group.readers();
+    let assignees = group.readers();
     let mut partitions: Vec<_> =
-        offsets.keys().chain(readers.keys()).collect::<BTreeSet<_>>().into_iter().collect();
+        offsets.keys().chain(assignees.keys()).collect::<BTreeSet<_>>().into_iter().collect();
     if partitions.is_empty() {
         return empty(
             "No offsets",
@@ -72,17 +72,17 @@ fn lags(page_request: &PageRequest<'_>, group: &Group, offsets: &ByPartition, en
         );
     }
     let lag = |key: &TopicPartition| Some(ends.get(key)?.saturating_sub(*offsets.get(key)?).max(0));
-    let most = partitions.iter().filter_map(|key| lag(key)).max().unwrap_or(0).max(1);
+    let lag_max = partitions.iter().filter_map(|key| lag(key)).max().unwrap_or(0).max(1);
     let pager = paginate(&mut partitions, &page_request.params, &["id"]);
     let rows = html! {
         @for key in partitions { tr {
             td.name { a href=(topic_link(&key.0, "")) { (key.0) } }
             td.num { (key.1) }
-            td.num { b { (known(lag(key), count)) } }
-            td { progress max=(most) value=(lag(key).unwrap_or(0)) aria-label="Relative to the highest lag" {} }
-            td.num { (known(offsets.get(key), i64::to_string)) }
-            td.num { (known(ends.get(key), i64::to_string)) }
-            td.wrap { @if let Some(member) = readers.get(key) { bdi { (member.client_id.as_str()) } } @else { (UNKNOWN) } }
+            td.num { b { (or_unknown(lag(key), count)) } }
+            td { progress max=(lag_max) value=(lag(key).unwrap_or(0)) aria-label="Relative to the highest lag" {} }
+            td.num { (or_unknown(offsets.get(key), i64::to_string)) }
+            td.num { (or_unknown(ends.get(key), i64::to_string)) }
+            td.wrap { @if let Some(member) = assignees.get(key) { bdi { (member.client_id.as_str()) } } @else { (UNKNOWN) } }
         } }
     };
     let offset = if group.kind == SHARE { "#Start offset" } else { "#Committed offset" };
@@ -119,13 +119,13 @@ pub(super) fn preview(page_request: &mut PageRequest<'_>) -> Result<Page, Proble
     let topics: BTreeSet<&String> = group.offsets.iter().map(|((topic, _), _)| topic).collect();
     let body = html! {
         @if group.is_active() {
-            p.banner.warn { "The group has " (counted(group.description.members.len(), "member")) ". Stop them before you reset its offsets." }
+            p.banner.warn { "The group has " (count_with_noun(group.description.members.len(), "member")) ". Stop them before you reset its offsets." }
         }
         form.card.toolbar {
             input type="hidden" name="id" value=(value("id"));
             label { "Topic" input name="topic" value=(value("topic")) list="topics" placeholder="All its topics"; }
             datalist #topics { @for topic in topics { option value=(topic) {} } }
-            label.grow {
+            label.create_partitions {
                 "Reset to"
                 input name="to" value=(value("to")) list="places" required placeholder="beginning, end, an offset, 2026-01-31T12:00 (UTC) or an age such as 15m";
             }
@@ -134,12 +134,12 @@ pub(super) fn preview(page_request: &mut PageRequest<'_>) -> Result<Page, Proble
         }
         (plan)
     };
-    Ok(framed(page_request, "Reset offsets", body))
+    Ok(group_page(page_request, "Reset offsets", body))
 }
 
 /// Shows the offsets that a reset would set. The form carries exactly these, because the ends may move meanwhile.
 fn plan(page_request: &mut PageRequest<'_>, group: &Group) -> Result<Markup, Problem> {
-    let position = Place::parse_in_utc(page_request.params.get("to"))
+    let position = OffsetSpec::parse_in_utc(page_request.params.get("to"))
         .map_err(|reason| Problem::new(400, format!("The position {reason}.")))?;
     let current: BTreeMap<_, _> = group.offsets.iter().cloned().collect();
     let topics: BTreeSet<&str> = match page_request.params.get("topic").trim() {
@@ -152,15 +152,15 @@ fn plan(page_request: &mut PageRequest<'_>, group: &Group) -> Result<Markup, Pro
     let offsets = resolve_topics(&mut page_request.brokers, topics, position)?;
     let rows = html! {
         @for (key, offset) in &offsets { tr {
-            td.name { (key.0) } td.num { (key.1) } td.num { (known(current.get(key), i64::to_string)) } td.num { b { (offset) } }
-            td.num { (known(current.get(key), |before| format!("{:+}", offset.saturating_sub(*before)))) }
+            td.name { (key.0) } td.num { (key.1) } td.num { (or_unknown(current.get(key), i64::to_string)) } td.num { b { (offset) } }
+            td.num { (or_unknown(current.get(key), |before| format!("{:+}", offset.saturating_sub(*before)))) }
         } }
     };
     let encoded: Vec<String> =
         offsets.iter().map(|((topic, index), offset)| format!("{topic}:{index}:{offset}")).collect();
     let fields = html! {
         input type="hidden" name="offsets" value=(encoded.join(" "));
-        button.danger { "Reset " (counted(offsets.len(), "offset")) }
+        button.danger { "Reset " (count_with_noun(offsets.len(), "offset")) }
     };
     Ok(
         html! { (table("Preview", &["Topic", "#Partition", "#Now", "#After the reset", "#Change"], &rows)) (page_request.form("", &fields)) },
@@ -194,7 +194,11 @@ pub(super) fn deletion(page_request: &mut PageRequest<'_>) -> Result<Page, Probl
         label { "Type the group's id to confirm" input name="confirm" autocomplete="off" spellcheck="false"; }
         button.danger { "Delete group" }
     };
-    Ok(framed(page_request, "Delete", html! { section.card.narrow { (page_request.form("", &fields)) } }))
+    Ok(group_page(
+        page_request,
+        "Delete",
+        html! { section.card.isolate_rejected { (page_request.form("", &fields)) } },
+    ))
 }
 
 pub(super) fn delete(page_request: &mut PageRequest<'_>) -> Result<String, Problem> {

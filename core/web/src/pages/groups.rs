@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use chronik_core_metadata::names::check_topic_name;
-use chronik_net_client::error::said;
+use chronik_net_client::error::error_text;
 use chronik_net_client::modern_group::{SHARE, Versioned};
 use chronik_net_codec::ApiKey;
 use chronik_net_codec::messages::list_groups_response::ListedGroup;
@@ -16,9 +16,9 @@ use chronik_net_codec::messages::{
 use chronik_net_codec::modern::{DescribeShareOffsets, DescribeShareOffsetsGroup, Described, GroupStarts};
 use maud::{Markup, html};
 
-use super::topic::framed;
-use crate::format::{UNKNOWN, count, counted, known};
-use crate::layout::{Page, Tone, badge, done, empty, filter, matcher, menu, paginate, table};
+use super::topic::topic_page;
+use crate::format::{UNKNOWN, count, count_with_noun, or_unknown};
+use crate::layout::{Page, Tone, badge, empty, filter, matcher, menu, paginate, success_notice, table};
 use crate::page_request::{PageRequest, Problem};
 use crate::params::{group_link, topic_link};
 use crate::queries::{ByPartition, LATEST};
@@ -37,7 +37,7 @@ const TYPES: [(&str, &str); 5] = [
 ];
 
 /// A group and its coordinator.
-struct Listed {
+struct ListedGroupEntry {
     node: i32,
     group: ListedGroup,
 }
@@ -57,7 +57,7 @@ pub(super) fn list(page_request: &mut PageRequest<'_>) -> Result<Page, Problem> 
     let rows = rows(page_request, &groups, &offsets)?;
     let types = html! { label { span.hidden { "Type" } (menu(&page_request.params, "type", &TYPES)) } };
     let body = html! {
-        @if page_request.params.has("deleted") { (done("The group was deleted.")) }
+        @if page_request.params.has("deleted") { (success_notice("The group was deleted.")) }
         (filter(&page_request.params, "Group id", &types))
         @if number > 0 {
             (rows) (pager)
@@ -67,19 +67,19 @@ pub(super) fn list(page_request: &mut PageRequest<'_>) -> Result<Page, Problem> 
             (empty("No groups yet", &html! { "A group appears when a consumer joins it, for example with " code { "chronik-server consume TOPIC --group NAME" } "." }))
         }
     };
-    Ok(Page::new("Groups", &html! { span.muted { (counted(number, "group")) } }, &html! {}, body))
+    Ok(Page::new("Groups", &html! { span.muted { (count_with_noun(number, "group")) } }, &html! {}, body))
 }
 
 pub(super) fn of_topic(page_request: &mut PageRequest<'_>) -> Result<Page, Problem> {
-    page_request.own_topic()?;
-    let (mut groups, mut readers) = (all(page_request)?, BTreeSet::new());
+    page_request.current_topic()?;
+    let (mut groups, mut consuming_groups) = (all(page_request)?, BTreeSet::new());
     for chunk in groups.chunks(GROUPS_PER_REQUEST) {
         let reading = offsets(page_request, chunk)
             .into_iter()
             .filter(|(_, offsets)| offsets.keys().any(|key| key.0 == page_request.topic));
-        readers.extend(reading.map(|(group, _)| group));
+        consuming_groups.extend(reading.map(|(group, _)| group));
     }
-    groups.retain(|one| readers.contains(one.group.group_id.as_str()));
+    groups.retain(|one| consuming_groups.contains(one.group.group_id.as_str()));
     let pager = paginate(&mut groups, &page_request.params, &[]);
     let mut offsets = offsets(page_request, &groups);
     offsets.values_mut().for_each(|offsets| offsets.retain(|key, _| key.0 == page_request.topic));
@@ -90,20 +90,20 @@ pub(super) fn of_topic(page_request: &mut PageRequest<'_>) -> Result<Page, Probl
         ),
         false => html! { (rows(page_request, &groups, &offsets)?) (pager) },
     };
-    Ok(framed(page_request, "Groups", body))
+    Ok(topic_page(page_request, "Groups", body))
 }
 
 /// Returns the groups that the user may describe, sorted by id.
-fn all(page_request: &mut PageRequest<'_>) -> Result<Vec<Listed>, Problem> {
+fn all(page_request: &mut PageRequest<'_>) -> Result<Vec<ListedGroupEntry>, Problem> {
     let mut groups = Vec::new();
     for node in page_request.nodes()?.up() {
         let response: Option<ListGroupsResponse> =
             page_request.send_to_node(node, ApiKey::ListGroups, &ListGroupsRequest::default());
         let Some(response) = response else { continue };
         if response.error_code != 0 {
-            page_request.warn_missing(&format!("node {node}: {}", said(response.error_code, None)));
+            page_request.warn_missing(&format!("node {node}: {}", error_text(response.error_code, None)));
         }
-        groups.extend(response.groups.into_iter().map(|group| Listed { node, group }));
+        groups.extend(response.groups.into_iter().map(|group| ListedGroupEntry { node, group }));
     }
     groups.sort_by(|one, other| one.group.group_id.cmp(&other.group.group_id));
     groups.dedup_by(|one, other| one.group.group_id == other.group.group_id);
@@ -111,9 +111,9 @@ fn all(page_request: &mut PageRequest<'_>) -> Result<Vec<Listed>, Problem> {
 }
 
 /// Returns the offsets of these groups, as far as their coordinators provide them.
-fn offsets(page_request: &mut PageRequest<'_>, groups: &[Listed]) -> Offsets {
+fn offsets(page_request: &mut PageRequest<'_>, groups: &[ListedGroupEntry]) -> Offsets {
     let mut batches: BTreeMap<(i32, bool), Vec<&ListedGroup>> = BTreeMap::new();
-    for Listed { node, group } in groups {
+    for ListedGroupEntry { node, group } in groups {
         batches.entry((*node, group.group_type.as_str() == SHARE)).or_default().push(group);
     }
     let mut offsets = Offsets::new();
@@ -158,7 +158,7 @@ fn offsets(page_request: &mut PageRequest<'_>, groups: &[Listed]) -> Offsets {
 }
 
 /// Returns the end offsets of all partitions of the topics in `partitions`.
-pub(super) fn ends<'a>(
+pub(super) fn end_offsets<'a>(
     page_request: &mut PageRequest<'_>,
     partitions: impl Iterator<Item = &'a (String, i32)>,
 ) -> Result<ByPartition, Problem> {
@@ -190,13 +190,18 @@ pub(super) fn type_name(kind: &str) -> &str {
     TYPES[1..].iter().find(|(value, _)| *value == kind).map_or(kind, |(_, name)| name)
 }
 
-fn rows(page_request: &mut PageRequest<'_>, groups: &[Listed], offsets: &Offsets) -> Result<Markup, Problem> {
-    let (ends, none) = (ends(page_request, offsets.values().flat_map(BTreeMap::keys))?, ByPartition::new());
+fn rows(
+    page_request: &mut PageRequest<'_>,
+    groups: &[ListedGroupEntry],
+    offsets: &Offsets,
+) -> Result<Markup, Problem> {
+    let (ends, none) =
+        (end_offsets(page_request, offsets.values().flat_map(BTreeMap::keys))?, ByPartition::new());
     Ok(table(
         "Groups",
         &["Group", "State", "Type", "Topics", "#Coordinator", "#Lag"],
         &html! {
-            @for Listed { node, group } in groups {
+            @for ListedGroupEntry { node, group } in groups {
                 @let offsets = offsets.get(group.group_id.as_str()).unwrap_or(&none);
                 @let topics: BTreeSet<&String> = offsets.keys().map(|(topic, _)| topic).collect();
                 tr {
@@ -211,7 +216,7 @@ fn rows(page_request: &mut PageRequest<'_>, groups: &[Listed], offsets: &Offsets
                         @if topics.is_empty() { (UNKNOWN) }
                     }
                     td.num { (node) }
-                    td.num { (known(total_lag(offsets, &ends), count)) }
+                    td.num { (or_unknown(total_lag(offsets, &ends), count)) }
                 }
             }
         },

@@ -6,7 +6,7 @@ use chronik_core_mirror::view::View;
 use chronik_net_codec::tags;
 use maud::{Markup, html};
 
-use crate::format::{UNKNOWN, count, counted, duration, known, list, size};
+use crate::format::{UNKNOWN, count, count_with_noun, duration, list, or_unknown, size};
 use crate::layout::{Page, Tone, badge, empty, filter, matcher, paginate, table};
 use crate::page_request::{PageRequest, Problem};
 use crate::params::topic_link;
@@ -19,11 +19,11 @@ pub(super) fn page(page_request: &mut PageRequest<'_>) -> Result<Page, Problem> 
         });
     let (view, matches) = (View::merge(statuses.collect()), matcher(&page_request.params));
     if view.links.is_empty() && view.topics.is_empty() {
-        let advice = html! { "A mirror topic copies a topic of another cluster, with the same offsets. Start one with " code { "chronik-server mirror start" } "." };
-        return Ok(Page::titled("Mirrors", empty("No mirror topics", &advice)));
+        let hint = html! { "A mirror topic copies a topic of another cluster, with the same offsets. Start one with " code { "chronik-server mirror start" } "." };
+        return Ok(Page::titled("Mirrors", empty("No mirror topics", &hint)));
     }
     let mut topics: Vec<_> = view.topics.iter().filter(|(name, _)| matches(name)).collect();
-    let number = counted(topics.len(), "mirror topic");
+    let number = count_with_noun(topics.len(), "mirror topic");
     let pager = paginate(&mut topics, &page_request.params, &["q"]);
     let rows = html! { @for (name, topic) in topics { (topic_row(name, topic)) } };
     let body = html! {
@@ -76,8 +76,8 @@ fn topic_row(name: &str, topic: &TopicStatus) -> Markup {
         td { (topic.mirror.source) }
         td { (badge(tone, phase.name())) }
         td.num { (count(topic.partition_count)) }
-        td.num { (known(lag.filter(|_| is_known), count)) }
-        td.num { (known(partitions.iter().map(|one| one.lag_ms).max().filter(|_| is_known), duration)) }
+        td.num { (or_unknown(lag.filter(|_| is_known), count)) }
+        td.num { (or_unknown(partitions.iter().map(|one| one.lag_ms).max().filter(|_| is_known), duration)) }
         td.wrap { (problem.map_or(UNKNOWN, String::as_str)) }
     } }
 }

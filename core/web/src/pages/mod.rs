@@ -39,7 +39,7 @@ pub(super) fn route(path: &str) -> Route<'_> {
         ("/topics", _) => ("/topics", topics::list, None),
         ("/new-topic", _) => ("/topics", topics::creation, Some(topics::create)),
         (_, Some("")) => ("/topics", records::list, None),
-        (_, Some("record")) => ("/topics", records::one, None),
+        (_, Some("record")) => ("/topics", records::record_page, None),
         (_, Some("send")) => ("/topics", send::page, Some(send::send)),
         (_, Some("partitions")) => ("/topics", topic::partitions, Some(topic::add_partitions)),
         (_, Some("configs")) => ("/topics", configs::page, Some(configs::change)),

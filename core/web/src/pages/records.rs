@@ -5,18 +5,18 @@
 
 use std::time::Instant;
 
-use chronik_net_client::position::Place;
+use chronik_net_client::position::OffsetSpec;
 use maud::{Markup, html};
 
-use super::topic::framed;
-use crate::format::{counted, size};
-use crate::layout::{Page, done, empty, menu};
+use super::topic::topic_page;
+use crate::format::{count_with_noun, size};
+use crate::layout::{Page, empty, menu, success_notice};
 use crate::page_request::{PageRequest, Problem};
 use crate::params::{Params, topic_link};
 use crate::queries::{EARLIEST, LATEST, Topic};
 use crate::records::fetch::TopicLog;
 use crate::records::scan::{Detail, Filter, Scanner};
-use crate::records::search::{Found, Ranges, Search, TIME_MAX};
+use crate::records::search::{Ranges, Search, SearchResult, TIME_MAX};
 use crate::records::view;
 use crate::records::view::Encoding;
 
@@ -26,11 +26,11 @@ const RECORDS_PER_PAGE: usize = 50;
 const PARTITIONS_MAX: usize = 1_000;
 /// The parameters that describe a search.
 const SEARCH: [&str; 7] = ["from", "at", "partition", "q", "regex", "committed", "as"];
-const STARTS: [(&str, &str); 4] =
+const START_OPTIONS: [(&str, &str); 4] =
     [("", "Newest"), ("oldest", "Oldest"), ("offset", "From offset"), ("time", "From time")];
 
 pub(super) fn list(page_request: &mut PageRequest<'_>) -> Result<Page, Problem> {
-    let topic = page_request.own_topic()?;
+    let topic = page_request.current_topic()?;
     let results = results(page_request, topic).unwrap_or_else(|problem| {
         page_request.failure = Some(problem);
         html! {}
@@ -41,12 +41,12 @@ pub(super) fn list(page_request: &mut PageRequest<'_>) -> Result<Page, Problem> 
         .split_once(':')
         .and_then(|(index, offset)| Some((index.parse::<i32>().ok()?, offset.parse::<i64>().ok()?)));
     let body = html! {
-        @if params.has("created") { (done("The topic was created.")) }
-        @if let Some((index, offset)) = sent { (done(&format!("The record was stored in partition {index} at offset {offset}."))) }
+        @if params.has("created") { (success_notice("The topic was created.")) }
+        @if let Some((index, offset)) = sent { (success_notice(&format!("The record was stored in partition {index} at offset {offset}."))) }
         (search_form(params))
         (results)
     };
-    Ok(framed(page_request, "Records", body))
+    Ok(topic_page(page_request, "Records", body))
 }
 
 fn search_form(params: &Params) -> Markup {
@@ -54,11 +54,11 @@ fn search_form(params: &Params) -> Markup {
     html! {
         form.card.search role="search" {
             div.toolbar {
-                label { "Start" (menu(params, "from", &STARTS)) }
+                label { "Start" (menu(params, "from", &START_OPTIONS)) }
                 label.at { "Offset, time (UTC) or age" input name="at" value=(params.get("at")) placeholder="120, 2026-01-31T12:00 or 15m"; }
                 label.short { "Partition" input name="partition" value=(params.get("partition")) inputmode="numeric" placeholder="All"; }
                 label { "Show as" (menu(params, "as", &Encoding::OPTIONS)) }
-                label.grow { "Filter" input type="search" name="q" value=(params.get("q")) placeholder="Text in the key, value or headers"; }
+                label.create_partitions { "Filter" input type="search" name="q" value=(params.get("q")) placeholder="Text in the key, value or headers"; }
                 button { "Search" }
             }
             div.toolbar { (check("regex", "Regular expression")) (check("committed", "Only committed transactions")) }
@@ -70,14 +70,14 @@ fn results(page_request: &mut PageRequest<'_>, mut topic: Topic) -> Result<Marku
     let params = page_request.params.clone();
     let filter = Filter::new(params.get("q"), params.has("regex"))?;
     select_partition(&params, &mut topic)?;
-    let is_backward = !STARTS[1..].iter().any(|(value, _)| *value == params.get("from"));
+    let is_backward = !START_OPTIONS[1..].iter().any(|(value, _)| *value == params.get("from"));
     let mut ranges = ranges(page_request, &topic)?;
-    let unanswered = |index: &i32| {
+    let lacks_response = |index: &i32| {
         topic.partitions.iter().any(|row| row.partition_index == *index) && !ranges.contains_key(index)
     };
     // A partition whose leader has not responded stays to be searched on the next page.
     let postponed: Ranges =
-        parse_position(params.get("rest"))?.into_iter().filter(|(index, _)| unanswered(index)).collect();
+        parse_position(params.get("rest"))?.into_iter().filter(|(index, _)| lacks_response(index)).collect();
     let is_empty = is_backward && ranges.values().all(std::ops::Range::is_empty);
     let ends: Ranges = ranges
         .iter()
@@ -110,8 +110,8 @@ fn results(page_request: &mut PageRequest<'_>, mut topic: Topic) -> Result<Marku
     Ok(html! {
         div.status {
             span.muted #count {
-                (counted(found.hits.len(), "record"))
-                @if params.has("q") { " among the " (counted(scanner.records, "record")) " examined (" (size(scanner.bytes)) ")" }
+                (count_with_noun(found.hits.len(), "record"))
+                @if params.has("q") { " among the " (count_with_noun(scanner.records, "record")) " examined (" (size(scanner.bytes)) ")" }
             }
             @if follow.is_some() { button #follow type="button" aria-pressed="false" hidden { "Follow" } }
         }
@@ -146,9 +146,9 @@ fn select_partition(params: &Params, topic: &mut Topic) -> Result<(), Problem> {
 
 /// Returns the offsets from the requested start to the end of each partition.
 fn ranges(page_request: &mut PageRequest<'_>, topic: &Topic) -> Result<Ranges, Problem> {
-    let (mut timestamp, mut least) = (EARLIEST, 0);
+    let (mut timestamp, mut offset_min) = (EARLIEST, 0);
     match (page_request.params.get("from"), page_request.params.get("at").trim().parse()) {
-        ("offset", Ok(Place::Offset(offset))) => least = offset,
+        ("offset", Ok(OffsetSpec::Offset(offset))) => offset_min = offset,
         ("offset", _) => {
             return Err(Problem::new(
                 400,
@@ -157,8 +157,8 @@ fn ranges(page_request: &mut PageRequest<'_>, topic: &Topic) -> Result<Ranges, P
         }
         // A further page has its own offsets. An age would mean a later time by now.
         ("time", _) if !page_request.params.has("rest") => {
-            match Place::parse_in_utc(page_request.params.get("at")) {
-                Ok(Place::Time(ms) | Place::Offset(ms)) => timestamp = ms.max(0),
+            match OffsetSpec::parse_in_utc(page_request.params.get("at")) {
+                Ok(OffsetSpec::Time(ms) | OffsetSpec::Offset(ms)) => timestamp = ms.max(0),
                 _ => {
                     return Err(Problem::new(
                         400,
@@ -175,15 +175,15 @@ fn ranges(page_request: &mut PageRequest<'_>, topic: &Topic) -> Result<Ranges, P
     // The offset for a time is negative if no record is that recent.
     let range = |(key, end): (&(String, i32), &i64)| {
         let start = Some(*starts.get(key)?).filter(|start| *start >= 0).unwrap_or(*end);
-        Some((key.1, least.max(start)..*end))
+        Some((key.1, offset_min.max(start)..*end))
     };
     let mut ranges: Ranges = ends.iter().filter_map(range).collect();
-    if let Some((&first_left_out, _)) =
+    if let Some((&first_omitted, _)) =
         ranges.iter().filter(|(_, range)| !range.is_empty()).nth(PARTITIONS_MAX)
     {
-        ranges.split_off(&first_left_out);
+        ranges.split_off(&first_omitted);
         page_request.warn_missing(&format!(
-            "a search covers {PARTITIONS_MAX} partitions; select those from {first_left_out} on one by one"
+            "a search covers {PARTITIONS_MAX} partitions; select those from {first_omitted} on one by one"
         ));
     }
     Ok(ranges)
@@ -196,7 +196,7 @@ fn search(
     scanner: &mut Scanner,
     is_backward: bool,
     count: usize,
-) -> Result<Found, Problem> {
+) -> Result<SearchResult, Problem> {
     let _permit = page_request.searches.permit()?;
     let leaders = topic.partitions.iter().map(|row| (row.partition_index, row.leader_id.0)).collect();
     let log = &mut TopicLog {
@@ -210,14 +210,14 @@ fn search(
         scanner,
         is_backward,
         count,
-        first: page_request.params.get("turn").parse().unwrap_or(0),
+        first_partition: page_request.params.get("turn").parse().unwrap_or(0),
     }
     .run(ranges);
     match found.failures.first() {
         Some((_, problem)) if problem.status == 403 => return Err(problem.clone()),
         Some((index, problem)) => page_request.warn_missing(&format!(
             "{} could not be read, among them partition {index} ({})",
-            counted(found.failures.len(), "partition"),
+            count_with_noun(found.failures.len(), "partition"),
             problem.text
         )),
         None => {}
@@ -244,8 +244,8 @@ fn parse_position(text: &str) -> Result<Ranges, Problem> {
         .ok_or_else(|| Problem::new(400, "The position in this address is invalid. Start the search again."))
 }
 
-pub(super) fn one(page_request: &mut PageRequest<'_>) -> Result<Page, Problem> {
-    let topic = page_request.own_topic()?;
+pub(super) fn record_page(page_request: &mut PageRequest<'_>) -> Result<Page, Problem> {
+    let topic = page_request.current_topic()?;
     let last = topic.partitions.last().map_or(0, |row| row.partition_index);
     let index = page_request.params.number("partition", 0, last)?.unwrap_or(0);
     let offset = page_request.params.number("offset", 0, i64::MAX - 1)?.unwrap_or(0);
@@ -276,5 +276,5 @@ pub(super) fn one(page_request: &mut PageRequest<'_>) -> Result<Page, Problem> {
         }
         section.card.detail { (view::details(hit, Encoding::parse(page_request.params.get("as")))) }
     };
-    Ok(framed(page_request, "Records", body))
+    Ok(topic_page(page_request, "Records", body))
 }

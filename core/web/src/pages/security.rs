@@ -8,12 +8,12 @@ use chronik_net_codec::{ApiKey, ErrorCode};
 use chronik_security::acl::{Operation, PatternType, Permission, ResourceType};
 use maud::{Markup, html};
 
-use crate::format::{UNKNOWN, count, counted};
+use crate::format::{UNKNOWN, count, count_with_noun};
 use crate::layout::{Page, Tone, badge, empty, filter, matcher, paginate, table, tabs};
 use crate::page_request::{PageRequest, Problem};
 use crate::params::link;
 
-fn framed(tab: &str, number: &str, body: Markup) -> Page {
+fn security_page(tab: &str, number: &str, body: Markup) -> Page {
     let links = [("/security".to_owned(), "Users"), ("/security/acls".to_owned(), "ACLs")];
     Page::new("Users and ACLs", &html! { span.muted { (number) } }, &tabs(&links, tab), body)
 }
@@ -25,7 +25,7 @@ pub(super) fn users(page_request: &mut PageRequest<'_>) -> Result<Page, Problem>
     Problem::check(response.error_code, response.error_message.as_ref())?;
     let (mut users, matches) = (response.results, matcher(&page_request.params));
     users.retain(|user| matches(&user.user));
-    let number = counted(users.len(), "user");
+    let number = count_with_noun(users.len(), "user");
     let pager = paginate(&mut users, &page_request.params, &["q"]);
     let rows = html! {
         @for user in &users { tr {
@@ -45,14 +45,14 @@ pub(super) fn users(page_request: &mut PageRequest<'_>) -> Result<Page, Problem>
             (table("Users", &["User", "Credentials", "ACLs"], &rows)) (pager)
         }
     };
-    Ok(framed("Users", &number, body))
+    Ok(security_page("Users", &number, body))
 }
 
 pub(super) fn acls(page_request: &mut PageRequest<'_>) -> Result<Page, Problem> {
     let response: DescribeAclsResponse = page_request.send(ApiKey::DescribeAcls, &all_acls())?;
     if response.error_code == ErrorCode::SecurityDisabled.code() {
-        let advice = html! { "Every client may do everything. The table " code { "[authorization]" } " in the node file turns ACLs on." };
-        return Ok(framed("ACLs", "", empty("ACLs are off", &advice)));
+        let hint = html! { "Every client may do everything. The table " code { "[authorization]" } " in the node file turns ACLs on." };
+        return Ok(security_page("ACLs", "", empty("ACLs are off", &hint)));
     }
     Problem::check(response.error_code, response.error_message.as_ref())?;
     let matches = matcher(&page_request.params);
@@ -61,7 +61,7 @@ pub(super) fn acls(page_request: &mut PageRequest<'_>) -> Result<Page, Problem> 
     let mut acls: Vec<_> =
         all.filter(|(resource, acl)| matches(&acl.principal) || matches(&resource.resource_name)).collect();
     acls.sort_by_key(|(_, acl)| &acl.principal);
-    let number = counted(acls.len(), "ACL");
+    let number = count_with_noun(acls.len(), "ACL");
     let pager = paginate(&mut acls, &page_request.params, &["q"]);
     let rows = html! {
         @for (resource, acl) in &acls { tr {
@@ -84,5 +84,5 @@ pub(super) fn acls(page_request: &mut PageRequest<'_>) -> Result<Page, Problem> 
             (table("ACLs", &["Principal", "Permission", "Operation", "Resource type", "Resource", "Host"], &rows)) (pager)
         }
     };
-    Ok(framed("ACLs", &number, body))
+    Ok(security_page("ACLs", &number, body))
 }

@@ -8,13 +8,13 @@ use chronik_net_codec::messages::{ProduceRequest, ProduceResponse};
 use chronik_wal::records::{BatchBuilder, partition_of_key};
 use maud::html;
 
-use super::topic::framed;
+use super::topic::topic_page;
 use crate::layout::Page;
 use crate::page_request::{CHANGE_TIMEOUT_MS, PageRequest, Problem};
 use crate::params::{Params, topic_link};
 
 pub(super) fn page(page_request: &mut PageRequest<'_>) -> Result<Page, Problem> {
-    page_request.own_topic()?;
+    page_request.current_topic()?;
     let value = |name| page_request.params.get(name);
     let fields = html! {
         div.pair {
@@ -30,15 +30,15 @@ pub(super) fn page(page_request: &mut PageRequest<'_>) -> Result<Page, Problem> 
         }
         button.primary { "Send" }
     };
-    Ok(framed(
+    Ok(topic_page(
         page_request,
         "",
-        html! { section.card.narrow { h2 { "Send a record" } (page_request.form("", &fields)) } },
+        html! { section.card.isolate_rejected { h2 { "Send a record" } (page_request.form("", &fields)) } },
     ))
 }
 
 pub(super) fn send(page_request: &mut PageRequest<'_>) -> Result<String, Problem> {
-    let partitions = page_request.own_topic()?.partitions;
+    let partitions = page_request.current_topic()?.partitions;
     let last = partitions.last().map_or(0, |row| row.partition_index);
     let index = match (page_request.params.number("partition", 0, last)?, page_request.params.get("key")) {
         (Some(index), _) => index.unsigned_abs() as usize,
@@ -60,7 +60,7 @@ pub(super) fn send(page_request: &mut PageRequest<'_>) -> Result<String, Problem
         .with_acks(-1)
         .with_timeout_ms(CHANGE_TIMEOUT_MS)
         .with_topic_data(vec![topic]);
-    let response: ProduceResponse = page_request.brokers.ask(partition.leader_id.0, ApiKey::Produce, &request).map_err(|error| {
+    let response: ProduceResponse = page_request.brokers.send(partition.leader_id.0, ApiKey::Produce, &request).map_err(|error| {
         Problem::new(503, format!("The record may or may not have been stored ({error}). Look for it before you send it again."))
     })?;
     let row =

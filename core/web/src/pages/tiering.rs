@@ -23,8 +23,8 @@ pub(super) fn page(page_request: &mut PageRequest<'_>) -> Result<Page, Problem> 
         .iter()
         .for_each(|(node, response)| view.add(*node, response));
     let Some(store) = view.store() else {
-        let advice = html! { "Tiered storage keeps old records in a bucket instead of on the nodes' disks. Set " code { "store.url" } " on every node to use it." };
-        return Ok(Page::titled(TITLE, empty("No object store", &advice)));
+        let hint = html! { "Tiered storage keeps old records in a bucket instead of on the nodes' disks. Set " code { "store.url" } " on every node to use it." };
+        return Ok(Page::titled(TITLE, empty("No object store", &hint)));
     };
     let rows = html! {
         @for topic in &topics {

@@ -11,8 +11,8 @@ use chronik_net_codec::messages::{
 use maud::{Markup, html};
 
 use super::topics::wait_for_leaders;
-use crate::format::{count, known, list, size};
-use crate::layout::{Page, Tone, badge, done, paginate, stat_row, table, tabs};
+use crate::format::{count, list, or_unknown, size};
+use crate::layout::{Page, Tone, badge, paginate, stat_row, success_notice, table, tabs};
 use crate::page_request::{CHANGE_TIMEOUT_MS, PageRequest, Problem};
 use crate::params::topic_link;
 use crate::queries::{ByPartition, EARLIEST, LATEST, Topic, total};
@@ -26,9 +26,10 @@ const TABS: [(&str, &str); 5] = [
 ];
 
 /// Returns a page with the topic's heading and tabs. The form that sends a record has no tab.
-pub(super) fn framed(page_request: &PageRequest<'_>, tab: &str, body: Markup) -> Page {
-    let shown = TABS.into_iter().filter(|(_, name)| !page_request.is_read_only || *name != "Delete");
-    let links: Vec<_> = shown.map(|(path, name)| (topic_link(page_request.topic, path), name)).collect();
+pub(super) fn topic_page(page_request: &PageRequest<'_>, tab: &str, body: Markup) -> Page {
+    let visible_tabs = TABS.into_iter().filter(|(_, name)| !page_request.is_read_only || *name != "Delete");
+    let links: Vec<_> =
+        visible_tabs.map(|(path, name)| (topic_link(page_request.topic, path), name)).collect();
     let send = html! { @if !page_request.is_read_only && !tab.is_empty() { a.button.primary href=(topic_link(page_request.topic, "/send")) { "Send a record" } } };
     Page::new(page_request.topic, &send, &tabs(&links, tab), body)
 }
@@ -50,13 +51,13 @@ pub(super) fn replication_factor(topic: &Topic) -> usize {
 
 /// Returns the number of offsets in a topic. Compaction and transactions leave some of them without a record.
 pub(super) fn record_span(topic: &Topic, starts: &ByPartition, ends: &ByPartition) -> String {
-    known(total(topic, ends).zip(total(topic, starts)), |(end, start)| {
+    or_unknown(total(topic, ends).zip(total(topic, starts)), |(end, start)| {
         count(end.saturating_sub(start).max(0))
     })
 }
 
 pub(super) fn partitions(page_request: &mut PageRequest<'_>) -> Result<Page, Problem> {
-    let (nodes, mut topic) = (page_request.nodes()?, page_request.own_topic()?);
+    let (nodes, mut topic) = (page_request.nodes()?, page_request.current_topic()?);
     let topics = std::slice::from_ref(&topic);
     let [starts, ends] = [EARLIEST, LATEST].map(|timestamp| page_request.offsets(topics, timestamp, false));
     let (sizes, number) = (page_request.sizes(&nodes, topics), topic.partitions.len());
@@ -65,7 +66,7 @@ pub(super) fn partitions(page_request: &mut PageRequest<'_>) -> Result<Page, Pro
         ("Partitions", &count(number)),
         ("Replicas", &replication_factor(&topic)),
         ("Records", &record_span(&topic, &starts, &ends)),
-        ("On disk", &known(total(&topic, &sizes), size)),
+        ("On disk", &or_unknown(total(&topic, &sizes), size)),
     ]);
     let pager = paginate(&mut topic.partitions, &page_request.params, &[]);
     let rows = html! {
@@ -74,12 +75,12 @@ pub(super) fn partitions(page_request: &mut PageRequest<'_>) -> Result<Page, Pro
             tr {
                 td { a href=(topic_link(page_request.topic, &format!("?partition={}", key.1))) { (key.1) } }
                 td { (state(std::slice::from_ref(row))) }
-                td { (known(Some(row.leader_id.0).filter(|id| *id >= 0), count)) }
+                td { (or_unknown(Some(row.leader_id.0).filter(|id| *id >= 0), count)) }
                 td { (list(row.replica_nodes.iter().map(|node| node.0))) }
                 td { (list(row.isr_nodes.iter().map(|node| node.0))) }
-                td.num { (known(starts.get(&key), i64::to_string)) }
-                td.num { (known(ends.get(&key), i64::to_string)) }
-                td.num { (known(sizes.get(&key).copied(), size)) }
+                td.num { (or_unknown(starts.get(&key), i64::to_string)) }
+                td.num { (or_unknown(ends.get(&key), i64::to_string)) }
+                td.num { (or_unknown(sizes.get(&key).copied(), size)) }
             }
         }
     };
@@ -91,11 +92,11 @@ pub(super) fn partitions(page_request: &mut PageRequest<'_>) -> Result<Page, Pro
         button { "Add partitions" }
     };
     let body = html! {
-        @if page_request.params.has("added") { (done("The partitions were added.")) }
+        @if page_request.params.has("added") { (success_notice("The partitions were added.")) }
         (summary) (table("Partitions", &columns, &rows)) (pager)
-        section.card.narrow { h2 { "Add partitions" } (page_request.form(&topic_link(page_request.topic, "/partitions"), &fields)) }
+        section.card.isolate_rejected { h2 { "Add partitions" } (page_request.form(&topic_link(page_request.topic, "/partitions"), &fields)) }
     };
-    Ok(framed(page_request, "Partitions", body))
+    Ok(topic_page(page_request, "Partitions", body))
 }
 
 pub(super) fn add_partitions(page_request: &mut PageRequest<'_>) -> Result<String, Problem> {
@@ -113,13 +114,17 @@ pub(super) fn add_partitions(page_request: &mut PageRequest<'_>) -> Result<Strin
 }
 
 pub(super) fn deletion(page_request: &mut PageRequest<'_>) -> Result<Page, Problem> {
-    page_request.own_topic()?;
+    page_request.current_topic()?;
     let fields = html! {
         p { "This permanently deletes the topic and all its records, including those in tiered storage." }
         label { "Type the topic's name to confirm" input name="confirm" required autocomplete="off" spellcheck="false"; }
         button.danger { "Delete topic" }
     };
-    Ok(framed(page_request, "Delete", html! { section.card.narrow { (page_request.form("", &fields)) } }))
+    Ok(topic_page(
+        page_request,
+        "Delete",
+        html! { section.card.isolate_rejected { (page_request.form("", &fields)) } },
+    ))
 }
 
 pub(super) fn delete(page_request: &mut PageRequest<'_>) -> Result<String, Problem> {

@@ -10,8 +10,8 @@ use chronik_net_codec::messages::{CreateTopicsRequest, CreateTopicsResponse};
 use maud::html;
 
 use super::topic::{record_span, replication_factor, state};
-use crate::format::{count, counted, known, size};
-use crate::layout::{Page, Tone, badge, done, empty, filter, matcher, paginate, table};
+use crate::format::{count, count_with_noun, or_unknown, size};
+use crate::layout::{Page, Tone, badge, empty, filter, matcher, paginate, success_notice, table};
 use crate::page_request::{CHANGE_TIMEOUT_MS, PageRequest, Problem};
 use crate::params::topic_link;
 use crate::queries::{EARLIEST, LATEST, name_of, total};
@@ -38,12 +38,12 @@ pub(super) fn list(page_request: &mut PageRequest<'_>) -> Result<Page, Problem> 
             td.num { (count(topic.partitions.len())) }
             td.num { (replication_factor(topic)) }
             td.num { (record_span(topic, &starts, &ends)) }
-            td.num { (known(total(topic, &sizes), size)) }
+            td.num { (or_unknown(total(topic, &sizes), size)) }
         } }
     };
     let internal = html! { label.check { input type="checkbox" name="internal" checked[shows_internal]; "Internal topics" } };
     let body = html! {
-        @if page_request.params.has("deleted") { (done("The topic was deleted.")) }
+        @if page_request.params.has("deleted") { (success_notice("The topic was deleted.")) }
         (filter(&page_request.params, "Topic name", &internal))
         @if number > 0 {
             (table("Topics", &["Name", "State", "#Partitions", "#Replicas", "#Records", "#On disk"], &rows))
@@ -54,11 +54,11 @@ pub(super) fn list(page_request: &mut PageRequest<'_>) -> Result<Page, Problem> 
             (empty("No topics yet", &html! { "A topic holds the records that producers send. Create the first one, or run " code { "chronik-server topic create NAME" } "." }))
         }
     };
-    let beside = html! {
-        span.muted { (counted(number, "topic")) }
+    let actions = html! {
+        span.muted { (count_with_noun(number, "topic")) }
         @if !page_request.is_read_only { a.button.primary href="/new-topic" { "Create topic" } }
     };
-    Ok(Page::new("Topics", &beside, &html! {}, body))
+    Ok(Page::new("Topics", &actions, &html! {}, body))
 }
 
 pub(super) fn creation(page_request: &mut PageRequest<'_>) -> Result<Page, Problem> {
@@ -75,7 +75,10 @@ pub(super) fn creation(page_request: &mut PageRequest<'_>) -> Result<Page, Probl
         }
         button.primary { "Create topic" }
     };
-    Ok(Page::titled("Create a topic", html! { section.card.narrow { (page_request.form("", &fields)) } }))
+    Ok(Page::titled(
+        "Create a topic",
+        html! { section.card.isolate_rejected { (page_request.form("", &fields)) } },
+    ))
 }
 
 pub(super) fn create(page_request: &mut PageRequest<'_>) -> Result<String, Problem> {
@@ -97,13 +100,13 @@ pub(super) fn create(page_request: &mut PageRequest<'_>) -> Result<String, Probl
     Ok(topic_link(&name, "?created=1"))
 }
 
-/// Waits briefly until a topic has at least `least` partitions and all have leaders, so that the next page shows
+/// Waits briefly until a topic has at least `partitions_min` partitions and all have leaders, so that the next page shows
 /// no transient warning.
-pub(super) fn wait_for_leaders(page_request: &mut PageRequest<'_>, topic: &str, least: usize) {
+pub(super) fn wait_for_leaders(page_request: &mut PageRequest<'_>, topic: &str, partitions_min: usize) {
     for _ in 0..LEADER_CHECKS_MAX {
         let Ok(topics) = page_request.topics(Some(&[topic])) else { return };
         let partitions = topics.first().map_or(&[][..], |topic| &topic.partitions);
-        if partitions.len() >= least && partitions.iter().all(|row| row.leader_id.0 >= 0) {
+        if partitions.len() >= partitions_min && partitions.iter().all(|row| row.leader_id.0 >= 0) {
             return;
         }
         sleep(LEADER_CHECK_PAUSE);

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use chronik_net::rt::clock;
-use chronik_net_client::error::said;
+use chronik_net_client::error::error_text;
 use chronik_net_codec::ApiKey;
 use chronik_net_codec::messages::{
     DescribeTransactionsRequest, DescribeTransactionsResponse, ListTransactionsRequest,
@@ -11,7 +11,7 @@ use chronik_net_codec::messages::{
 };
 use maud::html;
 
-use crate::format::{counted, duration, list};
+use crate::format::{count_with_noun, duration, list};
 use crate::layout::{Page, Tone, badge, empty, filter, matcher, paginate, table};
 use crate::page_request::{PageRequest, Problem};
 use crate::params::topic_link;
@@ -34,7 +34,7 @@ pub(super) fn page(page_request: &mut PageRequest<'_>) -> Result<Page, Problem> 
             continue;
         };
         if response.error_code != 0 {
-            page_request.warn_missing(&format!("node {node}: {}", said(response.error_code, None)));
+            page_request.warn_missing(&format!("node {node}: {}", error_text(response.error_code, None)));
         }
         open.extend(
             response
@@ -86,7 +86,7 @@ pub(super) fn page(page_request: &mut PageRequest<'_>) -> Result<Page, Problem> 
     };
     Ok(Page::new(
         "Transactions",
-        &html! { span.muted { (counted(number, "open transaction")) } },
+        &html! { span.muted { (count_with_noun(number, "open transaction")) } },
         &html! {},
         body,
     ))

@@ -24,7 +24,7 @@ const WAIT_MAX: Duration = Duration::from_secs(2);
 #[derive(Default)]
 pub(super) struct Searches {
     running: Mutex<usize>,
-    one_ended: Condvar,
+    search_ended: Condvar,
 }
 
 /// The permission to run one search.
@@ -34,7 +34,8 @@ impl Searches {
     /// Waits briefly until a search may start.
     pub(super) fn permit(&self) -> Result<Permit<'_>, Problem> {
         let running = self.running.lock().unwrap_or_else(PoisonError::into_inner);
-        let waited = self.one_ended.wait_timeout_while(running, WAIT_MAX, |running| *running >= SEARCHES_MAX);
+        let waited =
+            self.search_ended.wait_timeout_while(running, WAIT_MAX, |running| *running >= SEARCHES_MAX);
         let (mut running, _) = waited.unwrap_or_else(PoisonError::into_inner);
         if *running >= SEARCHES_MAX {
             return Err(Problem::new(
@@ -50,6 +51,6 @@ impl Searches {
 impl Drop for Permit<'_> {
     fn drop(&mut self) {
         *self.0.running.lock().unwrap_or_else(PoisonError::into_inner) -= 1;
-        self.0.one_ended.notify_one();
+        self.0.search_ended.notify_one();
     }
 }

@@ -128,14 +128,14 @@ impl Scanner {
         Self { filter, detail, deadline, bytes: 0, records: 0 }
     }
 
-    /// Passes the hits among `wanted` to `take`, in offset order. Returns the offsets that were examined completely,
+    /// Passes the hits among `wanted` to `on_hit`, in offset order. Returns the offsets that were examined completely,
     /// or `None` if nothing was fetched.
     pub(super) fn scan(
         &mut self,
         partition: i32,
         fetched: &Fetched,
         wanted: &Range<i64>,
-        take: &mut dyn FnMut(Hit) -> ControlFlow<()>,
+        on_hit: &mut dyn FnMut(Hit) -> ControlFlow<()>,
     ) -> Option<Range<i64>> {
         self.bytes += fetched.batches.len();
         let (first, bytes_max) = (peek(&fetched.batches).ok()?, self.bytes + CAPS.bytes_max);
@@ -151,7 +151,7 @@ impl Scanner {
         if first.size_bytes > fetched.batches.len() && examined.start < wanted.end {
             let (size, limit) = (human_size(first.size_bytes as u64), human_size(BATCH_BYTES_MAX.into()));
             let reason = format!("The batch has {size}, and the console reads batches of up to {limit}.");
-            let _ = take(Hit { unreadable: Some(reason), ..hit_of(&first) });
+            let _ = on_hit(Hit { unreadable: Some(reason), ..hit_of(&first) });
         }
         let mut aborted = Aborted::new(&fetched.aborted);
         for (info, batch) in batches(&fetched.batches).flatten() {
@@ -162,11 +162,11 @@ impl Scanner {
             if aborted.covers(&info, batch) || info.is_control() {
                 continue;
             }
-            let stopped_at = self.scan_batch(batch, &hit_of(&info), take).unwrap_or_else(|error| {
+            let stopped_at = self.scan_batch(batch, &hit_of(&info), on_hit).unwrap_or_else(|error| {
                 // Decompression may have run up to its limit.
                 self.bytes += CAPS.bytes_max;
                 let unreadable = Some(format!("The batch cannot be read: {error}."));
-                take(Hit { unreadable, ..hit_of(&info) }).is_break().then_some(examined.end)
+                on_hit(Hit { unreadable, ..hit_of(&info) }).is_break().then_some(examined.end)
             });
             if let Some(end) = stopped_at {
                 return Some(examined.start..end);
@@ -180,7 +180,7 @@ impl Scanner {
         &mut self,
         batch: &[u8],
         common: &Hit,
-        take: &mut dyn FnMut(Hit) -> ControlFlow<()>,
+        on_hit: &mut dyn FnMut(Hit) -> ControlFlow<()>,
     ) -> Result<Option<i64>, BatchError> {
         let records = Records::open(batch, &CAPS)?;
         self.bytes += if common.codec == 0 { 0 } else { records.body().len() };
@@ -190,8 +190,8 @@ impl Scanner {
                 continue;
             }
             self.records += 1;
-            let is_enough = self.filter.matches(&record) && take(self.hit(&record, common)).is_break();
-            if is_enough || (matches!(self.filter, Filter::Regex(_)) && Instant::now() >= self.deadline) {
+            let should_stop = self.filter.matches(&record) && on_hit(self.hit(&record, common)).is_break();
+            if should_stop || (matches!(self.filter, Filter::Regex(_)) && Instant::now() >= self.deadline) {
                 return Ok(Some(record.offset.0 + 1));
             }
         }
@@ -220,19 +220,19 @@ impl Scanner {
 /// Tracks which producers are within an aborted transaction, as a `read_committed` consumer does.
 struct Aborted {
     /// The transactions that have not begun yet, the earliest last.
-    ahead: Vec<(i64, i64)>,
+    upcoming: Vec<(i64, i64)>,
     producers: BTreeSet<i64>,
 }
 
 impl Aborted {
     fn new(transactions: &[(i64, i64)]) -> Self {
-        let mut ahead = transactions.to_vec();
-        ahead.sort_by_key(|(_, first_offset)| std::cmp::Reverse(*first_offset));
-        Self { ahead, producers: BTreeSet::new() }
+        let mut upcoming = transactions.to_vec();
+        upcoming.sort_by_key(|(_, first_offset)| std::cmp::Reverse(*first_offset));
+        Self { upcoming, producers: BTreeSet::new() }
     }
 
     fn covers(&mut self, info: &BatchInfo, batch: &[u8]) -> bool {
-        while let Some((producer, _)) = self.ahead.pop_if(|(_, first)| *first <= info.last_offset().0) {
+        while let Some((producer, _)) = self.upcoming.pop_if(|(_, first)| *first <= info.last_offset().0) {
             self.producers.insert(producer);
         }
         if info.is_control() && Marker::read(batch).is_some_and(|marker| !marker.commits) {

@@ -29,7 +29,7 @@ pub(crate) type Ranges = BTreeMap<i32, Range<i64>>;
 
 /// The result of a search.
 #[derive(Debug, Default)]
-pub(crate) struct Found {
+pub(crate) struct SearchResult {
     pub(crate) hits: Vec<Hit>,
     /// The offsets that remain to be searched.
     pub(crate) rest: Ranges,
@@ -41,7 +41,7 @@ pub(crate) struct Found {
 }
 
 /// The state of one partition.
-struct Lane {
+struct PartitionCursor {
     partition: i32,
     /// The offsets that have not been examined.
     unread: Range<i64>,
@@ -52,7 +52,7 @@ struct Lane {
     has_failed: bool,
 }
 
-impl Lane {
+impl PartitionCursor {
     fn needs_reading(&self) -> bool {
         self.hits.is_empty() && !self.unread.is_empty() && !self.has_failed
     }
@@ -66,53 +66,54 @@ pub(crate) struct Search<'a> {
     /// The number of hits to find.
     pub(crate) count: usize,
     /// The partition to read first, so that pages that all reach the limit still cover every partition.
-    pub(crate) first: i32,
+    pub(crate) first_partition: i32,
 }
 
 impl Search<'_> {
-    pub(crate) fn run(mut self, ranges: Ranges) -> Found {
+    pub(crate) fn run(mut self, ranges: Ranges) -> SearchResult {
         // Each partition keeps only its share of the hits, which limits the memory of a search.
-        let lane_count = ranges.values().filter(|range| !range.is_empty()).count().max(1);
-        let kept = (2 * self.count).div_ceil(lane_count).min(self.count);
-        let bytes = (ROUND_BYTES / lane_count).clamp(FETCH_BYTES.start, FETCH_BYTES.end) as u32;
-        let lane = |(partition, unread)| Lane {
+        let cursor_count = ranges.values().filter(|range| !range.is_empty()).count().max(1);
+        let kept = (2 * self.count).div_ceil(cursor_count).min(self.count);
+        let bytes = (ROUND_BYTES / cursor_count).clamp(FETCH_BYTES.start, FETCH_BYTES.end) as u32;
+        let cursor = |(partition, unread)| PartitionCursor {
             partition,
             unread,
             hits: VecDeque::new(),
             window: 1,
             has_failed: false,
         };
-        let (mut lanes, mut found): (Vec<Lane>, _) =
-            (ranges.into_iter().map(lane).collect(), Found::default());
-        lanes.sort_by_key(|lane| lane.partition < self.first);
+        let (mut cursors, mut found): (Vec<PartitionCursor>, _) =
+            (ranges.into_iter().map(cursor).collect(), SearchResult::default());
+        cursors.sort_by_key(|cursor| cursor.partition < self.first_partition);
         while found.hits.len() < self.count {
             // The next hit is known only when every partition has offered one.
-            for lane in lanes.iter_mut().filter(|lane| lane.needs_reading()) {
+            for cursor in cursors.iter_mut().filter(|cursor| cursor.needs_reading()) {
                 if self.scanner.bytes >= BYTES_MAX || Instant::now() >= self.scanner.deadline {
-                    found.paused_at.get_or_insert(lane.partition);
+                    found.paused_at.get_or_insert(cursor.partition);
                     break;
                 }
                 let read = if self.is_backward {
-                    self.read_backward(lane, kept, bytes)
+                    self.read_backward(cursor, kept, bytes)
                 } else {
-                    self.read_forward(lane, kept, bytes)
+                    self.read_forward(cursor, kept, bytes)
                 };
-                lane.has_failed = read.is_err();
-                found.failures.extend(read.err().map(|problem| (lane.partition, problem)));
+                cursor.has_failed = read.is_err();
+                found.failures.extend(read.err().map(|problem| (cursor.partition, problem)));
             }
-            if found.paused_at.is_none() && lanes.iter().any(Lane::needs_reading) {
+            if found.paused_at.is_none() && cursors.iter().any(PartitionCursor::needs_reading) {
                 continue;
             }
-            let offers = lanes.iter_mut().filter_map(|lane| Some((lane.hits.front()?.timestamp, lane)));
+            let candidates =
+                cursors.iter_mut().filter_map(|cursor| Some((cursor.hits.front()?.timestamp, cursor)));
             let next = if self.is_backward {
-                offers.max_by_key(|offer| offer.0)
+                candidates.max_by_key(|candidate| candidate.0)
             } else {
-                offers.min_by_key(|offer| offer.0)
+                candidates.min_by_key(|candidate| candidate.0)
             };
-            let Some((_, lane)) = next else { break };
-            found.hits.extend(lane.hits.pop_front());
+            let Some((_, cursor)) = next else { break };
+            found.hits.extend(cursor.hits.pop_front());
         }
-        for Lane { partition, unread, hits, .. } in lanes {
+        for PartitionCursor { partition, unread, hits, .. } in cursors {
             let rest = match hits.front() {
                 Some(next) if self.is_backward => unread.start..next.offsets.end,
                 Some(next) => next.offsets.start..unread.end,
@@ -123,36 +124,41 @@ impl Search<'_> {
         found
     }
 
-    fn read_forward(&mut self, lane: &mut Lane, kept: usize, bytes: u32) -> Result<(), Problem> {
-        let fetched = self.log.fetch(lane.partition, lane.unread.start, bytes)?;
-        let examined = self.scanner.scan(lane.partition, &fetched, &lane.unread, &mut |hit| {
-            lane.hits.push_back(hit);
-            if lane.hits.len() < kept { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+    fn read_forward(&mut self, cursor: &mut PartitionCursor, kept: usize, bytes: u32) -> Result<(), Problem> {
+        let fetched = self.log.fetch(cursor.partition, cursor.unread.start, bytes)?;
+        let examined = self.scanner.scan(cursor.partition, &fetched, &cursor.unread, &mut |hit| {
+            cursor.hits.push_back(hit);
+            if cursor.hits.len() < kept { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
         });
-        lane.unread.start = examined.map_or(0, |examined| examined.end).max(lane.unread.start);
+        cursor.unread.start = examined.map_or(0, |examined| examined.end).max(cursor.unread.start);
         Ok(())
     }
 
-    fn read_backward(&mut self, lane: &mut Lane, kept: usize, bytes: u32) -> Result<(), Problem> {
-        let Range { start, end } = lane.unread;
-        let from = end.saturating_sub(lane.window).max(start);
-        let (fetched, records) = (self.log.fetch(lane.partition, from, bytes)?, self.scanner.records);
-        let examined = self.scanner.scan(lane.partition, &fetched, &lane.unread, &mut |hit| {
-            lane.hits.truncate(kept - 1);
-            lane.hits.push_front(hit);
+    fn read_backward(
+        &mut self,
+        cursor: &mut PartitionCursor,
+        kept: usize,
+        bytes: u32,
+    ) -> Result<(), Problem> {
+        let Range { start, end } = cursor.unread;
+        let from = end.saturating_sub(cursor.window).max(start);
+        let (fetched, records) = (self.log.fetch(cursor.partition, from, bytes)?, self.scanner.records);
+        let examined = self.scanner.scan(cursor.partition, &fetched, &cursor.unread, &mut |hit| {
+            cursor.hits.truncate(kept - 1);
+            cursor.hits.push_front(hit);
             ControlFlow::Continue(())
         });
         let Some(examined) = examined else { return Ok(()) };
         if examined.end < end {
-            lane.hits.clear();
+            cursor.hits.clear();
             self.scanner.records = records;
-            lane.window = examined.end.saturating_sub(from).min(lane.window * 3 / 4).max(1);
-        } else if let Some(oldest) = lane.hits.back().filter(|_| lane.hits.len() == kept) {
-            lane.unread.end = oldest.offsets.start;
-            lane.window = lane.window.max(kept as i64);
+            cursor.window = examined.end.saturating_sub(from).min(cursor.window * 3 / 4).max(1);
+        } else if let Some(oldest) = cursor.hits.back().filter(|_| cursor.hits.len() == kept) {
+            cursor.unread.end = oldest.offsets.start;
+            cursor.window = cursor.window.max(kept as i64);
         } else {
-            lane.unread.end = examined.start.min(from);
-            lane.window = lane.window.saturating_mul(4).min(i64::MAX / 4);
+            cursor.unread.end = examined.start.min(from);
+            cursor.window = cursor.window.saturating_mul(4).min(i64::MAX / 4);
         }
         Ok(())
     }

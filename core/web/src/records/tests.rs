@@ -12,7 +12,7 @@ use proptest::prelude::*;
 use super::Searches;
 use super::fetch::{BATCH_BYTES_MAX, Fetched, Log};
 use super::scan::{Detail, Filter, Hit, Scanner};
-use super::search::{Found, Ranges, Search};
+use super::search::{Ranges, Search, SearchResult};
 use crate::page_request::Problem;
 
 #[derive(Default)]
@@ -52,11 +52,11 @@ impl Memory {
         (0..).zip(&self.partitions).map(|(partition, batches)| (partition, 0..end(batches))).collect()
     }
 
-    fn page(&mut self, ranges: Ranges, filter: &str, is_backward: bool, count: usize) -> Found {
+    fn page(&mut self, ranges: Ranges, filter: &str, is_backward: bool, count: usize) -> SearchResult {
         let deadline = Instant::now() + Duration::from_secs(60);
         let first = self.first;
         let scanner = &mut Scanner::new(Filter::new(filter, false).unwrap(), Detail::ROW, deadline);
-        Search { log: self, scanner, is_backward, count, first }.run(ranges)
+        Search { log: self, scanner, is_backward, count, first_partition: first }.run(ranges)
     }
 
     /// Returns the hits of all pages, and the number of pages.
@@ -128,7 +128,7 @@ fn aborted_records_and_markers_are_left_out() {
 }
 
 #[test]
-fn a_huge_batch_and_a_decompression_bomb_are_named_and_passed() {
+fn a_huge_batch_and_a_decompression_bomb_are_reported_and_skipped() {
     let small = |offset| batch(zstd(), offset, &[(0, b"small")]);
     let huge = batch(BatchBuilder::new(), 1, &[(0, &vec![1; 5 << 20]), (0, b"inside")]);
     let mut log = Memory::of(vec![small(0), huge, batch(zstd(), 3, &[(0, &vec![0; 64 << 20])]), small(4)]);
@@ -159,7 +159,7 @@ fn a_search_stops_at_its_limit_and_can_be_continued() {
 }
 
 #[test]
-fn partitions_with_large_records_take_turns() {
+fn partitions_with_large_records_are_read_in_rotation() {
     let value = vec![1; 1_000_000];
     let batches: Vec<Bytes> =
         (0..3).map(|offset| batch(BatchBuilder::new(), offset, &[(0, &value)])).collect();

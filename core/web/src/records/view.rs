@@ -117,19 +117,19 @@ fn preview(field: Option<&Field>, encoding: Encoding) -> Markup {
 fn inline(field: Option<&Field>, encoding: Encoding, chars_max: usize) -> Markup {
     let Some(field) = field else { return html! { i.muted { "null" } } };
     let text = encoding.text(field).unwrap_or_else(|| hex(&field.start[..field.start.len().min(chars_max)]));
-    let shown: String = text.chars().take(chars_max).collect();
+    let preview_text: String = text.chars().take(chars_max).collect();
     html! {
         @if field.length == 0 { i.muted { "empty" } }
-        bdi { (shown) } @if shown.len() < text.len() || field.start.len() < field.length { "…" }
+        bdi { (preview_text) } @if preview_text.len() < text.len() || field.start.len() < field.length { "…" }
     }
 }
 
 fn block(name: &str, field: Option<&Field>, encoding: Encoding) -> Markup {
     let Some(field) = field else { return html! { h2 { (name) small { "null (a tombstone)" } } } };
-    let (is_cut, text) = (field.start.len() < field.length, encoding.text(field));
-    let json = text.as_deref().filter(|_| encoding == Encoding::Auto && !is_cut).and_then(json);
+    let (is_truncated, text) = (field.start.len() < field.length, encoding.text(field));
+    let json = text.as_deref().filter(|_| encoding == Encoding::Auto && !is_truncated).and_then(json);
     html! {
-        h2 { (name) small { @if is_cut { "the first " (size(field.start.len())) " of " } (size(field.length)) } }
+        h2 { (name) small { @if is_truncated { "the first " (size(field.start.len())) " of " } (size(field.length)) } }
         @match (json, text) {
             (Some(json), _) => pre { (json) },
             // HTML drops a line break that directly follows the tag.
@@ -213,7 +213,7 @@ fn token_bytes(json: &str) -> usize {
 mod tests {
     use super::*;
 
-    fn shown(bytes: &[u8], kept: usize) -> String {
+    fn rendered(bytes: &[u8], kept: usize) -> String {
         block("Value", Some(&Field::new(bytes, kept)), Encoding::Auto).into_string()
     }
 
@@ -230,9 +230,11 @@ mod tests {
 
     #[test]
     fn bytes_that_are_no_text_are_shown_as_hex() {
-        assert!(shown(b"a\xff<", 9).contains("0000  61 ff 3c") && shown(b"a\xff<", 9).contains("a.&lt;"));
-        assert!(shown(b"\0\x01", 9).contains("00 01"));
-        let cut = shown("aé".as_bytes(), 2);
-        assert!(cut.contains("the first 2 B of 3 B") && !cut.contains("hex"), "{cut}");
+        assert!(
+            rendered(b"a\xff<", 9).contains("0000  61 ff 3c") && rendered(b"a\xff<", 9).contains("a.&lt;")
+        );
+        assert!(rendered(b"\0\x01", 9).contains("00 01"));
+        let truncated = rendered("aé".as_bytes(), 2);
+        assert!(truncated.contains("the first 2 B of 3 B") && !truncated.contains("hex"), "{truncated}");
     }
 }

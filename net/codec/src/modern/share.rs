@@ -226,14 +226,14 @@ impl Delivery {
     /// Creates an entry that reports `error` for the fetch if `is_fetched` is set, and for the
     /// acknowledgements if `acknowledges` is set.
     #[must_use]
-    pub fn refused(error: ErrorCode, is_fetched: bool, acknowledges: bool) -> Self {
+    pub fn rejected(error: ErrorCode, is_fetched: bool, acknowledges: bool) -> Self {
         let reported = |is_requested: bool| if is_requested { error.into() } else { Fault::default() };
         Self { fault: reported(is_fetched), acknowledge_fault: reported(acknowledges), ..Self::empty() }
     }
 
     /// Whether the entry has records or an error.
     #[must_use]
-    pub fn has_news(&self) -> bool {
+    pub fn has_records_or_error(&self) -> bool {
         !(self.acquired.is_empty() && self.fault.is_none() && self.acknowledge_fault.is_none())
     }
 }

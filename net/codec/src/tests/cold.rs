@@ -1,16 +1,16 @@
 //! Tests shape validation against `kafka_protocol`, with random bodies generated from the shapes for every
 //! supported version.
 
-use super::super::kafka_4_4::general_version;
+use super::super::kafka_4_4::kafka_protocol_version;
 use super::super::shape::{Field, Kind, request_shape};
 use super::super::*;
 use super::*;
 use bytes::BufMut;
 
 /// A small seeded random number generator (SplitMix64), so that a failure can be reproduced.
-pub(super) struct Seeded(pub u64);
+pub(super) struct SeededRng(pub u64);
 
-impl Seeded {
+impl SeededRng {
     pub(super) fn next(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mixed = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -24,7 +24,7 @@ impl Seeded {
 }
 
 struct Generator {
-    random: Seeded,
+    random: SeededRng,
     version: i16,
     flexible: bool,
     out: BytesMut,
@@ -101,7 +101,7 @@ impl Generator {
 /// Generates a random request body from the API's shape.
 pub(super) fn random_body(api: ApiKey, version: i16, seed: u64) -> BytesMut {
     let flexible = api.flexible(version);
-    let mut generator = Generator { random: Seeded(seed), version, flexible, out: BytesMut::new() };
+    let mut generator = Generator { random: SeededRng(seed), version, flexible, out: BytesMut::new() };
     generator.structure(request_shape(api).unwrap());
     generator.out
 }
@@ -173,7 +173,7 @@ fn shape_validation_agrees_with_kafka_protocol_on_every_version() {
             if lacks_encoder(api, version) {
                 continue;
             }
-            assert_eq!(encode_cold_request(&request, general_version(api, version)), body, "{at}");
+            assert_eq!(encode_cold_request(&request, kafka_protocol_version(api, version)), body, "{at}");
         }
     }
 }
@@ -192,7 +192,7 @@ fn bytes_after_the_body_are_ignored() {
 }
 
 #[test]
-fn a_body_cut_anywhere_is_refused() {
+fn a_body_cut_anywhere_is_rejected() {
     for (api, version) in cold_versions() {
         let body = random_body(api, version, 5);
         for length in 0..body.len() {

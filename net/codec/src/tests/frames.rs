@@ -26,7 +26,7 @@ fn api_versions_frame(version: i16) -> BytesMut {
 /// Expects the exact bytes that Kafka 4.1.0 returned for unknown versions (KIP-511), with the
 /// newest version of today.
 #[test]
-fn api_versions_of_an_unknown_version_is_answered_in_version_0() {
+fn api_versions_of_an_unknown_version_gets_a_version_0_response() {
     for version in [6, 127, -1] {
         let error = decode_request(api_versions_frame(version)).unwrap_err();
         let reply = error.reply().unwrap();
@@ -139,7 +139,7 @@ fn a_response_that_does_not_fit_its_request_is_an_error_not_a_frame() {
     assert!(matches!(wrong, Err(EncodeError::WrongApi { .. })));
     let long = ProducePartitionResponse {
         error_message: Some(text(&"x".repeat(40_000))),
-        ..ProducePartitionResponse::refused(0, ErrorCode::InvalidRecord)
+        ..ProducePartitionResponse::rejected(0, ErrorCode::InvalidRecord)
     };
     let topic = ProduceTopicResponse { topic: TopicRef::Name(text("t")), partitions: vec![long] };
     let response = ProduceResponse { topics: vec![topic], ..ProduceResponse::default() };

@@ -106,7 +106,7 @@ fn fetch_response(version: i16) -> FetchResponse {
     let empty = FetchPartitionResponse {
         high_watermark: 7,
         last_stable_offset: 7,
-        ..FetchPartitionResponse::refused(5, ErrorCode::None)
+        ..FetchPartitionResponse::rejected(5, ErrorCode::None)
     };
     FetchResponse {
         throttle_time_ms: 3,

@@ -1,7 +1,7 @@
 //! Hostile input must cause no panic, and no allocation out of proportion to the frame's size.
 
 use super::super::*;
-use super::cold::{Seeded, cold_versions, frame_of, random_body};
+use super::cold::{SeededRng, cold_versions, frame_of, random_body};
 use super::*;
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
@@ -119,7 +119,7 @@ fn hot_bodies() -> Vec<(ApiKey, i16, BytesMut)> {
 }
 
 /// One valid frame of every API and version.
-fn good_frames() -> Vec<BytesMut> {
+fn valid_frames() -> Vec<BytesMut> {
     let cold =
         cold_versions().map(|(api, version)| frame_of(&header(api, version), &random_body(api, version, 11)));
     hot_bodies().into_iter().map(|(_, _, frame)| frame).chain(cold).collect()
@@ -127,7 +127,7 @@ fn good_frames() -> Vec<BytesMut> {
 
 #[test]
 fn frames_cut_at_every_byte() {
-    for frame in good_frames() {
+    for frame in valid_frames() {
         assert!(decode_request(frame.clone()).is_ok());
         for length in 0..frame.len() {
             decode_within_bounds(&frame[..length]);
@@ -160,7 +160,7 @@ fn bad_lengths_at_every_byte() {
         &[0xff, 0xff, 0xff, 0xff, 0xff, 0xff],
         &[0x00, 0xff, 0xff, 0xff],
     ];
-    for frame in good_frames() {
+    for frame in valid_frames() {
         for at in 8..frame.len() {
             for length in bad {
                 let mut hostile = frame.to_vec();
@@ -174,7 +174,7 @@ fn bad_lengths_at_every_byte() {
 
 #[test]
 fn random_bodies_of_every_version() {
-    let mut random = Seeded(42);
+    let mut random = SeededRng(42);
     for range in SUPPORTED {
         for version in range.served_min..=range.max {
             for _ in 0..200 {
@@ -190,7 +190,7 @@ fn random_bodies_of_every_version() {
 /// The same rules apply to responses, which chronik's own clients decode.
 #[test]
 fn random_responses() {
-    let mut random = Seeded(43);
+    let mut random = SeededRng(43);
     for _ in 0..20_000 {
         let largest = if random.below(2) == 0 { 4 } else { 256 };
         let body: Vec<u8> = (0..random.below(80)).map(|_| random.below(largest) as u8).collect();

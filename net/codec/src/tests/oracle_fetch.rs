@@ -257,7 +257,7 @@ proptest! {
 #[test]
 fn record_slices_are_sent_without_copying() {
     let slices = [Bytes::from(vec![1; 100]), Bytes::new(), Bytes::from(vec![2; 50])];
-    let mut partition = FetchPartitionResponse::refused(0, ErrorCode::None);
+    let mut partition = FetchPartitionResponse::rejected(0, ErrorCode::None);
     partition.records = slices.to_vec();
     let topic = FetchTopicResponse { topic: TopicRef::Id(Uuid::from_u128(1)), partitions: vec![partition] };
     let response = FetchResponse { topics: vec![topic], ..FetchResponse::default() };

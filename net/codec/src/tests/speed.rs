@@ -8,21 +8,21 @@ use std::hint::black_box;
 use std::time::{Duration, Instant};
 
 const BATCHES: usize = 400;
-const CALLS_A_BATCH: usize = 500;
+const CALLS_PER_BATCH: usize = 500;
 
 /// Prints the nanoseconds per call of `work` on an input from `prepare`. The time includes dropping the
 /// result.
 fn measure<I, O>(what: &str, mut prepare: impl FnMut() -> I, mut work: impl FnMut(I) -> O) {
     let mut spent = Duration::ZERO;
     for _ in 0..BATCHES {
-        let inputs: Vec<I> = (0..CALLS_A_BATCH).map(|_| prepare()).collect();
+        let inputs: Vec<I> = (0..CALLS_PER_BATCH).map(|_| prepare()).collect();
         let start = Instant::now();
         for input in inputs {
             drop(black_box(work(black_box(input))));
         }
         spent += start.elapsed();
     }
-    report(what, spent.as_nanos() / (BATCHES * CALLS_A_BATCH) as u128);
+    report(what, spent.as_nanos() / (BATCHES * CALLS_PER_BATCH) as u128);
 }
 
 #[allow(clippy::print_stderr, reason = "the figure is the purpose of this ignored test")]
@@ -45,7 +45,7 @@ fn fetch_response(version: i16, partitions: i32) -> FetchResponse {
     let partitions = (0..partitions)
         .map(|partition| FetchPartitionResponse {
             records: vec![records.clone()],
-            ..FetchPartitionResponse::refused(partition, ErrorCode::None)
+            ..FetchPartitionResponse::rejected(partition, ErrorCode::None)
         })
         .collect();
     let topic = if version >= 13 { TopicRef::Id(Uuid::from_u128(9)) } else { TopicRef::Name(text("events")) };
@@ -54,7 +54,7 @@ fn fetch_response(version: i16, partitions: i32) -> FetchResponse {
 
 #[test]
 #[ignore = "measures"]
-fn figures() {
+fn codec_benchmark() {
     let frame = produce_frame(13, 1, 300);
     measure("baseline: dropping a frame of 300 bytes", || BytesMut::from(&frame[..]), drop);
     for (version, partitions) in [(9, 1), (13, 1), (13, 10), (13, 100)] {
@@ -72,7 +72,7 @@ fn figures() {
     let response = ProduceResponse {
         topics: vec![ProduceTopicResponse {
             topic: TopicRef::Id(Uuid::from_u128(9)),
-            partitions: vec![ProducePartitionResponse::refused(0, ErrorCode::None)],
+            partitions: vec![ProducePartitionResponse::rejected(0, ErrorCode::None)],
         }],
         ..ProduceResponse::default()
     };

@@ -32,7 +32,7 @@ pub struct Authorizer {
     index: Arc<Index>,
     /// Names without the `User:` prefix, since every connection's principal is a user.
     super_users: BTreeSet<String>,
-    open_without_binding: bool,
+    allow_everyone_if_no_acl_found: bool,
     /// Whether the ACLs may be stale, in which case only super users are allowed.
     is_outdated: bool,
 }
@@ -82,7 +82,7 @@ enum DecisionRef<'a> {
     Denied(&'a Rule),
     Allowed(&'a Rule),
     NoBinding,
-    OpenName,
+    NoAclFound,
     Outdated,
 }
 
@@ -99,16 +99,16 @@ impl Authorizer {
         Self {
             index: set.index(),
             super_users: rules.super_users.iter().filter_map(user).collect(),
-            open_without_binding: rules.allow_everyone_if_no_acl_found,
+            allow_everyone_if_no_acl_found: rules.allow_everyone_if_no_acl_found,
             is_outdated: false,
         }
     }
 
     /// Creates an authorizer that allows only super users, for use while the ACLs may be stale.
     #[must_use]
-    pub fn without_lists(rules: &AuthorizerRules) -> Self {
+    pub fn without_acls(rules: &AuthorizerRules) -> Self {
         let authorizer = Self::new(&AclSet::default(), rules);
-        Self { open_without_binding: false, is_outdated: true, ..authorizer }
+        Self { allow_everyone_if_no_acl_found: false, is_outdated: true, ..authorizer }
     }
 
     /// Returns whether `who`, connected from `from`, may perform `operation` on the named resource.
@@ -122,7 +122,7 @@ impl Authorizer {
         name: &str,
     ) -> bool {
         let decision = self.evaluate(who, from, operation, resource, name);
-        matches!(decision, DecisionRef::SuperUser | DecisionRef::Allowed(_) | DecisionRef::OpenName)
+        matches!(decision, DecisionRef::SuperUser | DecisionRef::Allowed(_) | DecisionRef::NoAclFound)
     }
 
     /// As [`allows`](Self::allows), with the reason.
@@ -140,7 +140,7 @@ impl Authorizer {
             DecisionRef::Denied(rule) => (false, Reason::Binding(Arc::clone(&rule.binding))),
             DecisionRef::Allowed(rule) => (true, Reason::Binding(Arc::clone(&rule.binding))),
             DecisionRef::NoBinding => (false, Reason::NoBinding),
-            DecisionRef::OpenName => (true, Reason::OpenName),
+            DecisionRef::NoAclFound => (true, Reason::OpenName),
             DecisionRef::Outdated => (false, Reason::Outdated),
         };
         Decision { allowed, by }
@@ -160,23 +160,23 @@ impl Authorizer {
         if self.is_super_user(who) {
             return true;
         }
-        let Some(names) = self.index.names(resource) else { return self.open_without_binding };
+        let Some(names) = self.index.names(resource) else { return self.allow_everyone_if_no_acl_found };
         let from = from.to_canonical();
-        let says = |rules: &Rules, deny: bool| {
+        let has_rule = |rules: &Rules, deny: bool| {
             let applies = |rule: &Rule| rule.operations & operation.bit() != 0 && rule.denies() == deny;
-            rules.concerning(who.name(), from).any(applies)
+            rules.for_user(who.name(), from).any(applies)
         };
-        match &names.every {
-            Some(every) if says(every, true) => return false,
-            Some(every) if says(every, false) => return true,
+        match &names.wildcard {
+            Some(every) if has_rule(every, true) => return false,
+            Some(every) if has_rule(every, false) => return true,
             Some(_) => {}
             // Without a literal `*` binding, some possible names have no binding, and those are open to
             // everyone.
-            None if self.open_without_binding => return true,
+            None if self.allow_everyone_if_no_acl_found => return true,
             None => {}
         }
         names.patterns().any(|(pattern, name, rules)| {
-            says(rules, false) && !names.covering(pattern, name).any(|rules| says(rules, true))
+            has_rule(rules, false) && !names.covering(pattern, name).any(|rules| has_rule(rules, true))
         })
     }
 
@@ -189,14 +189,18 @@ impl Authorizer {
         }
         let (mut allowed, mut denied, mut has_binding) = (0, 0, false);
         let from = from.to_canonical();
-        for rules in self.index.fitting(resource, name) {
+        for rules in self.index.matching(resource, name) {
             has_binding = true;
-            for rule in rules.concerning(who.name(), from) {
+            for rule in rules.for_user(who.name(), from) {
                 let decided = if rule.denies() { &mut denied } else { &mut allowed };
                 *decided |= rule.operations;
             }
         }
-        if !has_binding && self.open_without_binding { reported } else { reported & allowed & !denied }
+        if !has_binding && self.allow_everyone_if_no_acl_found {
+            reported
+        } else {
+            reported & allowed & !denied
+        }
     }
 
     fn evaluate(
@@ -213,14 +217,17 @@ impl Authorizer {
         if self.is_outdated {
             return DecisionRef::Outdated;
         }
-        let mut decision =
-            if self.open_without_binding { DecisionRef::OpenName } else { DecisionRef::NoBinding };
+        let mut decision = if self.allow_everyone_if_no_acl_found {
+            DecisionRef::NoAclFound
+        } else {
+            DecisionRef::NoBinding
+        };
         let from = from.to_canonical();
-        for rules in self.index.fitting(resource, name) {
-            if let DecisionRef::OpenName = decision {
+        for rules in self.index.matching(resource, name) {
+            if let DecisionRef::NoAclFound = decision {
                 decision = DecisionRef::NoBinding;
             }
-            for rule in rules.concerning(who.name(), from) {
+            for rule in rules.for_user(who.name(), from) {
                 if rule.operations & operation.bit() == 0 {
                     continue;
                 }

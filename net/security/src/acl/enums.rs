@@ -159,7 +159,7 @@ impl ResourceType {
 
     /// Whether a binding for this type may name the operation.
     #[must_use]
-    pub fn takes(self, operation: Operation) -> bool {
+    pub fn supports(self, operation: Operation) -> bool {
         // Kafka does not report DELETE among the cluster's operations, but a principal with DELETE on the
         // cluster may delete any topic.
         let deletes_topics = self == Self::Cluster && operation == Operation::Delete;

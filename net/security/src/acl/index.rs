@@ -18,7 +18,7 @@ use super::{Binding, Operation, PatternType, Permission, ResourceType};
 const USER_PREFIX: &str = "User:";
 
 /// The wildcard user name.
-const EVERYBODY: &str = "*";
+const WILDCARD_PRINCIPAL: &str = "*";
 
 /// All bindings of a set.
 #[derive(Debug, Default)]
@@ -41,10 +41,10 @@ impl Index {
     }
 
     /// Returns the rules of every pattern that matches the name.
-    pub(super) fn fitting(&self, resource: ResourceType, name: &str) -> impl Iterator<Item = &Rules> {
+    pub(super) fn matching(&self, resource: ResourceType, name: &str) -> impl Iterator<Item = &Rules> {
         self.names(resource)
             .into_iter()
-            .flat_map(move |names| names.covering(PatternType::Literal, name).chain(&names.every))
+            .flat_map(move |names| names.covering(PatternType::Literal, name).chain(&names.wildcard))
     }
 }
 
@@ -52,7 +52,7 @@ impl Index {
 #[derive(Debug, Default)]
 pub(super) struct Names {
     /// The rules of the literal `*`.
-    pub(super) every: Option<Rules>,
+    pub(super) wildcard: Option<Rules>,
     literals: HashMap<Box<str>, Rules>,
     /// The prefixed patterns, sorted by prefix.
     prefixes: Vec<Prefix>,
@@ -63,7 +63,7 @@ struct Prefix {
     text: Box<str>,
     rules: Rules,
     /// Index of the longest other prefix that this prefix starts with.
-    shorter: Option<usize>,
+    parent: Option<usize>,
 }
 
 impl Names {
@@ -71,7 +71,7 @@ impl Names {
     fn add(&mut self, binding: &Arc<Binding>) {
         let name = binding.name.as_str();
         let rules = match binding.pattern {
-            PatternType::Literal if name == EVERY_NAME => self.every.get_or_insert_default(),
+            PatternType::Literal if name == EVERY_NAME => self.wildcard.get_or_insert_default(),
             PatternType::Literal => self.literals.entry(name.into()).or_default(),
             PatternType::Prefixed => self.rules_of_prefix(name),
         };
@@ -81,8 +81,8 @@ impl Names {
     fn rules_of_prefix(&mut self, text: &str) -> &mut Rules {
         let last = self.prefixes.len().checked_sub(1);
         if last.is_none_or(|last| *self.prefixes[last].text != *text) {
-            let shorter = self.chain(last).find(|index| text.starts_with(&*self.prefixes[*index].text));
-            self.prefixes.push(Prefix { text: text.into(), rules: Rules::default(), shorter });
+            let parent = self.chain(last).find(|index| text.starts_with(&*self.prefixes[*index].text));
+            self.prefixes.push(Prefix { text: text.into(), rules: Rules::default(), parent });
         }
         let last = self.prefixes.len() - 1;
         &mut self.prefixes[last].rules
@@ -90,7 +90,7 @@ impl Names {
 
     /// Iterates over the indexes of a prefix and of the prefixes that it starts with, longest first.
     fn chain(&self, from: Option<usize>) -> impl Iterator<Item = usize> {
-        std::iter::successors(from, |index| self.prefixes[*index].shorter)
+        std::iter::successors(from, |index| self.prefixes[*index].parent)
     }
 
     /// Returns the rules of every pattern that matches all the names that the given pattern matches. This
@@ -102,8 +102,8 @@ impl Names {
         // that name also starts with that prefix.
         let nearest = self.prefixes.partition_point(|prefix| *prefix.text <= *name).checked_sub(1);
         let prefixes = self.chain(nearest).map(|index| &self.prefixes[index]);
-        let fitting = prefixes.filter(move |prefix| name.starts_with(&*prefix.text));
-        literal.into_iter().chain(fitting.map(|prefix| &prefix.rules))
+        let matching = prefixes.filter(move |prefix| name.starts_with(&*prefix.text));
+        literal.into_iter().chain(matching.map(|prefix| &prefix.rules))
     }
 
     /// Iterates over every pattern except the literal `*`, with its rules.
@@ -117,7 +117,7 @@ impl Names {
 /// The rules of one pattern.
 #[derive(Debug, Default)]
 pub(super) struct Rules {
-    everybody: Vec<Rule>,
+    all_users: Vec<Rule>,
     /// Rules for individual users, sorted by name, because a topic may have bindings for thousands of users.
     users: Vec<Rule>,
 }
@@ -126,7 +126,7 @@ impl Rules {
     fn add(&mut self, binding: &Arc<Binding>) {
         let rule = Rule::new(binding);
         match rule.user() {
-            Some(EVERYBODY) => self.everybody.push(rule),
+            Some(WILDCARD_PRINCIPAL) => self.all_users.push(rule),
             Some(_) => self.users.push(rule),
             // No connection has a principal of another type.
             None => {}
@@ -134,17 +134,17 @@ impl Rules {
     }
 
     /// Returns the rules that apply to this user or to all users, from this address.
-    pub(super) fn concerning(&self, user: &str, from: IpAddr) -> impl Iterator<Item = &Rule> {
+    pub(super) fn for_user(&self, user: &str, from: IpAddr) -> impl Iterator<Item = &Rule> {
         let begin = self.users.partition_point(|rule| rule.user() < Some(user));
         let own = self.users[begin..].iter().take_while(move |rule| rule.user() == Some(user));
-        own.chain(&self.everybody).filter(move |rule| rule.applies_from(from))
+        own.chain(&self.all_users).filter(move |rule| rule.applies_from(from))
     }
 }
 
 /// The addresses that a rule applies to.
 #[derive(Debug)]
 enum Hosts {
-    Every,
+    Any,
     Range(IpNet),
     /// The binding's host is not a valid address.
     Invalid,
@@ -162,10 +162,10 @@ pub(super) struct Rule {
 impl Rule {
     fn new(binding: &Arc<Binding>) -> Self {
         let hosts = match binding.host.as_str() {
-            EVERY_NAME => Hosts::Every,
+            EVERY_NAME => Hosts::Any,
             host => addresses(host).map_or(Hosts::Invalid, Hosts::Range),
         };
-        let operations = decided_by(binding.operation, binding.permission);
+        let operations = covered_operations(binding.operation, binding.permission);
         Self { binding: Arc::clone(binding), hosts, operations }
     }
 
@@ -175,7 +175,7 @@ impl Rule {
 
     fn applies_from(&self, from: IpAddr) -> bool {
         match self.hosts {
-            Hosts::Every => true,
+            Hosts::Any => true,
             Hosts::Range(range) => range.contains(&from),
             Hosts::Invalid => false,
         }
@@ -188,7 +188,7 @@ impl Rule {
 
 /// Returns the operations that a binding covers. Only ALLOW implies other operations: denying Read does not
 /// deny Describe.
-fn decided_by(operation: Operation, permission: Permission) -> i32 {
+fn covered_operations(operation: Operation, permission: Permission) -> i32 {
     let implied = match (operation, permission) {
         (Operation::All, _) => Operation::EVERY.iter().fold(0, |bits, operation| bits | operation.bit()),
         (_, Permission::Deny) => 0,

@@ -57,7 +57,7 @@ impl Binding {
         if self.host != EVERY_NAME && addresses(&self.host).is_none() {
             return Err("The host must be an IP address, a range such as 10.0.0.0/8, or '*'".into());
         }
-        if !self.resource.takes(self.operation) {
+        if !self.resource.supports(self.operation) {
             return Err(format!("Resources of type {} have no operation {}", self.resource, self.operation));
         }
         Ok(())
@@ -116,8 +116,8 @@ impl Filter {
     #[must_use]
     pub fn matches(&self, binding: &Binding) -> bool {
         self.resource.is_none_or(|resource| resource == binding.resource)
-            && self.takes_pattern(binding.pattern)
-            && self.name.as_deref().is_none_or(|name| self.takes_name(name, binding))
+            && self.matches_pattern(binding.pattern)
+            && self.name.as_deref().is_none_or(|name| self.matches_name(name, binding))
             && self.principal.as_ref().is_none_or(|principal| *principal == binding.principal)
             && self.host.as_deref().is_none_or(|host| same_host(host, &binding.host))
             && self.operation.is_none_or(|operation| operation == binding.operation)
@@ -125,7 +125,7 @@ impl Filter {
     }
 
     /// Returns whether the filter can match bindings of this pattern type.
-    fn takes_pattern(&self, pattern: PatternType) -> bool {
+    fn matches_pattern(&self, pattern: PatternType) -> bool {
         match self.pattern {
             PatternFilter::Any | PatternFilter::Match => true,
             PatternFilter::Literal => pattern == PatternType::Literal,
@@ -133,7 +133,7 @@ impl Filter {
         }
     }
 
-    fn takes_name(&self, name: &str, binding: &Binding) -> bool {
+    fn matches_name(&self, name: &str, binding: &Binding) -> bool {
         match (self.pattern, binding.pattern) {
             (PatternFilter::Match, PatternType::Prefixed) => name.starts_with(&binding.name),
             (PatternFilter::Match, PatternType::Literal) => {
@@ -226,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn impossible_bindings_are_refused() {
+    fn impossible_bindings_are_rejected() {
         assert_eq!(binding().check(), Ok(()));
         assert!(rejection(|b| b.name.clear()).contains("empty"));
         assert!(rejection(|b| b.name = "x".repeat(1_025)).contains("1025 bytes"));

@@ -27,14 +27,14 @@ impl AclSet {
     pub fn insert(&mut self, binding: Binding) -> bool {
         let new = !self.contains(&binding);
         if new {
-            self.change().insert(Arc::new(binding));
+            self.bindings_mut().insert(Arc::new(binding));
         }
         new
     }
 
     /// Removes a binding. Returns false if it was not present.
     pub fn remove(&mut self, binding: &Binding) -> bool {
-        self.contains(binding) && self.change().remove(binding)
+        self.contains(binding) && self.bindings_mut().remove(binding)
     }
 
     /// Returns whether the set contains the binding.
@@ -97,7 +97,7 @@ impl AclSet {
     }
 
     /// Returns the bindings for modification, and invalidates the index.
-    fn change(&mut self) -> &mut BTreeSet<Arc<Binding>> {
+    fn bindings_mut(&mut self) -> &mut BTreeSet<Arc<Binding>> {
         self.index = Arc::default();
         Arc::make_mut(&mut self.bindings)
     }

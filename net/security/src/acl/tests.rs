@@ -33,7 +33,7 @@ fn address(text: &str) -> IpAddr {
 }
 
 /// Returns whether the bindings allow `User:alice` to perform `operation` on the topic.
-fn alice_may(bindings: &[Binding], operation: Operation, topic: &str) -> bool {
+fn is_alice_allowed(bindings: &[Binding], operation: Operation, topic: &str) -> bool {
     let authorizer = Authorizer::new(&bindings.iter().cloned().collect(), &AuthorizerRules::default());
     authorizer.allows(&Principal::user("alice"), address("10.0.0.1"), operation, ResourceType::Topic, topic)
 }
@@ -44,11 +44,11 @@ fn deny_beats_allow_whatever_the_patterns() {
         [(PatternType::Literal, "orders"), (PatternType::Prefixed, "ord"), (PatternType::Literal, "*")];
     for (allow_pattern, allow_name) in patterns {
         let allow = binding(Permission::Allow, Operation::Read, allow_pattern, allow_name);
-        assert!(alice_may(std::slice::from_ref(&allow), Operation::Read, "orders"));
+        assert!(is_alice_allowed(std::slice::from_ref(&allow), Operation::Read, "orders"));
         for (deny_pattern, deny_name) in patterns {
             for operation in [Operation::Read, Operation::All] {
                 let deny = binding(Permission::Deny, operation, deny_pattern, deny_name);
-                assert!(!alice_may(&[allow.clone(), deny], Operation::Read, "orders"));
+                assert!(!is_alice_allowed(&[allow.clone(), deny], Operation::Read, "orders"));
             }
         }
     }
@@ -59,14 +59,14 @@ fn only_allow_implies_other_operations() {
     let all_topics = |permission, operation| binding(permission, operation, PatternType::Literal, "*");
     let allow_all = all_topics(Permission::Allow, Operation::All);
     for operation in [Operation::Read, Operation::Write, Operation::Delete, Operation::Alter] {
-        assert!(alice_may(&[all_topics(Permission::Allow, operation)], Operation::Describe, "t"));
+        assert!(is_alice_allowed(&[all_topics(Permission::Allow, operation)], Operation::Describe, "t"));
         let bindings = [allow_all.clone(), all_topics(Permission::Deny, operation)];
-        assert!(!alice_may(&bindings, operation, "t"));
-        assert!(alice_may(&bindings, Operation::Describe, "t"));
+        assert!(!is_alice_allowed(&bindings, operation, "t"));
+        assert!(is_alice_allowed(&bindings, Operation::Describe, "t"));
     }
-    assert!(!alice_may(&[all_topics(Permission::Allow, Operation::Create)], Operation::Describe, "t"));
-    assert!(!alice_may(&[all_topics(Permission::Allow, Operation::Describe)], Operation::Read, "t"));
-    assert!(alice_may(
+    assert!(!is_alice_allowed(&[all_topics(Permission::Allow, Operation::Create)], Operation::Describe, "t"));
+    assert!(!is_alice_allowed(&[all_topics(Permission::Allow, Operation::Describe)], Operation::Read, "t"));
+    assert!(is_alice_allowed(
         &[all_topics(Permission::Allow, Operation::AlterConfigs)],
         Operation::DescribeConfigs,
         "t"
@@ -77,8 +77,8 @@ fn only_allow_implies_other_operations() {
 fn stale_acls_allow_only_super_users() {
     let rules =
         AuthorizerRules { super_users: vec!["User:root".into()], allow_everyone_if_no_acl_found: true };
-    let authorizer = Authorizer::without_lists(&rules);
-    let may = |user: &str| {
+    let authorizer = Authorizer::without_acls(&rules);
+    let decide = |user: &str| {
         let (who, from) = (Principal::user(user), address("10.0.0.1"));
         let topic = ResourceType::Topic;
         let decision = authorizer.decide(&who, from, Operation::Read, topic, "t");
@@ -87,7 +87,7 @@ fn stale_acls_allow_only_super_users() {
         assert_eq!(authorizer.operations(&who, from, topic, "t") != 0, decision.allowed);
         (decision.allowed, decision.by)
     };
-    assert_eq!((may("root"), may("alice")), ((true, Reason::SuperUser), (false, Reason::Outdated)));
+    assert_eq!((decide("root"), decide("alice")), ((true, Reason::SuperUser), (false, Reason::Outdated)));
 }
 
 #[test]
@@ -110,7 +110,7 @@ fn super_users_may_do_what_is_denied() {
 #[test]
 fn hosts_are_addresses() {
     let allow = binding(Permission::Allow, Operation::Read, PatternType::Literal, "t");
-    let may = |host: &str, from: &str| {
+    let decide = |host: &str, from: &str| {
         let set = [Binding { host: host.into(), ..allow.clone() }].into_iter().collect();
         let authorizer = Authorizer::new(&set, &AuthorizerRules::default());
         authorizer.allows(&Principal::user("alice"), address(from), Operation::Read, ResourceType::Topic, "t")
@@ -122,15 +122,15 @@ fn hosts_are_addresses() {
         ("0:0:0:0:0:0:0:1", "::1"),
         ("*", "::1"),
     ] {
-        assert!(may(host, from), "{host} from {from}");
+        assert!(decide(host, from), "{host} from {from}");
     }
     for (host, from) in [("10.0.0.1", "10.0.0.2"), ("127.0.0.1", "::1"), ("localhost", "127.0.0.1")] {
-        assert!(!may(host, from), "{host} from {from}");
+        assert!(!decide(host, from), "{host} from {from}");
     }
 }
 
 #[test]
-fn only_names_without_any_binding_are_open() {
+fn allow_everyone_applies_only_to_resources_without_acls() {
     let bobs = binding(Permission::Allow, Operation::Read, PatternType::Prefixed, "bob.");
     let set: AclSet = [Binding { principal: "User:bob".into(), ..bobs }].into_iter().collect();
     let open = AuthorizerRules { allow_everyone_if_no_acl_found: true, ..AuthorizerRules::default() };
@@ -175,13 +175,13 @@ fn authorizer_is_unaffected_by_later_changes_to_the_set() {
     let deny = Binding { permission: Permission::Deny, ..allow.clone() };
     let (alice, from) = (Principal::user("alice"), address("10.0.0.1"));
     let authorizer = |set: &AclSet| Authorizer::new(set, &AuthorizerRules::default());
-    let may = |by: &Authorizer| by.allows(&alice, from, Operation::Read, ResourceType::Topic, "t");
+    let decide = |by: &Authorizer| by.allows(&alice, from, Operation::Read, ResourceType::Topic, "t");
     let mut set: AclSet = [allow].into_iter().collect();
     let before = authorizer(&set);
     set.insert(deny.clone());
     let denied = authorizer(&set);
     set.remove(&deny);
-    assert_eq!([may(&before), may(&denied), may(&authorizer(&set))], [true, false, true]);
+    assert_eq!([decide(&before), decide(&denied), decide(&authorizer(&set))], [true, false, true]);
 }
 
 /// A reference implementation that scans all bindings.
@@ -194,24 +194,24 @@ struct Scan<'a> {
 
 impl Scan<'_> {
     fn allows(&self, operation: Operation, resource: ResourceType, name: &str) -> bool {
-        let fits_name = |b: &&Binding| {
+        let matches_name = |b: &&Binding| {
             let by_name = match b.pattern {
                 PatternType::Literal => b.name == "*" || b.name == name,
                 PatternType::Prefixed => name.starts_with(&b.name),
             };
             b.resource == resource && by_name
         };
-        let fitting: Vec<_> = self.bindings.iter().filter(fits_name).collect();
-        if fitting.is_empty() {
+        let matching: Vec<_> = self.bindings.iter().filter(matches_name).collect();
+        if matching.is_empty() {
             return self.open;
         }
-        let fits_client = |b: &&&Binding| {
+        let matches_client = |b: &&&Binding| {
             let by_host = b.host == "*" || address(&b.host).to_canonical() == self.from.to_canonical();
             by_host && (b.principal == "User:*" || b.principal == format!("User:{}", self.user))
         };
-        let mine: Vec<_> = fitting.iter().filter(fits_client).collect();
-        let says = |permission, about: &dyn Fn(Operation) -> bool| {
-            mine.iter().any(|b| b.permission == permission && about(b.operation))
+        let applicable: Vec<_> = matching.iter().filter(matches_client).collect();
+        let has_rule = |permission, covers: &dyn Fn(Operation) -> bool| {
+            applicable.iter().any(|b| b.permission == permission && covers(b.operation))
         };
         let same = |o| o == operation || o == Operation::All;
         let implies = |o| match operation {
@@ -221,7 +221,7 @@ impl Scan<'_> {
             Operation::DescribeConfigs => o == Operation::AlterConfigs,
             _ => false,
         };
-        !says(Permission::Deny, &same) && says(Permission::Allow, &|o| same(o) || implies(o))
+        !has_rule(Permission::Deny, &same) && has_rule(Permission::Allow, &|o| same(o) || implies(o))
     }
 
     /// Tries every name in `NAMES`, and also names that contain a `z`. No pattern contains a `z`, so only
@@ -238,8 +238,8 @@ fn bindings() -> impl Strategy<Value = Binding> {
     let prefixed = select(NAMES.to_vec()).prop_map(|name| (PatternType::Prefixed, name));
     let pattern = prop_oneof![4 => literal, 4 => prefixed, 1 => Just((PatternType::Literal, "*"))];
     let client = (select(PRINCIPALS.to_vec()), select(HOSTS.to_vec()));
-    let right = (select(Operation::EVERY), select(Permission::EVERY));
-    (select(TYPES.to_vec()), pattern, client, right).prop_map(
+    let access = (select(Operation::EVERY), select(Permission::EVERY));
+    (select(TYPES.to_vec()), pattern, client, access).prop_map(
         |(resource, (pattern, name), (principal, host), (operation, permission))| Binding {
             resource,
             pattern,
@@ -256,12 +256,12 @@ fn filters() -> impl Strategy<Value = Filter> {
     let pattern = select(PatternFilter::EVERY);
     let name = proptest::option::of(select([&NAMES[..], &["*", "abcz"]].concat()));
     (proptest::option::of(select(TYPES.to_vec())), pattern, name, proptest::option::of(bindings())).prop_map(
-        |(resource, pattern, name, like)| Filter {
+        |(resource, pattern, name, template)| Filter {
             resource,
             pattern,
             name: name.map(Into::into),
-            principal: like.as_ref().map(|b| b.principal.clone()),
-            host: like.map(|b| b.host),
+            principal: template.as_ref().map(|b| b.principal.clone()),
+            host: template.map(|b| b.host),
             operation: None,
             permission: None,
         },
@@ -337,13 +337,13 @@ fn a_range_of_hosts_covers_exactly_its_addresses() {
         operation: Operation::Read,
         permission,
     };
-    let may = |bindings: &[Binding]| alice_may(bindings, Operation::Read, "orders");
+    let decide = |bindings: &[Binding]| is_alice_allowed(bindings, Operation::Read, "orders");
     for host in ["10.0.0.0/8", "10.0.0.77/24", "10.0.0.1/32", "0.0.0.0/0", "::ffff:10.0.0.0/120"] {
         assert_eq!(from(host, Permission::Allow).check(), Ok(()));
-        assert!(may(&[from(host, Permission::Allow)]), "{host}");
-        assert!(!may(&[from("*", Permission::Allow), from(host, Permission::Deny)]), "{host}");
+        assert!(decide(&[from(host, Permission::Allow)]), "{host}");
+        assert!(!decide(&[from("*", Permission::Allow), from(host, Permission::Deny)]), "{host}");
     }
     for host in ["10.0.0.2/31", "11.0.0.0/8", "::/0"] {
-        assert!(!may(&[from(host, Permission::Allow)]), "{host}");
+        assert!(!decide(&[from(host, Permission::Allow)]), "{host}");
     }
 }

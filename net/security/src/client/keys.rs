@@ -11,7 +11,7 @@ use super::properties::Property;
 const KEY_CHARS_MAX: usize = 100;
 
 /// The keys that `settings` reads.
-const READ: [&str; 27] = [
+const SUPPORTED_KEYS: [&str; 27] = [
     "sasl.jaas.config",
     "sasl.mechanism",
     "sasl.mechanisms",
@@ -43,7 +43,7 @@ const READ: [&str; 27] = [
 
 /// Keys that tune another TLS library or apply to servers. Ignoring them does not weaken the connection,
 /// because only TLS 1.2 and 1.3 with strong ciphers are supported.
-const WITHOUT_EFFECT: [&str; 21] = [
+const IGNORED_KEYS: [&str; 21] = [
     "sasl.client.callback.handler.class",
     "sasl.enabled.mechanisms",
     "sasl.mechanism.inter.broker.protocol",
@@ -69,21 +69,25 @@ const WITHOUT_EFFECT: [&str; 21] = [
 
 /// Prefixes of ignored keys that configure how credentials are fetched and renewed. If authentication depends
 /// on such a key, it fails with a separate error about the missing password or token.
-const FAMILIES_WITHOUT_EFFECT: [&str; 3] = ["sasl.kerberos.", "sasl.login.", "sasl.oauthbearer."];
+const IGNORED_PREFIXES: [&str; 3] = ["sasl.kerberos.", "sasl.login.", "sasl.oauthbearer."];
 
 /// Rejects an unknown security key.
 pub(super) fn check(property: &Property) -> Result<(), PropertiesError> {
     let key = property.key.as_str();
-    let ours = key.starts_with("ssl.") || key.starts_with("sasl.") || key.starts_with("security.protocol");
-    let mut known = READ.iter().chain(&WITHOUT_EFFECT);
-    if !ours || known.any(|known| *known == key) || FAMILIES_WITHOUT_EFFECT.iter().any(|f| key.starts_with(f))
+    let is_security_key =
+        key.starts_with("ssl.") || key.starts_with("sasl.") || key.starts_with("security.protocol");
+    let mut known = SUPPORTED_KEYS.iter().chain(&IGNORED_KEYS);
+    if !is_security_key
+        || known.any(|known| *known == key)
+        || IGNORED_PREFIXES.iter().any(|f| key.starts_with(f))
     {
         return Ok(());
     }
-    let shown: String = key.chars().take(KEY_CHARS_MAX).collect();
-    let nearest = READ.iter().chain(&WITHOUT_EFFECT).min_by_key(|known| distance(&shown, known));
+    let truncated_key: String = key.chars().take(KEY_CHARS_MAX).collect();
+    let nearest =
+        SUPPORTED_KEYS.iter().chain(&IGNORED_KEYS).min_by_key(|known| distance(&truncated_key, known));
     let remedy = format!("the nearest known key is {}", nearest.copied().unwrap_or_default());
-    Err(PropertiesError::new(property.line, format!("{shown} is not known"), remedy))
+    Err(PropertiesError::new(property.line, format!("{truncated_key} is not known"), remedy))
 }
 
 /// Returns the Levenshtein distance between two strings.

@@ -143,8 +143,8 @@ impl ClientSecurity {
 /// # Errors
 /// If the text is not a valid properties file.
 pub fn property(text: &str, key: &str) -> Result<Option<String>, PropertiesError> {
-    let of_key = |property: &properties::Property| property.key == key;
-    let last = properties::read(text)?.into_iter().rfind(of_key);
+    let has_key = |property: &properties::Property| property.key == key;
+    let last = properties::read(text)?.into_iter().rfind(has_key);
     Ok(last.map(|property| property.value.trim().to_owned()).filter(|value| !value.is_empty()))
 }
 

@@ -100,7 +100,7 @@ impl TokenSource {
             },
         };
         let options = module.iter().flat_map(|module| &module.options);
-        let of_module =
+        let module_extensions =
             options.filter_map(|(name, value)| Some(format!("{}={value}", name.strip_prefix("extension_")?)));
         let listed = find(&["sasl.oauthbearer.extensions"], &[]).unwrap_or_default();
         let listed = listed.split(',').map(|pair| pair.trim().to_owned()).filter(|pair| !pair.is_empty());
@@ -110,7 +110,7 @@ impl TokenSource {
             scope: find(&["sasl.oauthbearer.scope"], &["scope", "oauth.scope"]),
             audience: find(&[], &["oauth.audience"]),
             trusted,
-            extensions: of_module.chain(listed).map(|pair| format!("\x01{pair}")).collect(),
+            extensions: module_extensions.chain(listed).map(|pair| format!("\x01{pair}")).collect(),
             state: Mutex::default(),
         }))
     }
@@ -241,7 +241,7 @@ mod tests {
             .map(|login| if let ClientLogin::Bearer { token } = login { token } else { unreachable!() })
     }
 
-    fn let_pass(source: &TokenSource, seconds: u64) {
+    fn advance_time(source: &TokenSource, seconds: u64) {
         let mut state = source.state.lock().unwrap();
         state.failure = None;
         state.token.iter_mut().for_each(|(_, at, _)| *at -= Duration::from_secs(seconds));
@@ -280,13 +280,13 @@ mod tests {
             ],
         );
         for (seconds, expected) in [(0, "first"), (50, "first"), (31, "first"), (0, "second")] {
-            let_pass(&source, seconds);
+            advance_time(&source, seconds);
             assert_eq!(token(&source).unwrap(), expected);
         }
-        let_pass(&source, 2);
+        advance_time(&source, 2);
         source.discard();
         assert_eq!(token(&source).unwrap(), "third");
-        let_pass(&source, 100);
+        advance_time(&source, 100);
         let error = token(&source).unwrap_err();
         assert!(error.ends_with("401 Unauthorized (invalid_client)"), "{error}");
         assert!(!format!("{error} {source:?}").contains("hunter2"));

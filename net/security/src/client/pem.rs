@@ -19,8 +19,8 @@ pub(super) enum Content {
 
 /// Reformats the text as standard PEM, dropping everything between blocks. The error describes the problem
 /// without quoting the text.
-pub(super) fn tidy(text: &str, content: Content) -> Result<String, &'static str> {
-    let mut tidied = String::with_capacity(text.len() + text.len() / LINE_CHARS + 1);
+pub(super) fn normalize(text: &str, content: Content) -> Result<String, &'static str> {
+    let mut normalized = String::with_capacity(text.len() + text.len() / LINE_CHARS + 1);
     let mut found = false;
     let mut rest = text;
     while let Some((_, block)) = rest.split_once(BEGIN) {
@@ -37,18 +37,18 @@ pub(super) fn tidy(text: &str, content: Content) -> Result<String, &'static str>
             Content::Certificates => label == "CERTIFICATE",
             Content::Key => label.ends_with("PRIVATE KEY"),
         };
-        tidied.extend([BEGIN, label, DASHES]);
+        normalized.extend([BEGIN, label, DASHES]);
         for (index, c) in body.chars().filter(|c| !c.is_ascii_whitespace()).enumerate() {
             if index % LINE_CHARS == 0 {
-                tidied.push('\n');
+                normalized.push('\n');
             }
-            tidied.push(c);
+            normalized.push(c);
         }
-        tidied.extend(["\n", &end, "\n"]);
+        normalized.extend(["\n", &end, "\n"]);
         rest = after;
     }
     match (found, content) {
-        (true, _) => Ok(tidied),
+        (true, _) => Ok(normalized),
         (false, Content::Certificates) => Err("it holds no certificate"),
         (false, Content::Key) => Err("it holds no private key"),
     }
@@ -68,19 +68,19 @@ mod tests {
         };
         let flat = |pem: String| pem.replace('\n', " ");
         let certificates = flat(created.cert.pem().repeat(2));
-        let Ok(tidied) = tidy(&certificates, Content::Certificates) else { panic!("refused") };
-        let read: Vec<_> = CertificateDer::pem_slice_iter(tidied.as_bytes()).flatten().collect();
+        let Ok(normalized) = normalize(&certificates, Content::Certificates) else { panic!("refused") };
+        let read: Vec<_> = CertificateDer::pem_slice_iter(normalized.as_bytes()).flatten().collect();
         assert_eq!(read, [created.cert.der().clone(), created.cert.der().clone()]);
 
         let key = flat(created.signing_key.serialize_pem());
-        let Ok(tidied) = tidy(&key, Content::Key) else { panic!("refused") };
-        assert!(PrivateKeyDer::from_pem_slice(tidied.as_bytes()).is_ok());
-        assert_eq!(tidy(&key, Content::Certificates), Err("it holds no certificate"));
-        assert_eq!(tidy(&certificates, Content::Key), Err("it holds no private key"));
+        let Ok(normalized) = normalize(&key, Content::Key) else { panic!("refused") };
+        assert!(PrivateKeyDer::from_pem_slice(normalized.as_bytes()).is_ok());
+        assert_eq!(normalize(&key, Content::Certificates), Err("it holds no certificate"));
+        assert_eq!(normalize(&certificates, Content::Key), Err("it holds no private key"));
     }
 
     #[test]
-    fn broken_blocks_are_refused() {
+    fn broken_blocks_are_rejected() {
         for (text, problem) in [
             ("", "no private key"),
             ("/etc/key.pem", "no private key"),
@@ -92,7 +92,7 @@ mod tests {
                 "encrypted",
             ),
         ] {
-            let Err(error) = tidy(text, Content::Key) else { panic!("{text} was accepted") };
+            let Err(error) = normalize(text, Content::Key) else { panic!("{text} was accepted") };
             assert!(error.contains(problem), "{text}: {error}");
         }
     }

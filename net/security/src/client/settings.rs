@@ -40,7 +40,7 @@ impl Settings {
     pub(super) fn security(&self) -> Result<(ClientSecurity, Option<TokenSource>), PropertiesError> {
         let mut security = ClientSecurity { protocol: self.protocol()?, ..ClientSecurity::default() };
         if let Some(providers) = self.get("config.providers") {
-            return Err(wrong(
+            return Err(property_error(
                 providers,
                 "fetching values from elsewhere is not supported",
                 "write the values into the file",
@@ -74,10 +74,10 @@ impl Settings {
     }
 
     fn protocol(&self) -> Result<Protocol, PropertiesError> {
-        if let Some(stated) = self.get("security.protocol") {
-            return Protocol::from_name(&stated.value).ok_or_else(|| {
-                wrong(
-                    stated,
+        if let Some(configured) = self.get("security.protocol") {
+            return Protocol::from_name(&configured.value).ok_or_else(|| {
+                property_error(
+                    configured,
                     "is not a Kafka security protocol",
                     "write PLAINTEXT, SSL, SASL_PLAINTEXT or SASL_SSL",
                 )
@@ -103,7 +103,7 @@ impl Settings {
         };
         let remedy =
             format!("add security.protocol={}, or the protocol that the listener uses", likely.name());
-        Err(wrong(property, "has no effect without security.protocol", remedy))
+        Err(property_error(property, "has no effect without security.protocol", remedy))
     }
 
     /// Rejects settings that would protect the connection in other clients but are not supported here.
@@ -115,7 +115,7 @@ impl Settings {
         ];
         for (key, problem) in rejected {
             if let Some(property) = self.get(key) {
-                return Err(wrong(
+                return Err(property_error(
                     property,
                     problem,
                     "remove it, and provide certificates and keys as files",
@@ -126,7 +126,7 @@ impl Settings {
             Some(property) if property.value.eq_ignore_ascii_case("false") => {
                 let remedy = "remove it, and set ssl.truststore.location to the CA that signed the server's \
                      certificate";
-                Err(wrong(property, "would let anybody impersonate the server", remedy))
+                Err(property_error(property, "would let anybody impersonate the server", remedy))
             }
             _ => Ok(()),
         }
@@ -186,7 +186,7 @@ impl Settings {
         match property.value.to_ascii_lowercase().as_str() {
             "https" => Ok(true),
             "" | "none" => Ok(false),
-            _ => Err(wrong(
+            _ => Err(property_error(
                 property,
                 "is not known",
                 "write https, or leave it empty to disable host name verification",
@@ -198,13 +198,13 @@ impl Settings {
         let jaas = self.get("sasl.jaas.config");
         let module = jaas
             .map(|property| {
-                jaas::parse(&property.value).map_err(|problem| wrong(property, problem, JAAS_REMEDY))
+                jaas::parse(&property.value).map_err(|problem| property_error(property, problem, JAAS_REMEDY))
             })
             .transpose()?;
-        let stated = self.first(&["sasl.mechanism", "sasl.mechanisms"]);
-        self.reject_unsupported_login(stated, module.as_ref())?;
-        let mechanism = match (stated, module.as_ref().map(|module| module.class.as_str())) {
-            (Some(stated), _) => stated.value.to_ascii_uppercase(),
+        let configured = self.first(&["sasl.mechanism", "sasl.mechanisms"]);
+        self.reject_unsupported_login(configured, module.as_ref())?;
+        let mechanism = match (configured, module.as_ref().map(|module| module.class.as_str())) {
+            (Some(configured), _) => configured.value.to_ascii_uppercase(),
             (None, Some("PlainLoginModule")) => "PLAIN".to_owned(),
             (None, Some("OAuthBearerLoginModule")) => "OAUTHBEARER".to_owned(),
             (None, _) => {
@@ -224,7 +224,7 @@ impl Settings {
             _ => {
                 let remedy = "write PLAIN, SCRAM-SHA-256, SCRAM-SHA-512 or OAUTHBEARER";
                 Err(PropertiesError::new(
-                    stated.and_then(|s| s.line),
+                    configured.and_then(|s| s.line),
                     "sasl.mechanism is not a supported mechanism",
                     remedy,
                 ))
@@ -275,7 +275,7 @@ impl Settings {
             .is_some_and(|word| word.eq_ignore_ascii_case("true"));
         match (jaas.filter(|_| by_token), Mechanism::from_name(&mechanism)) {
             (None, _) => Ok(ClientLogin::Password { mechanism, user, password }),
-            (Some(property), Some(Mechanism::Plain) | None) => Err(wrong(
+            (Some(property), Some(Mechanism::Plain) | None) => Err(property_error(
                 property,
                 "has a delegation token, which requires SCRAM",
                 "write sasl.mechanism=SCRAM-SHA-512",
@@ -292,17 +292,17 @@ impl Settings {
             return Err(PropertiesError::new(None, "OAUTHBEARER has no token", remedy));
         };
         let Some(path) = url.value.strip_prefix("file:") else {
-            return Err(wrong(url, "is not an https, http or file URL", remedy));
+            return Err(property_error(url, "is not an https, http or file URL", remedy));
         };
         let path = path.strip_prefix("//").unwrap_or(path);
         let token = file::read(path, Latin1::Nowhere)
-            .map_err(|error| wrong(url, format!("cannot be read ({error})"), &remedy))?;
+            .map_err(|error| property_error(url, format!("cannot be read ({error})"), &remedy))?;
         let token = token.trim();
         if token.is_empty()
             || token.len() as u64 > TOKEN_BYTES_MAX
             || !token.chars().all(|c| c.is_ascii_graphic())
         {
-            return Err(wrong(url, "the file does not contain exactly one token", remedy));
+            return Err(property_error(url, "the file does not contain exactly one token", remedy));
         }
         Ok(ClientLogin::Bearer { token: token.to_owned() })
     }
@@ -329,7 +329,11 @@ pub(super) fn to_plain(
 }
 
 /// Builds an error for a property. It shows the key but never the value, which may be secret.
-fn wrong(property: &Property, problem: impl AsRef<str>, remedy: impl Into<String>) -> PropertiesError {
+fn property_error(
+    property: &Property,
+    problem: impl AsRef<str>,
+    remedy: impl Into<String>,
+) -> PropertiesError {
     PropertiesError::new(property.line, format!("{}: {}", property.key, problem.as_ref()), remedy)
 }
 
@@ -338,7 +342,7 @@ fn pem_file(property: &Property) -> PemSource {
 }
 
 fn pem_text(property: &Property, content: Content) -> Result<PemSource, PropertiesError> {
-    pem::tidy(&property.value, content)
+    pem::normalize(&property.value, content)
         .map(PemSource::Text)
-        .map_err(|problem| wrong(property, problem, PEM_REMEDY))
+        .map_err(|problem| property_error(property, problem, PEM_REMEDY))
 }

@@ -163,8 +163,13 @@ fn secrets_do_not_show() {
     let security = read(
         "security.protocol=SASL_SSL\nsasl.mechanism=PLAIN\nsasl.username=alice\nsasl.password=hunter2\n",
     );
-    let shown = format!("{security:?} {security:#?}");
-    assert!(shown.contains("alice") && shown.contains("[hidden]") && !shown.contains("hunter2"), "{shown}");
+    let debug_output = format!("{security:?} {security:#?}");
+    assert!(
+        debug_output.contains("alice")
+            && debug_output.contains("[hidden]")
+            && !debug_output.contains("hunter2"),
+        "{debug_output}"
+    );
     // Each of these mistakes has a secret at or near the location of the error.
     for text in [
         "security.protocol=hunter2",

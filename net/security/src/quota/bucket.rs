@@ -17,7 +17,7 @@ const BUCKETS_MAX: usize = 10_000;
 #[derive(Clone, Debug, Default)]
 pub struct Bucket {
     /// Number of tokens below capacity. Storing the deficit makes a new bucket full at any rate.
-    missing: f64,
+    used_tokens: f64,
     filled_at_ms: u64,
     per_second: f64,
 }
@@ -31,7 +31,7 @@ impl Bucket {
     pub fn take(&mut self, partitions: u32, per_second: f64, now_ms: u64) -> Result<(), u64> {
         match self.wait_ms(per_second, now_ms) {
             0 => {
-                self.missing += f64::from(partitions);
+                self.used_tokens += f64::from(partitions);
                 Ok(())
             }
             wait_ms => Err(wait_ms),
@@ -42,27 +42,27 @@ impl Bucket {
     /// cannot be rejected.
     pub fn take_anyway(&mut self, partitions: u32, per_second: f64, now_ms: u64) -> u64 {
         self.fill(per_second, now_ms);
-        self.missing += f64::from(partitions);
+        self.used_tokens += f64::from(partitions);
         self.wait_ms(per_second, now_ms)
     }
 
     /// Returns the time until the balance is no longer negative.
     fn wait_ms(&mut self, per_second: f64, now_ms: u64) -> u64 {
         self.fill(per_second, now_ms);
-        let owed = self.missing - BURST_S * per_second;
+        let deficit = self.used_tokens - BURST_S * per_second;
         // Round up, so that a client that retries after this time succeeds.
-        if owed > 0.0 { (owed / per_second * 1000.0).ceil().min(f64::from(i32::MAX)) as u64 } else { 0 }
+        if deficit > 0.0 { (deficit / per_second * 1000.0).ceil().min(f64::from(i32::MAX)) as u64 } else { 0 }
     }
 
     fn fill(&mut self, per_second: f64, now_ms: u64) {
-        let passed_ms = now_ms.saturating_sub(self.filled_at_ms) as f64;
+        let elapsed_ms = now_ms.saturating_sub(self.filled_at_ms) as f64;
         self.per_second = per_second;
-        self.missing = (self.missing - passed_ms * per_second / 1000.0).max(0.0);
+        self.used_tokens = (self.used_tokens - elapsed_ms * per_second / 1000.0).max(0.0);
         self.filled_at_ms = self.filled_at_ms.max(now_ms);
     }
 
     fn full_at_ms(&self) -> f64 {
-        self.filled_at_ms as f64 + self.missing / self.per_second * 1000.0
+        self.filled_at_ms as f64 + self.used_tokens / self.per_second * 1000.0
     }
 }
 

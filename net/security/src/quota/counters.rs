@@ -10,7 +10,7 @@ use super::{Entity, QuotaKey, Rate};
 const RATES_MAX: usize = 100_000;
 
 /// Unused counters are not removed while there are fewer than this many counters.
-const RATES_FEW: usize = 1000;
+const SWEEP_THRESHOLD: usize = 1000;
 
 /// Minimum interval between sweeps for unused counters, so that a flood of new names does not cause a sweep
 /// per lookup.
@@ -52,7 +52,9 @@ impl Counters {
         if let Some(rate) = rates.by_entity.get(&wanted) {
             return Ok(Arc::clone(rate));
         }
-        if rates.by_entity.len() >= RATES_FEW && now_ms >= rates.swept_at_ms.saturating_add(SWEEP_EVERY_MS) {
+        if rates.by_entity.len() >= SWEEP_THRESHOLD
+            && now_ms >= rates.swept_at_ms.saturating_add(SWEEP_EVERY_MS)
+        {
             rates.swept_at_ms = now_ms;
             // Keep counters with outstanding usage, or a client could avoid throttling by reconnecting.
             rates.by_entity.retain(|_, rate| Arc::strong_count(rate) > 1 || !rate.has_zero_balance(now_ms));
@@ -93,14 +95,14 @@ mod tests {
     fn sweep_removes_unused_counters_but_keeps_throttled_ones() {
         let counters = Counters::default();
         let held = counters.rate(KEY, client(0), 0);
-        let debtor = counters.rate(KEY, client(1), 0);
-        debtor.record(100, 0);
-        assert_eq!(debtor.throttle_ms(1.0, 0), 99_000);
-        drop(debtor);
-        for name in 2..RATES_FEW {
+        let throttled = counters.rate(KEY, client(1), 0);
+        throttled.record(100, 0);
+        assert_eq!(throttled.throttle_ms(1.0, 0), 99_000);
+        drop(throttled);
+        for name in 2..SWEEP_THRESHOLD {
             let _ = counters.rate(KEY, client(name), 0);
         }
-        let _ = counters.rate(KEY, client(RATES_FEW), 2000);
+        let _ = counters.rate(KEY, client(SWEEP_THRESHOLD), 2000);
         assert_eq!(count(&counters), 3);
         assert!(Arc::ptr_eq(&held, &counters.rate(KEY, client(0), 2000)));
         assert_eq!(counters.rate(KEY, client(1), 2000).throttle_ms(1.0, 2000), 97_000);

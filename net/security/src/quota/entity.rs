@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn wrong_parts_are_refused() {
+    fn wrong_parts_are_rejected() {
         for (parts, text) in [
             (vec![("group", Some("a"))], "Unhandled"),
             (vec![("user", Some("a")), ("user", None)], "duplicate"),

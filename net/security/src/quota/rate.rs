@@ -17,11 +17,11 @@ use super::QuotaKey;
 
 /// Balances are stored in thousandths of a unit, so that each millisecond drains something even at a quota of
 /// one byte per second.
-const PARTS: u64 = 1000;
+const BALANCE_SCALE: u64 = 1000;
 
 /// Balance that is allowed without throttling, in milliseconds' worth of quota. It is enough to absorb any
 /// client's burstiness, and has little effect on the average rate over half a minute.
-const FREE_MS: f64 = 1000.0;
+const BURST_MS: f64 = 1000.0;
 
 /// Maximum throttle time for the request time quota, equal to the length of one of Kafka's windows. It is
 /// capped because the connection may also carry other users' heartbeats.
@@ -38,11 +38,11 @@ const WAIT_MS_MAX: f64 = i32::MAX as f64;
 #[derive(Debug)]
 pub struct Rate {
     key: QuotaKey,
-    owed: AtomicU64,
-    latest: AtomicU64,
+    balance: AtomicU64,
+    last_amount: AtomicU64,
     /// The amount drained per millisecond, as the bits of an `f64`. It comes from the most recently used
     /// limit.
-    pays: AtomicU64,
+    drain_per_ms: AtomicU64,
     drained_until_ms: AtomicU64,
 }
 
@@ -52,25 +52,25 @@ impl Rate {
     pub fn new(key: QuotaKey) -> Self {
         Self {
             key,
-            owed: AtomicU64::new(0),
-            latest: AtomicU64::new(0),
-            pays: AtomicU64::new(f64::INFINITY.to_bits()),
+            balance: AtomicU64::new(0),
+            last_amount: AtomicU64::new(0),
+            drain_per_ms: AtomicU64::new(f64::INFINITY.to_bits()),
             drained_until_ms: AtomicU64::new(0),
         }
     }
 
     /// Records bytes, connections or, for `RequestPercentage`, nanoseconds.
     pub fn record(&self, amount: u64, now_ms: u64) {
-        self.pay(now_ms);
-        let amount = amount.saturating_mul(PARTS);
-        self.latest.store(amount, Ordering::Relaxed);
-        change(&self.owed, |owed| owed.saturating_add(amount));
+        self.drain(now_ms);
+        let amount = amount.saturating_mul(BALANCE_SCALE);
+        self.last_amount.store(amount, Ordering::Relaxed);
+        update_atomic(&self.balance, |balance| balance.saturating_add(amount));
     }
 
     /// Removes usage that was recorded but did not happen: the bytes of a fetch that got an empty response,
     /// or a connection that was rejected.
-    pub fn take_back(&self, amount: u64) {
-        change(&self.owed, |owed| owed.saturating_sub(amount.saturating_mul(PARTS)));
+    pub fn unrecord(&self, amount: u64) {
+        update_atomic(&self.balance, |balance| balance.saturating_sub(amount.saturating_mul(BALANCE_SCALE)));
     }
 
     /// Returns the throttle time for the client that has just recorded usage, or 0. `limit` is the quota's
@@ -83,21 +83,21 @@ impl Rate {
     pub fn throttle_ms(&self, limit: f64, now_ms: u64) -> u64 {
         // A limit in units per second equals the drain rate in thousandths per millisecond. The request time
         // quota is a percentage, and one percent of a second is ten million nanoseconds.
-        let pays = if self.key == QuotaKey::RequestPercentage { limit * 1e7 } else { limit };
-        if pays.is_nan() || pays <= 0.0 {
+        let drain_per_ms = if self.key == QuotaKey::RequestPercentage { limit * 1e7 } else { limit };
+        if drain_per_ms.is_nan() || drain_per_ms <= 0.0 {
             return 0;
         }
-        self.pays.store(pays.to_bits(), Ordering::Relaxed);
-        self.pay(now_ms);
-        let mut free = pays * FREE_MS;
+        self.drain_per_ms.store(drain_per_ms.to_bits(), Ordering::Relaxed);
+        self.drain(now_ms);
+        let mut burst = drain_per_ms * BURST_MS;
         if matches!(self.key, QuotaKey::ConsumerByteRate | QuotaKey::ConnectionCreationRate) {
-            free = free.max(self.latest.load(Ordering::Relaxed) as f64);
+            burst = burst.max(self.last_amount.load(Ordering::Relaxed) as f64);
         }
-        let wait_ms = (self.owed.load(Ordering::Relaxed) as f64 - free) / pays;
+        let wait_ms = (self.balance.load(Ordering::Relaxed) as f64 - burst) / drain_per_ms;
         if self.key == QuotaKey::RequestPercentage && wait_ms > REQUEST_WAIT_MS_MAX {
             // Drop the excess, or the client would still be throttled long after it has slowed down.
-            let kept = free + pays * REQUEST_WAIT_MS_MAX;
-            self.owed.fetch_min(kept as u64, Ordering::Relaxed);
+            let balance_max = burst + drain_per_ms * REQUEST_WAIT_MS_MAX;
+            self.balance.fetch_min(balance_max as u64, Ordering::Relaxed);
             return REQUEST_WAIT_MS_MAX as u64;
         }
         wait_ms.round().clamp(0.0, WAIT_MS_MAX) as u64
@@ -105,21 +105,21 @@ impl Rate {
 
     /// Returns whether the balance is zero, which makes this equivalent to a new rate.
     pub(super) fn has_zero_balance(&self, now_ms: u64) -> bool {
-        self.pay(now_ms);
-        self.owed.load(Ordering::Relaxed) == 0
+        self.drain(now_ms);
+        self.balance.load(Ordering::Relaxed) == 0
     }
 
     /// Drains the balance for the time since the last call. Each millisecond is drained by only one caller.
-    fn pay(&self, now_ms: u64) {
-        let passed_ms = now_ms.saturating_sub(self.drained_until_ms.fetch_max(now_ms, Ordering::Relaxed));
-        if passed_ms > 0 {
-            let paid = f64::from_bits(self.pays.load(Ordering::Relaxed)) * passed_ms as f64;
-            change(&self.owed, |owed| owed.saturating_sub(paid as u64));
+    fn drain(&self, now_ms: u64) {
+        let elapsed_ms = now_ms.saturating_sub(self.drained_until_ms.fetch_max(now_ms, Ordering::Relaxed));
+        if elapsed_ms > 0 {
+            let drained = f64::from_bits(self.drain_per_ms.load(Ordering::Relaxed)) * elapsed_ms as f64;
+            update_atomic(&self.balance, |balance| balance.saturating_sub(drained as u64));
         }
     }
 }
 
-fn change(number: &AtomicU64, to: impl Fn(u64) -> u64) {
+fn update_atomic(number: &AtomicU64, to: impl Fn(u64) -> u64) {
     // This cannot fail, because the closure always returns `Some`.
     let _ = number.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |now| Some(to(now)));
 }
@@ -147,7 +147,7 @@ mod tests {
                 rate.record(batch, now);
                 let wait = rate.throttle_ms(LIMIT as f64, now);
                 if key == QuotaKey::ConsumerByteRate && wait > 0 {
-                    rate.take_back(batch);
+                    rate.unrecord(batch);
                 } else if now >= start + from {
                     done += batch;
                 }
@@ -230,7 +230,7 @@ mod tests {
         for now in 0..10_000 {
             rate.record(1, now);
             if rate.throttle_ms(5.0, now) > 0 {
-                rate.take_back(1);
+                rate.unrecord(1);
             } else {
                 open += 1;
             }
@@ -262,7 +262,7 @@ mod tests {
                 for (amount, now, limit) in &steps {
                     rate.record(*amount, *now);
                     prop_assert!(i32::try_from(rate.throttle_ms(*limit, *now)).is_ok());
-                    rate.take_back(*amount);
+                    rate.unrecord(*amount);
                 }
             }
         }

@@ -36,14 +36,14 @@ impl Reservation {
         if wait_ms == 0 {
             self.bytes.store(0, Relaxed);
             rate.record(bytes.saturating_sub(reserved), now_ms);
-            rate.take_back(reserved.saturating_sub(bytes));
+            rate.unrecord(reserved.saturating_sub(bytes));
         }
         wait_ms
     }
 
     /// Refunds the reservation when the connection closes or its quota changes.
     pub fn cancel(&self, rate: &Rate) {
-        rate.take_back(self.bytes.swap(0, Relaxed));
+        rate.unrecord(self.bytes.swap(0, Relaxed));
     }
 }
 

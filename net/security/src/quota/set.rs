@@ -121,15 +121,15 @@ impl QuotaSet {
             (&None, &client_id),
             (&None, &any),
         ];
-        let (given_to, limit) = levels.into_iter().find_map(|(user, client_id)| {
-            let given_to = entity(user, client_id);
-            self.value(&given_to, key).map(|limit| (given_to, limit))
+        let (configured_entity, limit) = levels.into_iter().find_map(|(user, client_id)| {
+            let configured_entity = entity(user, client_id);
+            self.value(&configured_entity, key).map(|limit| (configured_entity, limit))
         })?;
-        let counted = entity(
-            if given_to.user.is_some() { &user } else { &None },
-            if given_to.client_id.is_some() { &client_id } else { &None },
+        let metered_entity = entity(
+            if configured_entity.user.is_some() { &user } else { &None },
+            if configured_entity.client_id.is_some() { &client_id } else { &None },
         );
-        Some((counted, limit))
+        Some((metered_entity, limit))
     }
 
     /// Returns the number of connections per second that an address may open. Each address is counted
@@ -207,15 +207,15 @@ mod tests {
         ];
         let mut quotas = QuotaSet::default();
         // Set the levels from last to first, so that each one overrides the previous one.
-        for (level, (given_to, counted)) in levels.iter().enumerate().rev() {
-            set(&mut quotas, given_to, KEY, level as f64 + 1.0);
-            assert_eq!(quotas.limit(KEY, "u", "c"), Some(((*counted).clone(), level as f64 + 1.0)));
+        for (level, (configured_entity, metered_entity)) in levels.iter().enumerate().rev() {
+            set(&mut quotas, configured_entity, KEY, level as f64 + 1.0);
+            assert_eq!(quotas.limit(KEY, "u", "c"), Some(((*metered_entity).clone(), level as f64 + 1.0)));
             // Another key of the same entity does not hide the quota.
-            set(&mut quotas, given_to, QuotaKey::RequestPercentage, 50.0);
+            set(&mut quotas, configured_entity, QuotaKey::RequestPercentage, 50.0);
         }
-        for (level, (given_to, _)) in levels.iter().enumerate() {
+        for (level, (configured_entity, _)) in levels.iter().enumerate() {
             assert_eq!(quotas.limit(KEY, "u", "c").map(|(_, limit)| limit), Some(level as f64 + 1.0));
-            set(&mut quotas, given_to, KEY, None);
+            set(&mut quotas, configured_entity, KEY, None);
         }
         assert_eq!(quotas.limit(KEY, "u", "c"), None);
         assert_eq!(quotas.limit(QuotaKey::RequestPercentage, "u", "c"), Some((both, 50.0)));
@@ -224,17 +224,17 @@ mod tests {
     #[test]
     fn default_quotas_are_counted_per_user_or_client_id() {
         let mut quotas = QuotaSet::default();
-        let counted =
+        let metered_entity =
             |quotas: &QuotaSet, user, client| quotas.limit(KEY, user, client).map(|(entity, _)| entity);
         set(&mut quotas, &entity(Some("*"), None), KEY, 1.0);
-        assert_eq!(counted(&quotas, "u", "a"), counted(&quotas, "u", "b"));
-        assert_ne!(counted(&quotas, "u", "a"), counted(&quotas, "v", "a"));
+        assert_eq!(metered_entity(&quotas, "u", "a"), metered_entity(&quotas, "u", "b"));
+        assert_ne!(metered_entity(&quotas, "u", "a"), metered_entity(&quotas, "v", "a"));
         set(&mut quotas, &entity(Some("u"), Some("*")), KEY, 1.0);
-        assert_ne!(counted(&quotas, "u", "a"), counted(&quotas, "u", "b"));
+        assert_ne!(metered_entity(&quotas, "u", "a"), metered_entity(&quotas, "u", "b"));
         let mut quotas = QuotaSet::default();
         set(&mut quotas, &entity(None, Some("*")), KEY, 1.0);
-        assert_eq!(counted(&quotas, "u", "a"), counted(&quotas, "v", "a"));
-        assert!(counted(&quotas, "u", "").is_some());
+        assert_eq!(metered_entity(&quotas, "u", "a"), metered_entity(&quotas, "v", "a"));
+        assert!(metered_entity(&quotas, "u", "").is_some());
     }
 
     #[test]

@@ -22,7 +22,7 @@ use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::{Map, Value};
 
 use super::fetch::{ReadError, Source};
-use super::jwks::{Found, SetError};
+use super::jwks::{KeyLookup, SetError};
 use super::jwks_refresh::{self, Shared};
 use super::server::Login;
 use crate::tls::Passwords;
@@ -164,9 +164,9 @@ impl Keys {
 
         let set = self.shared.set.load();
         let key = match set.as_ref().map(|set| set.find(header.kid.as_deref(), algorithm)) {
-            Some(Found::Key(key)) => key,
-            Some(Found::OtherAlgorithm) => return Err(TokenError::Algorithm),
-            Some(Found::Nothing) => return Err(self.request_key_refresh(TokenError::UnknownKey)),
+            Some(KeyLookup::Key(key)) => key,
+            Some(KeyLookup::OtherAlgorithm) => return Err(TokenError::Algorithm),
+            Some(KeyLookup::NotFound) => return Err(self.request_key_refresh(TokenError::UnknownKey)),
             None => return Err(self.request_key_refresh(TokenError::NoKeys)),
         };
         match crypto::verify(signature, message.as_bytes(), key, algorithm) {
@@ -178,7 +178,7 @@ impl Keys {
     /// Requests an early key refresh. The refresh thread rate-limits these, because unauthenticated clients
     /// can trigger them.
     fn request_key_refresh(&self, error: TokenError) -> TokenError {
-        if !self.shared.is_wanted.swap(true, Ordering::Relaxed) {
+        if !self.shared.is_refresh_requested.swap(true, Ordering::Relaxed) {
             self.refresher.unpark();
         }
         error
@@ -199,12 +199,12 @@ impl Keys {
             return Err(TokenError::NotYet);
         }
 
-        let is_ours =
-            |name: &Value| name.as_str().is_some_and(|name| audience.iter().any(|ours| ours == name));
+        let is_expected_audience =
+            |name: &Value| name.as_str().is_some_and(|name| audience.iter().any(|expected| expected == name));
         match claims.get("aud") {
             _ if audience.is_empty() => {}
-            Some(name @ Value::String(_)) if is_ours(name) => {}
-            Some(Value::Array(names)) if names.iter().any(is_ours) => {}
+            Some(name @ Value::String(_)) if is_expected_audience(name) => {}
+            Some(Value::Array(names)) if names.iter().any(is_expected_audience) => {}
             Some(Value::String(_) | Value::Array(_)) => return Err(TokenError::Audience),
             _ => return Err(TokenError::Claim("aud".into())),
         }
@@ -243,7 +243,7 @@ fn time_ms(claims: &Map<String, Value>, name: &str) -> Result<u64, TokenError> {
 
 impl Drop for Keys {
     fn drop(&mut self) {
-        self.shared.is_over.store(true, Ordering::Relaxed);
+        self.shared.is_stopped.store(true, Ordering::Relaxed);
         self.refresher.unpark();
     }
 }

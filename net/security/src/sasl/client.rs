@@ -25,10 +25,10 @@ pub struct ClientExchange {
 }
 
 enum State {
-    Begin,
+    Initial,
     /// SCRAM: the proof has been sent, and the server must respond with this signature.
-    Proved(Vec<u8>),
-    Over,
+    ProofSent(Vec<u8>),
+    Finished,
 }
 
 /// The reason why the client aborts the exchange.
@@ -61,7 +61,7 @@ impl ClientExchange {
             secret: password.to_owned(),
             nonce: hash::random_text(),
             by_token: false,
-            state: State::Begin,
+            state: State::Initial,
         }
     }
 
@@ -106,17 +106,21 @@ impl ClientExchange {
     /// Processes the server's response. Returns the next token to send, or `None` once the client is
     /// authenticated.
     pub fn step(&mut self, response: &[u8]) -> Result<Option<Vec<u8>>, ClientError> {
-        match (std::mem::replace(&mut self.state, State::Over), self.mechanism) {
-            (State::Begin, Mechanism::Plain) => Ok(None),
-            (State::Begin, Mechanism::OauthBearer) if response.is_empty() => Ok(None),
+        match (std::mem::replace(&mut self.state, State::Finished), self.mechanism) {
+            (State::Initial, Mechanism::Plain) => Ok(None),
+            (State::Initial, Mechanism::OauthBearer) if response.is_empty() => Ok(None),
             // The token is invalid. After this acknowledgement, the server sends its error message.
-            (State::Begin, Mechanism::OauthBearer) => Ok(Some(ERROR_ACKNOWLEDGEMENT.to_vec())),
-            (State::Begin, _) => self.prove(response).map(Some),
-            (State::Proved(signature), _) => {
-                let given = scram::server_final(response).map_err(ClientError::Malformed)?;
-                if hash::is_equal(&given, &signature) { Ok(None) } else { Err(ClientError::Server) }
+            (State::Initial, Mechanism::OauthBearer) => Ok(Some(ERROR_ACKNOWLEDGEMENT.to_vec())),
+            (State::Initial, _) => self.prove(response).map(Some),
+            (State::ProofSent(signature), _) => {
+                let received_signature = scram::server_final(response).map_err(ClientError::Malformed)?;
+                if hash::is_equal(&received_signature, &signature) {
+                    Ok(None)
+                } else {
+                    Err(ClientError::Server)
+                }
             }
-            (State::Over, _) => Err(ClientError::Over),
+            (State::Finished, _) => Err(ClientError::Over),
         }
     }
 
@@ -145,7 +149,7 @@ impl ClientExchange {
 
         let signature = hash::hmac(mechanism, &hash::digest(mechanism, &client_key), &messages);
         let proof = scram::encode(&hash::xor(&client_key, &signature));
-        self.state = State::Proved(hash::hmac(mechanism, &server_key, &messages));
+        self.state = State::ProofSent(hash::hmac(mechanism, &server_key, &messages));
         Ok(format!("{without_proof},p={proof}").into_bytes())
     }
 }
@@ -179,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn a_server_that_does_not_know_the_password_is_refused() {
+    fn a_server_that_does_not_know_the_password_is_rejected() {
         let mut client = client();
         client.step(b"r=abcd,s=c2FsdA==,i=4096").unwrap();
         assert_eq!(client.step(b"v=c2FsdA=="), Err(ClientError::Server));
@@ -188,7 +192,7 @@ mod tests {
 
     #[test]
     fn debug_shows_no_secret() {
-        let shown = format!("{:?} {:?}", client(), ClientExchange::bearer("secret"));
-        assert!(!shown.contains("pencil") && !shown.contains("secret"), "{shown}");
+        let debug_output = format!("{:?} {:?}", client(), ClientExchange::bearer("secret"));
+        assert!(!debug_output.contains("pencil") && !debug_output.contains("secret"), "{debug_output}");
     }
 }

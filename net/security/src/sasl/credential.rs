@@ -125,14 +125,14 @@ impl Credential {
     /// Returns whether `password` is correct. This takes milliseconds, so do not call it on a thread that
     /// serves requests.
     #[must_use]
-    pub fn is_password(&self, mechanism: Mechanism, password: &[u8]) -> bool {
+    pub fn verify_password(&self, mechanism: Mechanism, password: &[u8]) -> bool {
         let salted = hash::salted_password(mechanism, password, &self.salt, self.iterations);
         let client_key = hash::hmac(mechanism, &salted, b"Client Key");
         hash::is_equal(&hash::digest(mechanism, &client_key), &self.stored_key)
     }
 
     /// Returns whether the client's proof for these messages shows that it knows the password.
-    pub(super) fn is_proof(&self, mechanism: Mechanism, messages: &[u8], proof: &[u8]) -> bool {
+    pub(super) fn verify_proof(&self, mechanism: Mechanism, messages: &[u8], proof: &[u8]) -> bool {
         let client_key = hash::xor(&hash::hmac(mechanism, &self.stored_key, messages), proof);
         proof.len() == hash::key_bytes(mechanism)
             && hash::is_equal(&hash::digest(mechanism, &client_key), &self.stored_key)
@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn broken_json_is_refused_without_quoting_it() {
+    fn broken_json_is_rejected_without_quoting_it() {
         let json = r#"{"salt":"~secret~","iterations":4096,"stored_key":"","server_key":""}"#;
         let error = serde_json::from_str::<Credential>(json).unwrap_err().to_string();
         assert!(!error.contains("secret"), "{error}");
@@ -214,12 +214,12 @@ mod tests {
     fn only_the_correct_password_matches() {
         for mechanism in [SHA_256, SHA_512] {
             let credential = Credential::of_password(mechanism, "pencil", 4096);
-            assert!(credential.is_password(mechanism, b"pencil"));
-            assert!(!credential.is_password(mechanism, b"Pencil"));
-            assert!(!credential.is_password(mechanism, b""));
+            assert!(credential.verify_password(mechanism, b"pencil"));
+            assert!(!credential.verify_password(mechanism, b"Pencil"));
+            assert!(!credential.verify_password(mechanism, b""));
             assert_ne!(credential, Credential::of_password(mechanism, "pencil", 4096), "salts are random");
         }
-        assert!(!example().is_password(SHA_512, b"pencil"));
+        assert!(!example().verify_password(SHA_512, b"pencil"));
     }
 
     #[test]

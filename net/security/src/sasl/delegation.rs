@@ -63,14 +63,14 @@ pub fn fingerprint(hmac: &[u8]) -> String {
 impl Grant {
     /// Returns whether this user may renew and expire the token.
     #[must_use]
-    pub fn is_kept_by(&self, user: &str) -> bool {
+    pub fn is_renewable_by(&self, user: &str) -> bool {
         self.owner == user || self.renewers.iter().any(|renewer| renewer == user)
     }
 
     /// Returns whether this user may describe the token without any ACL.
     #[must_use]
-    pub fn concerns(&self, user: &str) -> bool {
-        self.requester == user || self.is_kept_by(user)
+    pub fn is_visible_to(&self, user: &str) -> bool {
+        self.requester == user || self.is_renewable_by(user)
     }
 }
 
@@ -160,7 +160,7 @@ mod tests {
         let other = Secret::new(b"sixteen letters?").unwrap();
         for mechanism in [Mechanism::ScramSha256, Mechanism::ScramSha512] {
             let found = saved_on_windows.credential(&token, mechanism).unwrap();
-            assert!(found.credential.is_password(mechanism, password.as_bytes()));
+            assert!(found.credential.verify_password(mechanism, password.as_bytes()));
             assert_eq!(other.credential(&token, mechanism), None);
         }
         assert!(!serde_json::to_string(&token).unwrap().contains(&password));

@@ -132,13 +132,13 @@ fn read_url(agent: &Agent, mut url: Uri) -> Result<Vec<u8>, ReadError> {
             };
         }
         let location = response.headers().get(header::LOCATION).and_then(|location| location.to_str().ok());
-        url = location.and_then(|location| redirected(&url, location)).ok_or(ReadError::Redirect)?;
+        url = location.and_then(|location| redirect_target(&url, location)).ok_or(ReadError::Redirect)?;
     }
     Err(ReadError::Redirect)
 }
 
 /// Returns the target of a redirect if it has the same host and port.
-fn redirected(from: &Uri, location: &str) -> Option<Uri> {
+fn redirect_target(from: &Uri, location: &str) -> Option<Uri> {
     let authority = from.authority()?;
     let to: Uri = if location.starts_with('/') && !location.starts_with("//") {
         format!("https://{authority}{location}").parse().ok()?

@@ -26,11 +26,11 @@ struct Key {
 }
 
 /// The result of looking up a token's key.
-pub(crate) enum Found<'a> {
+pub(crate) enum KeyLookup<'a> {
     Key(&'a DecodingKey),
     /// The key exists, but not for this algorithm.
     OtherAlgorithm,
-    Nothing,
+    NotFound,
 }
 
 /// The reason why a key set is unusable.
@@ -45,14 +45,14 @@ pub enum SetError {
 }
 
 #[derive(Deserialize)]
-struct Listed {
+struct JwksDocument {
     keys: Vec<Value>,
 }
 
 impl KeySet {
     /// Parses a key set.
     pub(crate) fn parse(json: &[u8]) -> Result<Self, SetError> {
-        let listed: Listed = serde_json::from_slice(json).map_err(|_| SetError::NotJwks)?;
+        let listed: JwksDocument = serde_json::from_slice(json).map_err(|_| SetError::NotJwks)?;
         let keys: Vec<Key> = listed.keys.into_iter().filter_map(Key::new).collect();
         if keys.is_empty() { Err(SetError::NoKeys) } else { Ok(Self { keys }) }
     }
@@ -64,13 +64,14 @@ impl KeySet {
 
     /// Finds the key with this id. A token without a key id matches only if there is exactly one key for its
     /// algorithm.
-    pub(crate) fn find(&self, id: Option<&str>, algorithm: Algorithm) -> Found<'_> {
+    pub(crate) fn find(&self, id: Option<&str>, algorithm: Algorithm) -> KeyLookup<'_> {
         let is_named = |key: &&Key| id.is_none() || key.id.as_deref() == id;
-        let mut fitting = self.keys.iter().filter(is_named).filter(|key| key.algorithms.contains(&algorithm));
-        match (fitting.next(), fitting.next()) {
-            (Some(key), other) if id.is_some() || other.is_none() => Found::Key(&key.key),
-            (None, _) if self.keys.iter().any(|key| is_named(&key)) => Found::OtherAlgorithm,
-            _ => Found::Nothing,
+        let mut matching =
+            self.keys.iter().filter(is_named).filter(|key| key.algorithms.contains(&algorithm));
+        match (matching.next(), matching.next()) {
+            (Some(key), other) if id.is_some() || other.is_none() => KeyLookup::Key(&key.key),
+            (None, _) if self.keys.iter().any(|key| is_named(&key)) => KeyLookup::OtherAlgorithm,
+            _ => KeyLookup::NotFound,
         }
     }
 }
@@ -126,9 +127,9 @@ mod tests {
 
     fn found(set: &KeySet, id: Option<&str>, algorithm: Algorithm) -> &'static str {
         match set.find(id, algorithm) {
-            Found::Key(_) => "key",
-            Found::OtherAlgorithm => "other algorithm",
-            Found::Nothing => "nothing",
+            KeyLookup::Key(_) => "key",
+            KeyLookup::OtherAlgorithm => "other algorithm",
+            KeyLookup::NotFound => "nothing",
         }
     }
 

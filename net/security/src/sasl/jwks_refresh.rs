@@ -27,9 +27,9 @@ pub(crate) struct Shared {
     /// Empty until the first set has been read.
     pub set: ArcSwapOption<KeySet>,
     /// Set when a token names a key that is not in the set.
-    pub is_wanted: AtomicBool,
+    pub is_refresh_requested: AtomicBool,
     /// Set when the keys are no longer needed and the thread should exit.
-    pub is_over: AtomicBool,
+    pub is_stopped: AtomicBool,
 }
 
 /// The refresh schedule. Times are milliseconds of a monotonic clock.
@@ -46,14 +46,15 @@ impl Schedule {
     }
 
     /// Returns the time until the next refresh; 0 means refresh now.
-    fn wait_ms(&self, now_ms: u64, is_wanted: bool) -> u64 {
-        let hurried_ms = self.last_ms.map_or(0, |last_ms| last_ms.saturating_add(EARLY_REFRESH_INTERVAL_MS));
-        let next_ms = if is_wanted { self.next_ms.min(hurried_ms) } else { self.next_ms };
+    fn wait_ms(&self, now_ms: u64, is_refresh_requested: bool) -> u64 {
+        let early_refresh_ms =
+            self.last_ms.map_or(0, |last_ms| last_ms.saturating_add(EARLY_REFRESH_INTERVAL_MS));
+        let next_ms = if is_refresh_requested { self.next_ms.min(early_refresh_ms) } else { self.next_ms };
         next_ms.saturating_sub(now_ms)
     }
 
-    fn has_read(&mut self, now_ms: u64, is_good: bool) {
-        let wait_ms = if is_good { self.period_ms } else { self.period_ms.min(RETRY_MS) };
+    fn record_refresh(&mut self, now_ms: u64, is_ok: bool) {
+        let wait_ms = if is_ok { self.period_ms } else { self.period_ms.min(RETRY_MS) };
         self.last_ms = Some(now_ms);
         self.next_ms = now_ms.saturating_add(wait_ms);
     }
@@ -82,7 +83,7 @@ impl<Read: FnMut() -> Result<Vec<u8>, ReadError>> Refresher<Read> {
 
     /// Refreshes the keys if that is due, and returns how long to wait next.
     fn refresh_if_due(&mut self, shared: &Shared, now_ms: u64) -> u64 {
-        let wait_ms = self.schedule.wait_ms(now_ms, shared.is_wanted.load(Ordering::Relaxed));
+        let wait_ms = self.schedule.wait_ms(now_ms, shared.is_refresh_requested.load(Ordering::Relaxed));
         if wait_ms > 0 {
             return wait_ms;
         }
@@ -90,10 +91,10 @@ impl<Read: FnMut() -> Result<Vec<u8>, ReadError>> Refresher<Read> {
         if let Err(error) = &result {
             tracing::warn!(%error, "cannot refresh the keys for OAuth bearer tokens; the current keys stay in use");
         }
-        self.schedule.has_read(now_ms, result.is_ok());
+        self.schedule.record_refresh(now_ms, result.is_ok());
         // Clear the flag, although tokens that arrived during the refresh may have set it: they were checked
         // against the old set. If a key is still missing, the next token sets the flag again.
-        shared.is_wanted.store(false, Ordering::Relaxed);
+        shared.is_refresh_requested.store(false, Ordering::Relaxed);
         self.schedule.wait_ms(now_ms, false)
     }
 
@@ -109,7 +110,7 @@ impl<Read: FnMut() -> Result<Vec<u8>, ReadError>> Refresher<Read> {
     }
 }
 
-/// Starts the refresh thread. It exits when it is woken after [`Shared::is_over`] has been set.
+/// Starts the refresh thread. It exits when it is woken after [`Shared::is_stopped`] has been set.
 pub(crate) fn start(source: Source, shared: &Arc<Shared>) -> Result<Thread, SettingsError> {
     let period_ms = source.period_ms();
     if source.is_file() {
@@ -120,7 +121,7 @@ pub(crate) fn start(source: Source, shared: &Arc<Shared>) -> Result<Thread, Sett
     let run = move || {
         let start = Instant::now();
         let mut refresher = Refresher::new(|| source.read(), period_ms);
-        while !shared.is_over.load(Ordering::Relaxed) {
+        while !shared.is_stopped.load(Ordering::Relaxed) {
             let now_ms = u64::try_from(start.elapsed().as_millis()).unwrap_or(u64::MAX);
             thread::park_timeout(Duration::from_millis(refresher.refresh_if_due(&shared, now_ms)));
         }
@@ -138,7 +139,7 @@ mod tests {
     const HOUR_MS: u64 = 3_600_000;
     const SET: &str = r#"{"keys":[{"kty":"RSA","kid":"one","n":"AQAB","e":"AQAB"}]}"#;
 
-    fn shown(shared: &Shared) -> String {
+    fn describe_keys(shared: &Shared) -> String {
         format!("{:?}", shared.set.load().as_deref())
     }
 
@@ -159,7 +160,7 @@ mod tests {
         );
 
         for number in 0..1000 {
-            shared.is_wanted.store(true, Ordering::Relaxed);
+            shared.is_refresh_requested.store(true, Ordering::Relaxed);
             assert_eq!(
                 (refresher.refresh_if_due(&shared, 5 + number), count.get()),
                 (EARLY_REFRESH_INTERVAL_MS - number, 1)
@@ -184,15 +185,15 @@ mod tests {
         let response = RefCell::new(Ok(SET.into()));
         let shared = Shared::default();
         let mut refresher = Refresher::new(|| response.replace(Err(ReadError::TooLong)), HOUR_MS);
-        assert_eq!(shown(&shared), "None");
+        assert_eq!(describe_keys(&shared), "None");
         refresher.refresh_if_due(&shared, 0);
-        assert_eq!(shown(&shared), r#"Some(["one"])"#);
+        assert_eq!(describe_keys(&shared), r#"Some(["one"])"#);
         assert_eq!(refresher.refresh_if_due(&shared, HOUR_MS), RETRY_MS);
         *response.borrow_mut() = Ok(b"<html>503</html>".to_vec());
         assert_eq!(refresher.refresh_if_due(&shared, HOUR_MS + RETRY_MS), RETRY_MS);
-        assert_eq!(shown(&shared), r#"Some(["one"])"#);
+        assert_eq!(describe_keys(&shared), r#"Some(["one"])"#);
         *response.borrow_mut() = Ok(SET.replace("one", "two").into());
         assert_eq!(refresher.refresh_if_due(&shared, HOUR_MS + 2 * RETRY_MS), HOUR_MS);
-        assert_eq!(shown(&shared), r#"Some(["two"])"#);
+        assert_eq!(describe_keys(&shared), r#"Some(["two"])"#);
     }
 }

@@ -39,7 +39,7 @@ pub use client::{ClientError, ClientExchange};
 pub use credential::{Credential, CredentialError};
 pub use hash::{random_text, salted_password};
 pub use plain::{PasswordCache, PasswordCheck};
-pub use server::{Decoy, Exchange, Login, Refusal, Step, TokenCredential, Verifiers};
+pub use server::{AuthenticationError, Decoy, Exchange, Login, Step, TokenCredential, Verifiers};
 
 /// A SASL mechanism.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -106,3 +106,6 @@ impl fmt::Display for Mechanism {
         f.write_str(self.name())
     }
 }
+
+#[doc(hidden)]
+pub use crate::former::sasl::*;

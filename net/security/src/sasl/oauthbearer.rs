@@ -2,7 +2,7 @@
 //!
 //! `n,[a=name],^Aauth=Bearer TOKEN^A[key=value^A]^A`, where `^A` is the byte 1. Other keys are ignored.
 
-use super::scram::{self, Fault};
+use super::scram::{self, ParseError};
 
 const SEPARATOR: char = '\u{1}';
 
@@ -14,14 +14,14 @@ pub(crate) const INVALID_TOKEN: &[u8] = br#"{"status":"invalid_token"}"#;
 pub(crate) const ERROR_ACKNOWLEDGEMENT: &[u8] = &[1];
 
 /// The contents of the client's first message.
-pub(crate) struct Presented<'a> {
+pub(crate) struct InitialResponse<'a> {
     pub act_as: Option<String>,
     pub token: &'a str,
 }
 
 /// Reads the message.
-pub(crate) fn presented(message: &[u8]) -> Result<Presented<'_>, Fault> {
-    let scram::SplitMessage { act_as, rest, .. } = scram::headed(message)?;
+pub(crate) fn parse_initial_response(message: &[u8]) -> Result<InitialResponse<'_>, ParseError> {
+    let scram::SplitMessage { act_as, rest, .. } = scram::split_header(message)?;
     let pairs = rest.strip_prefix(SEPARATOR).ok_or("nothing follows its header")?;
     let pairs = pairs.strip_suffix("\u{1}\u{1}").ok_or("it is not terminated")?;
     let mut token = None;
@@ -31,7 +31,7 @@ pub(crate) fn presented(message: &[u8]) -> Result<Presented<'_>, Fault> {
             return Err("it has two tokens");
         }
     }
-    Ok(Presented { act_as, token: token.ok_or("it has no token")? })
+    Ok(InitialResponse { act_as, token: token.ok_or("it has no token")? })
 }
 
 /// Writes the message.
@@ -39,7 +39,7 @@ pub(crate) fn message(token: &str) -> Vec<u8> {
     format!("n,,{SEPARATOR}auth=Bearer {token}{SEPARATOR}{SEPARATOR}").into_bytes()
 }
 
-fn bearer(value: &str) -> Result<&str, Fault> {
+fn bearer(value: &str) -> Result<&str, ParseError> {
     match value.split_once(' ') {
         Some((scheme, token)) if scheme.eq_ignore_ascii_case("bearer") => Ok(token.trim_start_matches(' ')),
         _ => Err("its token does not use the Bearer scheme"),
@@ -57,13 +57,17 @@ mod tests {
             "n,,\u{1}host=x\u{1}auth=bearer  a.b.c\u{1}port=9092\u{1}\u{1}",
             "n,a=alice,\u{1}auth=Bearer a.b.c\u{1}traceId=1=2\u{1}\u{1}",
         ] {
-            assert_eq!(presented(text.as_bytes()).map(|presented| presented.token), Ok("a.b.c"), "{text:?}");
+            assert_eq!(
+                parse_initial_response(text.as_bytes()).map(|presented| presented.token),
+                Ok("a.b.c"),
+                "{text:?}"
+            );
         }
-        assert_eq!(presented(&message("a.b.c")).map(|presented| presented.token), Ok("a.b.c"));
+        assert_eq!(parse_initial_response(&message("a.b.c")).map(|presented| presented.token), Ok("a.b.c"));
     }
 
     #[test]
-    fn anything_else_is_refused() {
+    fn anything_else_is_rejected() {
         for text in [
             "",
             "n,,",
@@ -75,7 +79,7 @@ mod tests {
             "n,,\u{1}auth=Bearer x\u{1}auth=Bearer y\u{1}\u{1}",
             "y,,\u{1}auth=Bearer x\u{1}\u{1}",
         ] {
-            assert!(presented(text.as_bytes()).is_err(), "{text:?}");
+            assert!(parse_initial_response(text.as_bytes()).is_err(), "{text:?}");
         }
     }
 }

@@ -10,12 +10,12 @@ use std::sync::{Mutex, PoisonError};
 
 use aws_lc_rs::hmac;
 
-use super::server::{self, Login, Refusal, Verifiers};
+use super::server::{self, AuthenticationError, Login, Verifiers};
 use super::{Credential, Mechanism, hash};
 
 /// Maximum number of entries in each of the two generations of a [`PasswordCache`]. An entry takes 32 bytes,
 /// and the limit covers more users than most clusters have.
-const REMEMBERED_MAX: usize = 10_000;
+const CACHED_MAX: usize = 10_000;
 
 /// A pending password check.
 pub struct PasswordCheck {
@@ -27,19 +27,19 @@ pub struct PasswordCheck {
 }
 
 /// Parses `[name] NUL user NUL password` and looks up the credential to check against.
-pub(super) fn check(token: &[u8], verifiers: &dyn Verifiers) -> Result<PasswordCheck, Refusal> {
+pub(super) fn check(token: &[u8], verifiers: &dyn Verifiers) -> Result<PasswordCheck, AuthenticationError> {
     let mut parts = token.split(|byte| *byte == 0);
     let (Some(act_as), Some(user), Some(password), None) =
         (parts.next(), parts.next(), parts.next(), parts.next())
     else {
-        return Err(Refusal::Malformed("it does not have three parts"));
+        return Err(AuthenticationError::Malformed("it does not have three parts"));
     };
     if user.is_empty() || password.is_empty() {
-        return Err(Refusal::Malformed("user or password is empty"));
+        return Err(AuthenticationError::Malformed("user or password is empty"));
     }
-    let user = str::from_utf8(user).map_err(|_| Refusal::Malformed("the user is not UTF-8"))?;
+    let user = str::from_utf8(user).map_err(|_| AuthenticationError::Malformed("the user is not UTF-8"))?;
     if !act_as.is_empty() && act_as != user.as_bytes() {
-        return Err(Refusal::ActAsOther(server::shown(user)));
+        return Err(AuthenticationError::ActAsOther(server::truncate_name(user)));
     }
 
     let stored = [Mechanism::ScramSha512, Mechanism::ScramSha256]
@@ -55,7 +55,7 @@ impl PasswordCheck {
     /// Returns the result if the same password was verified before. This costs one hash and avoids the round
     /// trip to the other thread.
     #[must_use]
-    pub fn remembered(&self, cache: &PasswordCache) -> Option<Login> {
+    pub fn cached(&self, cache: &PasswordCache) -> Option<Login> {
         cache.contains(&cache.tag(self)).then(|| self.login())
     }
 
@@ -65,16 +65,16 @@ impl PasswordCheck {
     /// check takes as long as for a real user. Iteration counts may differ between users, however. The caller
     /// must therefore send a failure at a fixed time after the SASL message arrived, not at a fixed time
     /// after the check ended.
-    pub fn run(self, cache: &PasswordCache) -> Result<Login, Refusal> {
+    pub fn run(self, cache: &PasswordCache) -> Result<Login, AuthenticationError> {
         let tag = cache.tag(&self);
         // Check the cache again. If many clients of one user arrive at once, the check for the first of them
         // may have finished while this one was queued.
         if cache.contains(&tag) {
             return Ok(self.login());
         }
-        let is_password = self.credential.is_password(self.mechanism, &self.password);
-        if !(is_password && self.is_known) {
-            return Err(Refusal::credentials(&self.user));
+        let is_correct = self.credential.verify_password(self.mechanism, &self.password);
+        if !(is_correct && self.is_known) {
+            return Err(AuthenticationError::credentials(&self.user));
         }
         cache.insert(tag);
         Ok(self.login())
@@ -91,7 +91,7 @@ impl PasswordCheck {
 /// The hash also covers the stored credential, so changing a password invalidates its cache entry.
 pub struct PasswordCache {
     key: hmac::Key,
-    halves: Mutex<Generations>,
+    generations: Mutex<Generations>,
 }
 
 /// Two generations of entries. When the young generation is full, it replaces the old one, whose entries are
@@ -108,7 +108,7 @@ impl PasswordCache {
     /// Creates an empty cache.
     #[must_use]
     pub fn new() -> Self {
-        Self { key: hmac::Key::new(hmac::HMAC_SHA256, &hash::random::<32>()), halves: Mutex::default() }
+        Self { key: hmac::Key::new(hmac::HMAC_SHA256, &hash::random::<32>()), generations: Mutex::default() }
     }
 
     fn tag(&self, check: &PasswordCheck) -> Tag {
@@ -127,16 +127,16 @@ impl PasswordCache {
     }
 
     fn contains(&self, tag: &Tag) -> bool {
-        let halves = self.halves.lock().unwrap_or_else(PoisonError::into_inner);
-        halves.young.contains(tag) || halves.old.contains(tag)
+        let generations = self.generations.lock().unwrap_or_else(PoisonError::into_inner);
+        generations.young.contains(tag) || generations.old.contains(tag)
     }
 
     fn insert(&self, tag: Tag) {
-        let mut halves = self.halves.lock().unwrap_or_else(PoisonError::into_inner);
-        if halves.young.len() >= REMEMBERED_MAX {
-            halves.old = std::mem::take(&mut halves.young);
+        let mut generations = self.generations.lock().unwrap_or_else(PoisonError::into_inner);
+        if generations.young.len() >= CACHED_MAX {
+            generations.old = std::mem::take(&mut generations.young);
         }
-        halves.young.insert(tag);
+        generations.young.insert(tag);
     }
 }
 
@@ -173,41 +173,44 @@ mod tests {
     }
 
     #[test]
-    fn a_success_is_remembered_until_the_password_changes() {
+    fn a_success_is_cached_until_the_password_changes() {
         let cache = PasswordCache::new();
         let credential = Credential::of_password(Mechanism::ScramSha512, "old", 4096);
-        assert_eq!(check("old", &credential).remembered(&cache), None);
+        assert_eq!(check("old", &credential).cached(&cache), None);
         assert!(check("old", &credential).run(&cache).is_ok());
-        assert!(check("old", &credential).remembered(&cache).is_some());
-        assert_eq!(check("other", &credential).remembered(&cache), None);
-        assert_eq!(check("old", &credential).remembered(&PasswordCache::new()), None);
+        assert!(check("old", &credential).cached(&cache).is_some());
+        assert_eq!(check("other", &credential).cached(&cache), None);
+        assert_eq!(check("old", &credential).cached(&PasswordCache::new()), None);
 
         let changed = Credential::of_password(Mechanism::ScramSha512, "new", 4096);
-        assert_eq!(check("old", &changed).remembered(&cache), None);
+        assert_eq!(check("old", &changed).cached(&cache), None);
         assert!(check("old", &changed).run(&cache).is_err());
     }
 
     #[test]
-    fn a_failure_is_not_remembered() {
+    fn a_failure_is_not_cached() {
         let cache = PasswordCache::new();
         let credential = Credential::of_password(Mechanism::ScramSha512, "right", 4096);
         for _ in 0..2 {
-            assert_eq!(check("wrong", &credential).run(&cache), Err(Refusal::Credentials("alice".into())));
+            assert_eq!(
+                check("wrong", &credential).run(&cache),
+                Err(AuthenticationError::Credentials("alice".into()))
+            );
         }
-        assert_eq!(check("wrong", &credential).remembered(&cache), None);
+        assert_eq!(check("wrong", &credential).cached(&cache), None);
     }
 
     #[test]
     fn memory_is_bounded_and_the_latest_stays() {
         let cache = PasswordCache::new();
-        for number in 0..5 * REMEMBERED_MAX as u64 {
+        for number in 0..5 * CACHED_MAX as u64 {
             let mut tag = Tag::default();
             tag[..8].copy_from_slice(&number.to_be_bytes());
             cache.insert(tag);
             assert!(cache.contains(&tag));
         }
-        let halves = cache.halves.lock().unwrap();
-        assert!(halves.young.len() + halves.old.len() <= 2 * REMEMBERED_MAX);
+        let generations = cache.generations.lock().unwrap();
+        assert!(generations.young.len() + generations.old.len() <= 2 * CACHED_MAX);
     }
 
     #[test]

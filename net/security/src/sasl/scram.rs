@@ -7,7 +7,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 
 /// Description of a malformed message, for the server log.
-pub(crate) type Fault = &'static str;
+pub(crate) type ParseError = &'static str;
 
 /// The header that SCRAM and OAUTHBEARER begin with, and what follows it.
 #[derive(Debug, PartialEq, Eq)]
@@ -20,7 +20,7 @@ pub(crate) struct SplitMessage<'a> {
 }
 
 /// Splits the header off a first message.
-pub(crate) fn headed(message: &[u8]) -> Result<SplitMessage<'_>, Fault> {
+pub(crate) fn split_header(message: &[u8]) -> Result<SplitMessage<'_>, ParseError> {
     let message = ascii(message)?;
     let after_flag = message.strip_prefix("n,").ok_or("it does not begin with \"n,\"")?;
     let (act_as, rest) = after_flag.split_once(',').ok_or("its header is not terminated")?;
@@ -42,7 +42,7 @@ pub(crate) struct ClientFirst<'a> {
 }
 
 /// Reads `n=name,r=nonce[,extensions]`.
-pub(crate) fn client_first(rest: &str) -> Result<ClientFirst<'_>, Fault> {
+pub(crate) fn client_first(rest: &str) -> Result<ClientFirst<'_>, ParseError> {
     let mut fields = rest.split(',');
     let user = name(field(fields.next(), "n=")?)?;
     let nonce = printable(field(fields.next(), "r=")?)?;
@@ -63,7 +63,7 @@ pub(crate) struct ServerFirst<'a> {
 }
 
 /// Reads `r=nonce,s=salt,i=iterations[,extensions]`.
-pub(crate) fn server_first(message: &[u8]) -> Result<ServerFirst<'_>, Fault> {
+pub(crate) fn server_first(message: &[u8]) -> Result<ServerFirst<'_>, ParseError> {
     let mut fields = ascii(message)?.split(',');
     let nonce = printable(field(fields.next(), "r=")?)?;
     let salt = decode(field(fields.next(), "s=")?)?;
@@ -85,7 +85,7 @@ pub(crate) struct ClientFinal<'a> {
 }
 
 /// Reads `c=header,r=nonce[,extensions],p=proof`.
-pub(crate) fn client_final(message: &[u8]) -> Result<ClientFinal<'_>, Fault> {
+pub(crate) fn client_final(message: &[u8]) -> Result<ClientFinal<'_>, ParseError> {
     let (without_proof, proof) = ascii(message)?.rsplit_once(',').ok_or("it has too few fields")?;
     let proof = decode(field(Some(proof), "p=")?)?;
     let mut fields = without_proof.split(',');
@@ -96,7 +96,7 @@ pub(crate) fn client_final(message: &[u8]) -> Result<ClientFinal<'_>, Fault> {
 }
 
 /// Reads the server's signature from `v=signature[,extensions]`.
-pub(crate) fn server_final(message: &[u8]) -> Result<Vec<u8>, Fault> {
+pub(crate) fn server_final(message: &[u8]) -> Result<Vec<u8>, ParseError> {
     let mut fields = ascii(message)?.split(',');
     let signature = decode(field(fields.next(), "v=")?)?;
     fields.try_for_each(check_extension)?;
@@ -114,7 +114,7 @@ pub(crate) fn encode(bytes: &[u8]) -> String {
 }
 
 /// Decodes a name that was written with [`escaped`].
-fn name(text: &str) -> Result<String, Fault> {
+fn name(text: &str) -> Result<String, ParseError> {
     let mut parts = text.split('=');
     let mut name = String::from(parts.next().unwrap_or_default());
     for part in parts {
@@ -129,27 +129,27 @@ fn name(text: &str) -> Result<String, Fault> {
     if name.is_empty() { Err("a name is empty") } else { Ok(name) }
 }
 
-fn ascii(message: &[u8]) -> Result<&str, Fault> {
+fn ascii(message: &[u8]) -> Result<&str, ParseError> {
     match str::from_utf8(message) {
         Ok(text) if text.is_ascii() && !text.contains('\0') => Ok(text),
         _ => Err("it is not ASCII text"),
     }
 }
 
-fn field<'a>(field: Option<&'a str>, start: &str) -> Result<&'a str, Fault> {
+fn field<'a>(field: Option<&'a str>, start: &str) -> Result<&'a str, ParseError> {
     field.and_then(|field| field.strip_prefix(start)).ok_or("a field is missing or out of order")
 }
 
-fn printable(nonce: &str) -> Result<&str, Fault> {
+fn printable(nonce: &str) -> Result<&str, ParseError> {
     let is_printable = !nonce.is_empty() && nonce.bytes().all(|byte| byte.is_ascii_graphic());
     if is_printable { Ok(nonce) } else { Err("its nonce is empty or not printable") }
 }
 
-fn decode(text: &str) -> Result<Vec<u8>, Fault> {
+fn decode(text: &str) -> Result<Vec<u8>, ParseError> {
     STANDARD.decode(text).map_err(|_| "a field is not base64")
 }
 
-fn check_extension(extension: &str) -> Result<(), Fault> {
+fn check_extension(extension: &str) -> Result<(), ParseError> {
     match extension.split_once('=') {
         Some(("m", _)) => Err("it requires an unsupported extension"),
         Some((key, value)) if !key.is_empty() && !value.is_empty() => Ok(()),
@@ -173,8 +173,9 @@ mod tests {
 
     #[test]
     fn accepts_only_headers_without_channel_binding() {
-        let header =
-            |text: &'static str| headed(text.as_bytes()).map(|headed| (headed.header, headed.act_as));
+        let header = |text: &'static str| {
+            split_header(text.as_bytes()).map(|split_message| (split_message.header, split_message.act_as))
+        };
         assert_eq!(header("n,,n=u,r=x"), Ok(("n,,", None)));
         assert_eq!(header("n,a=a=2Cb,n=u,r=x"), Ok(("n,a=a=2Cb,", Some("a,b".into()))));
         for bad in

@@ -46,12 +46,12 @@ pub enum Step {
     /// token.
     CheckPassword(PasswordCheck),
     /// Log the reason, send the client an error that reveals only the mechanism, and close the connection.
-    Refused(Refusal),
+    Refused(AuthenticationError),
 }
 
 /// The reason why authentication failed. It is for the server log, not for the client.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Refusal {
+pub enum AuthenticationError {
     /// The message does not follow the mechanism's format.
     #[error("the message is malformed: {0}")]
     Malformed(&'static str),
@@ -78,14 +78,14 @@ pub enum Refusal {
     NoTokens,
 }
 
-impl Refusal {
+impl AuthenticationError {
     /// Creates a `Credentials` error. The name is truncated, so that long names cannot flood the server log.
     pub(super) fn credentials(user: &str) -> Self {
-        Self::Credentials(shown(user))
+        Self::Credentials(truncate_name(user))
     }
 }
 
-pub(super) fn shown(user: &str) -> String {
+pub(super) fn truncate_name(user: &str) -> String {
     user.chars().take(100).collect()
 }
 
@@ -141,12 +141,12 @@ pub struct Exchange {
 }
 
 enum State {
-    Begin,
+    Initial,
     /// SCRAM: the server has sent salt and nonce.
-    Proof(Box<ExpectedProof>),
+    AwaitingProof(Box<ExpectedProof>),
     /// OAUTHBEARER: the error has been sent, and the client must acknowledge it.
     ErrorSent(bearer::TokenError),
-    Over,
+    Finished,
 }
 
 struct ExpectedProof {
@@ -169,7 +169,7 @@ impl Exchange {
     }
 
     pub(super) fn with_nonce(mechanism: Mechanism, nonce: String) -> Self {
-        Self { mechanism, nonce, state: State::Begin }
+        Self { mechanism, nonce, state: State::Initial }
     }
 
     /// Returns the mechanism that the client chose.
@@ -180,28 +180,38 @@ impl Exchange {
 
     /// Takes the client's next token. `now_ms` is Unix time.
     pub fn step(&mut self, token: &[u8], verifiers: &dyn Verifiers, now_ms: u64) -> Step {
-        let state = std::mem::replace(&mut self.state, State::Over);
+        let state = std::mem::replace(&mut self.state, State::Finished);
         if token.len() > self.mechanism.token_bytes_max() {
-            return Step::Refused(Refusal::TooLong);
+            return Step::Refused(AuthenticationError::TooLong);
         }
         let step = match (state, self.mechanism) {
-            (State::Begin, Mechanism::Plain) => plain::check(token, verifiers).map(Step::CheckPassword),
-            (State::Begin, Mechanism::OauthBearer) => self.check_token(token, verifiers, now_ms),
-            (State::Begin, _) => self.challenge(token, verifiers, now_ms),
-            (State::Proof(expected), mechanism) => expected.check(mechanism, token),
-            (State::ErrorSent(error), _) if token == ERROR_ACKNOWLEDGEMENT => Err(Refusal::Token(error)),
-            (State::ErrorSent(_), _) => Err(Refusal::Malformed("it does not acknowledge the error")),
-            (State::Over, _) => Err(Refusal::Over),
+            (State::Initial, Mechanism::Plain) => plain::check(token, verifiers).map(Step::CheckPassword),
+            (State::Initial, Mechanism::OauthBearer) => self.check_token(token, verifiers, now_ms),
+            (State::Initial, _) => self.challenge(token, verifiers, now_ms),
+            (State::AwaitingProof(expected), mechanism) => expected.check(mechanism, token),
+            (State::ErrorSent(error), _) if token == ERROR_ACKNOWLEDGEMENT => {
+                Err(AuthenticationError::Token(error))
+            }
+            (State::ErrorSent(_), _) => {
+                Err(AuthenticationError::Malformed("it does not acknowledge the error"))
+            }
+            (State::Finished, _) => Err(AuthenticationError::Over),
         };
         step.unwrap_or_else(Step::Refused)
     }
 
-    fn check_token(&mut self, token: &[u8], verifiers: &dyn Verifiers, now_ms: u64) -> Result<Step, Refusal> {
-        let presented = oauthbearer::presented(token).map_err(Refusal::Malformed)?;
-        let keys = verifiers.bearer().ok_or(Refusal::NoTokens)?;
-        match keys.check(presented.token, now_ms) {
-            Ok(login) if presented.act_as.is_some_and(|name| name != login.user) => {
-                Err(Refusal::ActAsOther(shown(&login.user)))
+    fn check_token(
+        &mut self,
+        token: &[u8],
+        verifiers: &dyn Verifiers,
+        now_ms: u64,
+    ) -> Result<Step, AuthenticationError> {
+        let initial_response =
+            oauthbearer::parse_initial_response(token).map_err(AuthenticationError::Malformed)?;
+        let keys = verifiers.bearer().ok_or(AuthenticationError::NoTokens)?;
+        match keys.check(initial_response.token, now_ms) {
+            Ok(login) if initial_response.act_as.is_some_and(|name| name != login.user) => {
+                Err(AuthenticationError::ActAsOther(truncate_name(&login.user)))
             }
             Ok(login) => Ok(Step::Done { answer: Vec::new(), login }),
             Err(error) => {
@@ -212,13 +222,18 @@ impl Exchange {
     }
 
     /// Processes SCRAM's first message, and responds with the salt, the iteration count and both nonces.
-    fn challenge(&mut self, token: &[u8], verifiers: &dyn Verifiers, now_ms: u64) -> Result<Step, Refusal> {
+    fn challenge(
+        &mut self,
+        token: &[u8],
+        verifiers: &dyn Verifiers,
+        now_ms: u64,
+    ) -> Result<Step, AuthenticationError> {
         let scram::SplitMessage { header, act_as, rest } =
-            scram::headed(token).map_err(Refusal::Malformed)?;
-        let first = scram::client_first(rest).map_err(Refusal::Malformed)?;
+            scram::split_header(token).map_err(AuthenticationError::Malformed)?;
+        let first = scram::client_first(rest).map_err(AuthenticationError::Malformed)?;
         let name = first.user;
         if act_as.is_some_and(|act_as| act_as != name) {
-            return Err(Refusal::ActAsOther(shown(&name)));
+            return Err(AuthenticationError::ActAsOther(truncate_name(&name)));
         }
 
         // Compute the decoy (a fake credential) for known users too, so that known and unknown users take the
@@ -240,7 +255,7 @@ impl Exchange {
         let nonce = format!("{}{}", first.nonce, self.nonce);
         let response =
             format!("r={nonce},s={},i={}", scram::encode(credential.salt()), credential.iterations);
-        self.state = State::Proof(Box::new(ExpectedProof {
+        self.state = State::AwaitingProof(Box::new(ExpectedProof {
             login: Login { user, token: first.by_token.then(|| name.clone()), expires_at_ms, shown },
             name,
             credential,
@@ -254,15 +269,15 @@ impl Exchange {
 }
 
 impl ExpectedProof {
-    fn check(self: Box<Self>, mechanism: Mechanism, token: &[u8]) -> Result<Step, Refusal> {
-        let last = scram::client_final(token).map_err(Refusal::Malformed)?;
+    fn check(self: Box<Self>, mechanism: Mechanism, token: &[u8]) -> Result<Step, AuthenticationError> {
+        let last = scram::client_final(token).map_err(AuthenticationError::Malformed)?;
         if last.nonce != self.nonce || last.header != self.header.as_bytes() {
-            return Err(Refusal::OtherExchange);
+            return Err(AuthenticationError::OtherExchange);
         }
         let messages = self.messages + last.without_proof;
-        let is_proof = self.credential.is_proof(mechanism, messages.as_bytes(), &last.proof);
-        if !(is_proof && self.is_known) {
-            return Err(Refusal::credentials(&self.name));
+        let is_proof_valid = self.credential.verify_proof(mechanism, messages.as_bytes(), &last.proof);
+        if !(is_proof_valid && self.is_known) {
+            return Err(AuthenticationError::credentials(&self.name));
         }
         let signature = self.credential.server_signature(mechanism, messages.as_bytes());
         Ok(Step::Done { answer: format!("v={}", scram::encode(&signature)).into_bytes(), login: self.login })
@@ -297,3 +312,6 @@ impl fmt::Debug for Decoy<'_> {
         f.write_str("[hidden]")
     }
 }
+
+#[doc(hidden)]
+pub use crate::former::sasl_server::*;

@@ -48,7 +48,7 @@ impl Verifiers for Node {
 }
 
 /// Runs the exchange until one side ends it.
-fn log_in(node: &Node, mut client: ClientExchange) -> Result<Login, Refusal> {
+fn authenticate(node: &Node, mut client: ClientExchange) -> Result<Login, AuthenticationError> {
     let mut server = Exchange::new(client.mechanism());
     let mut token = client.first();
     loop {
@@ -64,7 +64,7 @@ fn log_in(node: &Node, mut client: ClientExchange) -> Result<Login, Refusal> {
     }
 }
 
-fn rejected(step: Step) -> Refusal {
+fn rejected(step: Step) -> AuthenticationError {
     match step {
         Step::Refused(rejection) => rejection,
         other => panic!("{other:?}"),
@@ -72,7 +72,7 @@ fn rejected(step: Step) -> Refusal {
 }
 
 /// Returns the server's challenge as text.
-fn continued(step: Step) -> String {
+fn challenge_text(step: Step) -> String {
     match step {
         Step::Continue(response) => String::from_utf8(response).unwrap(),
         other => panic!("{other:?}"),
@@ -112,7 +112,7 @@ fn the_example_exchange_gives_the_known_numbers() {
 
         assert_eq!(client.first(), b"n,,n=user,r=rOprNGfwEbeRWgbNEkqO");
         let nonce = "rOprNGfwEbeRWgbNEkqO%hvYDpWUa2RaTCAfuxFIlj)hNlF$k0";
-        let challenge = continued(server.step(&client.first(), &node, NOW_MS));
+        let challenge = challenge_text(server.step(&client.first(), &node, NOW_MS));
         assert_eq!(challenge, format!("r={nonce},s=W22ZaJ0SNY7soEsUEjb6gQ==,i=4096"));
         let last = client.step(challenge.as_bytes()).unwrap().unwrap();
         assert_eq!(String::from_utf8_lossy(&last), format!("c=biws,r={nonce},p={proof}"));
@@ -123,7 +123,7 @@ fn the_example_exchange_gives_the_known_numbers() {
         let shown = node.credential(mechanism, "user");
         assert_eq!(login, Login { user: "user".into(), token: None, expires_at_ms: None, shown });
         assert_eq!(client.step(&response), Ok(None));
-        assert_eq!(rejected(server.step(&last, &node, NOW_MS)), Refusal::Over);
+        assert_eq!(rejected(server.step(&last, &node, NOW_MS)), AuthenticationError::Over);
     }
 }
 
@@ -132,12 +132,12 @@ fn each_password_mechanism_accepts_only_the_correct_password() {
     let name = "a=b,c";
     let node = Node::with(&[(SHA_256, name, "pass,word="), (SHA_512, name, "pass,word=")]);
     for mechanism in [Mechanism::Plain, SHA_256, SHA_512] {
-        let login = log_in(&node, ClientExchange::new(mechanism, name, "pass,word=")).unwrap();
+        let login = authenticate(&node, ClientExchange::new(mechanism, name, "pass,word=")).unwrap();
         let shown = node.credential(if mechanism == SHA_256 { SHA_256 } else { SHA_512 }, name);
         assert_eq!(login, Login { user: name.into(), token: None, expires_at_ms: None, shown });
         for (user, password) in [(name, "pass,word"), ("nobody", "pass,word=")] {
-            let rejection = log_in(&node, ClientExchange::new(mechanism, user, password)).unwrap_err();
-            assert_eq!(rejection, Refusal::Credentials(user.into()));
+            let rejection = authenticate(&node, ClientExchange::new(mechanism, user, password)).unwrap_err();
+            assert_eq!(rejection, AuthenticationError::Credentials(user.into()));
         }
     }
 }
@@ -145,8 +145,8 @@ fn each_password_mechanism_accepts_only_the_correct_password() {
 #[test]
 fn a_user_of_one_scram_mechanism_can_use_plain_but_not_the_other() {
     let node = Node::with(&[(SHA_256, "alice", "secret")]);
-    assert!(log_in(&node, ClientExchange::new(Mechanism::Plain, "alice", "secret")).is_ok());
-    assert!(log_in(&node, ClientExchange::new(SHA_512, "alice", "secret")).is_err());
+    assert!(authenticate(&node, ClientExchange::new(Mechanism::Plain, "alice", "secret")).is_ok());
+    assert!(authenticate(&node, ClientExchange::new(SHA_512, "alice", "secret")).is_err());
 }
 
 #[test]
@@ -165,7 +165,7 @@ fn unknown_user_gets_a_stable_unique_salt() {
     }
     let challenge = |cluster: Cluster, mechanism, user: &str| {
         let first = format!("n,,n={user},r=abc");
-        let response = continued(Exchange::new(mechanism).step(first.as_bytes(), &cluster, NOW_MS));
+        let response = challenge_text(Exchange::new(mechanism).step(first.as_bytes(), &cluster, NOW_MS));
         response.split_once(',').unwrap().1.to_owned()
     };
     let once = challenge(Cluster(b"one"), SHA_512, "alice");
@@ -176,7 +176,7 @@ fn unknown_user_gets_a_stable_unique_salt() {
     assert_ne!(once, challenge(Cluster(b"two"), SHA_512, "alice"));
     let of_token = || {
         let step = Exchange::new(SHA_512).step(b"n,,n=alice,r=abc,tokenauth=true", &Cluster(b"one"), NOW_MS);
-        continued(step).split_once(',').unwrap().1.to_owned()
+        challenge_text(step).split_once(',').unwrap().1.to_owned()
     };
     assert_eq!(of_token(), of_token());
     assert_ne!(once, of_token(), "equal salts would reveal that the user does not exist");
@@ -191,7 +191,7 @@ fn unknown_user_gets_a_stable_unique_salt() {
 fn nobody_acts_as_another_user() {
     let node = Node::with(&[(SHA_512, "alice", "secret"), (SHA_512, "bob", "other")]);
     let step = |mechanism, token: &[u8]| Exchange::new(mechanism).step(token, &node, NOW_MS);
-    let as_other = Refusal::ActAsOther("alice".into());
+    let as_other = AuthenticationError::ActAsOther("alice".into());
     assert_eq!(rejected(step(Mechanism::Plain, b"bob\0alice\0secret")), as_other);
     assert_eq!(rejected(step(SHA_512, b"n,a=bob,n=alice,r=abc")), as_other);
     assert!(matches!(step(Mechanism::Plain, b"alice\0alice\0secret"), Step::CheckPassword(_)));
@@ -214,15 +214,15 @@ fn plain_has_three_parts_with_user_and_password() {
     ];
     for token in bad {
         let rejection = rejected(Exchange::new(Mechanism::Plain).step(token, &node, NOW_MS));
-        assert!(matches!(rejection, Refusal::Malformed(_)), "{token:?}: {rejection:?}");
+        assert!(matches!(rejection, AuthenticationError::Malformed(_)), "{token:?}: {rejection:?}");
     }
 }
 
 /// Runs an exchange up to the client's final message. Returns the waiting server and that message.
-fn before_the_end(node: &Node) -> (Exchange, String) {
+fn run_until_client_final(node: &Node) -> (Exchange, String) {
     let mut server = Exchange::new(SHA_512);
     let mut client = ClientExchange::new(SHA_512, "alice", "secret");
-    let challenge = continued(server.step(&client.first(), node, NOW_MS));
+    let challenge = challenge_text(server.step(&client.first(), node, NOW_MS));
     let last = client.step(challenge.as_bytes()).unwrap().unwrap();
     (server, String::from_utf8(last).unwrap())
 }
@@ -230,11 +230,15 @@ fn before_the_end(node: &Node) -> (Exchange, String) {
 #[test]
 fn the_last_message_belongs_to_its_exchange() {
     let node = Node::with(&[(SHA_512, "alice", "secret")]);
-    let (mut server, last) = before_the_end(&node);
+    let (mut server, last) = run_until_client_final(&node);
     assert!(matches!(server.step(last.as_bytes(), &node, NOW_MS), Step::Done { .. }));
 
-    let (mut later, _) = before_the_end(&node);
-    assert_eq!(rejected(later.step(last.as_bytes(), &node, NOW_MS)), Refusal::OtherExchange, "replayed");
+    let (mut later, _) = run_until_client_final(&node);
+    assert_eq!(
+        rejected(later.step(last.as_bytes(), &node, NOW_MS)),
+        AuthenticationError::OtherExchange,
+        "replayed"
+    );
 
     let changes: [fn(&str) -> String; 5] = [
         |last| last.replacen(",p=", "x,p=", 1),
@@ -247,26 +251,30 @@ fn the_last_message_belongs_to_its_exchange() {
         |last| last.replacen("c=biws", &format!("c={}", encode(b"y,,")), 1),
     ];
     for (number, change) in changes.into_iter().enumerate() {
-        let (mut server, last) = before_the_end(&node);
+        let (mut server, last) = run_until_client_final(&node);
         let changed = change(&last);
         assert_ne!(changed, last);
         assert_eq!(
             rejected(server.step(changed.as_bytes(), &node, NOW_MS)),
-            Refusal::OtherExchange,
+            AuthenticationError::OtherExchange,
             "{number}"
         );
-        assert_eq!(rejected(server.step(last.as_bytes(), &node, NOW_MS)), Refusal::Over, "{number}");
+        assert_eq!(
+            rejected(server.step(last.as_bytes(), &node, NOW_MS)),
+            AuthenticationError::Over,
+            "{number}"
+        );
     }
 }
 
 #[test]
 fn an_extension_in_the_last_message_is_covered_by_the_proof() {
     let node = Node::with(&[(SHA_512, "alice", "secret")]);
-    let (mut server, last) = before_the_end(&node);
+    let (mut server, last) = run_until_client_final(&node);
     let extended = last.replacen(",p=", ",x=1,p=", 1);
     assert_eq!(
         rejected(server.step(extended.as_bytes(), &node, NOW_MS)),
-        Refusal::Credentials("alice".into())
+        AuthenticationError::Credentials("alice".into())
     );
 }
 
@@ -277,25 +285,28 @@ fn delegation_token_acts_as_its_owner_until_it_expires() {
     node.token = Some(TokenCredential { credential, owner: "alice".into(), expires_at_ms: NOW_MS + 1 });
     let client = |password| ClientExchange::new(SHA_256, "token-id", password);
 
-    let login = log_in(&node, client("hmac").by_token()).unwrap();
+    let login = authenticate(&node, client("hmac").by_token()).unwrap();
     let expires_at_ms = Some(NOW_MS + 1);
     assert_eq!(
         login,
         Login { user: "alice".into(), token: Some("token-id".into()), expires_at_ms, shown: None }
     );
-    assert!(log_in(&node, client("hmac")).is_err(), "a token cannot authenticate as a user");
-    assert!(log_in(&node, client("password").by_token()).is_err(), "a user cannot authenticate as a token");
+    assert!(authenticate(&node, client("hmac")).is_err(), "a token cannot authenticate as a user");
+    assert!(
+        authenticate(&node, client("password").by_token()).is_err(),
+        "a user cannot authenticate as a token"
+    );
     node.token.as_mut().unwrap().expires_at_ms = NOW_MS;
-    assert!(log_in(&node, client("hmac").by_token()).is_err(), "expired");
+    assert!(authenticate(&node, client("hmac").by_token()).is_err(), "expired");
 }
 
 #[test]
-fn messages_cut_at_every_byte_are_refused() {
+fn messages_cut_at_every_byte_are_rejected() {
     let node = Node::with(&[(SHA_512, "alice", "secret")]);
-    let (_, last) = before_the_end(&node);
+    let (_, last) = run_until_client_final(&node);
     for missing in 1..=last.len() {
         // Each exchange has a nonce of a different length, so the message length varies too.
-        let (mut server, last) = before_the_end(&node);
+        let (mut server, last) = run_until_client_final(&node);
         let cut = &last[..last.len().saturating_sub(missing)];
         assert!(matches!(server.step(cut.as_bytes(), &node, NOW_MS), Step::Refused(_)), "{cut}");
     }
@@ -309,13 +320,16 @@ fn messages_cut_at_every_byte_are_refused() {
 }
 
 #[test]
-fn long_messages_are_refused_unread() {
+fn long_messages_are_rejected_unread() {
     let node = Node::default();
     for mechanism in Mechanism::ALL {
         let token = vec![b'a'; mechanism.token_bytes_max() + 1];
-        assert_eq!(rejected(Exchange::new(mechanism).step(&token, &node, NOW_MS)), Refusal::TooLong);
+        assert_eq!(
+            rejected(Exchange::new(mechanism).step(&token, &node, NOW_MS)),
+            AuthenticationError::TooLong
+        );
     }
-    let rejection = Refusal::credentials(&"x".repeat(8000));
+    let rejection = AuthenticationError::credentials(&"x".repeat(8000));
     assert!(rejection.to_string().len() < 200);
 }
 
@@ -329,11 +343,15 @@ fn what_is_logged_has_no_secret() {
         let step = server.step(&client.first(), &node, NOW_MS);
         shown += &format!("{client:?} {server:?} {step:?} {:?}", node.users);
     }
-    let rejection = log_in(&node, ClientExchange::new(Mechanism::Plain, "alice", "s3cret!")).unwrap_err();
+    let rejection =
+        authenticate(&node, ClientExchange::new(Mechanism::Plain, "alice", "s3cret!")).unwrap_err();
     shown += &format!("{rejection} {rejection:?}");
     let salt = encode(SALT);
     assert!(!shown.contains("s3cret") && !shown.contains(&salt), "{shown}");
-    assert!(!Refusal::credentials("a\nb").to_string().contains('\n'), "a name cannot start a new log line");
+    assert!(
+        !AuthenticationError::credentials("a\nb").to_string().contains('\n'),
+        "a name cannot start a new log line"
+    );
 }
 
 fn any_token() -> impl Strategy<Value = Vec<u8>> {

@@ -148,10 +148,11 @@ impl HandshakeSignatures {
             return self.tls13(message, certificate, signed);
         }
         let kind = first_element(key.raw).ok_or(CertificateError::BadEncoding)?;
-        let of_scheme = self.0.mapping.iter().filter(|(scheme, _)| *scheme == signed.scheme);
-        let mut fitting =
-            of_scheme.flat_map(|(_, algorithms)| *algorithms).filter(|one| *one.public_key_alg_id() == *kind);
-        valid_if(fitting.any(|one| {
+        let scheme_mappings = self.0.mapping.iter().filter(|(scheme, _)| *scheme == signed.scheme);
+        let mut matching = scheme_mappings
+            .flat_map(|(_, algorithms)| *algorithms)
+            .filter(|one| *one.public_key_alg_id() == *kind);
+        valid_if(matching.any(|one| {
             one.verify_signature(&key.subject_public_key.data, message, signed.signature()).is_ok()
         }))
     }

@@ -44,7 +44,7 @@ impl std::fmt::Display for Name {
 
 impl Name {
     /// Parses a host: a DNS name, or an IP address with or without brackets.
-    pub(crate) fn of_host(host: &str) -> Self {
+    pub(crate) fn from_host(host: &str) -> Self {
         let bare = host.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(host);
         match bare.parse::<IpAddr>() {
             Ok(address) => Self::Ip(address.to_canonical()),
@@ -52,13 +52,13 @@ impl Name {
         }
     }
 
-    fn of_san(name: &GeneralName<'_>) -> Option<Self> {
+    fn from_san(name: &GeneralName<'_>) -> Option<Self> {
         match name {
             // Normalize the name only as far as the name constraint check does, so that it cannot evade a
             // constraint. Never treat a DNS name as an IP address.
             GeneralName::DNSName(name) => {
                 let name = name.strip_suffix('.').unwrap_or(name);
-                let is_host = !name.ends_with('.') && matches!(Self::of_host(name), Self::Dns(_));
+                let is_host = !name.ends_with('.') && matches!(Self::from_host(name), Self::Dns(_));
                 is_host.then(|| Self::Dns(name.to_ascii_lowercase()))
             }
             GeneralName::IPAddress(bytes) => {
@@ -81,7 +81,7 @@ impl CertificateFields {
         Some(Self {
             starts_at_s: parsed.validity().not_before.timestamp(),
             expires_at_s: parsed.validity().not_after.timestamp(),
-            names: sans.iter().flat_map(|san| &san.value.general_names).filter_map(Name::of_san).collect(),
+            names: sans.iter().flat_map(|san| &san.value.general_names).filter_map(Name::from_san).collect(),
             common_name: parsed
                 .subject()
                 .iter_common_name()
@@ -102,9 +102,9 @@ mod tests {
 
     #[test]
     fn equivalent_host_spellings_are_equal() {
-        assert_eq!(Name::of_host("Node1.Example."), Name::Dns("node1.example".to_owned()));
-        assert_eq!(Name::of_host("[::1]"), Name::of_host("::1"));
-        assert_eq!(Name::of_host("::ffff:10.0.0.1"), Name::of_host("10.0.0.1"));
-        assert_eq!(Name::of_host("10.0.0.1").to_string(), "10.0.0.1");
+        assert_eq!(Name::from_host("Node1.Example."), Name::Dns("node1.example".to_owned()));
+        assert_eq!(Name::from_host("[::1]"), Name::from_host("::1"));
+        assert_eq!(Name::from_host("::ffff:10.0.0.1"), Name::from_host("10.0.0.1"));
+        assert_eq!(Name::from_host("10.0.0.1").to_string(), "10.0.0.1");
     }
 }

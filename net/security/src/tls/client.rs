@@ -85,7 +85,7 @@ fn configuration(
         .map_err(|error| TlsError::new("TLS", error, "this is a bug: please report it"))?;
     let builder = builder
         .dangerous()
-        .with_custom_certificate_verifier(Verifier::of_servers(&trust, &provider, host_check));
+        .with_custom_certificate_verifier(Verifier::for_servers(&trust, &provider, host_check));
     let Some((certificate, key)) = &identity else {
         return Ok(Arc::new(builder.with_no_client_auth()));
     };

@@ -4,22 +4,22 @@ use std::fmt::Display;
 
 /// A file or a setting that cannot be used.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{place}: {wrong}; {remedy}")]
+#[error("{location}: {problem}; {remedy}")]
 pub struct TlsError {
-    place: String,
-    wrong: String,
+    location: String,
+    problem: String,
     remedy: String,
 }
 
 impl TlsError {
     /// Creates an error. `location` is a file or a setting. No argument may contain any part of a private key.
-    pub fn new(location: impl Display, wrong: impl Display, remedy: impl Display) -> Self {
-        Self { place: one_line(location), wrong: one_line(wrong), remedy: one_line(remedy) }
+    pub fn new(location: impl Display, problem: impl Display, remedy: impl Display) -> Self {
+        Self { location: one_line(location), problem: one_line(problem), remedy: one_line(remedy) }
     }
 
     /// Returns the location with the problem, and the remedy.
     pub(crate) fn into_parts(self) -> (String, String) {
-        (format!("{}: {}", self.place, self.wrong), self.remedy)
+        (format!("{}: {}", self.location, self.problem), self.remedy)
     }
 }
 

@@ -5,7 +5,7 @@ pub const DAY_S: i64 = 24 * 60 * 60;
 
 /// A certificate that expires within this many seconds causes a warning. The period is long enough for an
 /// operator who is away for a week.
-const SOON_S: i64 = 14 * DAY_S;
+const WARNING_PERIOD_S: i64 = 14 * DAY_S;
 
 /// Returns the warning for a certificate with this expiry time, or `None` if it does not expire soon.
 #[must_use]
@@ -14,7 +14,7 @@ pub fn warning(location: &str, expires_at_s: i64, now_s: i64) -> Option<String> 
     let end = match left_s {
         ..=0 => "has expired and is rejected".to_owned(),
         1..DAY_S => "expires within a day".to_owned(),
-        DAY_S..SOON_S => format!("expires in {} days", left_s / DAY_S),
+        DAY_S..WARNING_PERIOD_S => format!("expires in {} days", left_s / DAY_S),
         _ => return None,
     };
     Some(format!(
@@ -29,8 +29,8 @@ mod tests {
     #[test]
     fn warns_from_two_weeks_before_expiry_onwards() {
         let reported = |left_s| warning("links", 1_000 + left_s, 1_000);
-        assert_eq!(reported(SOON_S), None);
-        let text = reported(SOON_S - 1).unwrap();
+        assert_eq!(reported(WARNING_PERIOD_S), None);
+        let text = reported(WARNING_PERIOD_S - 1).unwrap();
         assert!(
             text.starts_with("the certificate for links expires in 13 days; replace its files"),
             "{text}"

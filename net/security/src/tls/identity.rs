@@ -21,7 +21,7 @@ use super::trust::{Role, Trust};
 pub(super) struct Identity {
     pub resolver: Arc<SingleCertAndKey>,
     pub chain: Vec<CertificateDer<'static>>,
-    pub facts: CertificateFields,
+    pub fields: CertificateFields,
 }
 
 impl Identity {
@@ -49,10 +49,10 @@ impl Identity {
                 )
             })?,
         };
-        fits(certificate, key, &chain, &*signer)?;
+        check_key_matches(certificate, key, &chain, &*signer)?;
         let certified = CertifiedKey::new(chain.clone(), signer);
         is_valid_at(certificate, &leaf, now)?;
-        Ok(Self { resolver: Arc::new(SingleCertAndKey::from(certified)), chain, facts: leaf })
+        Ok(Self { resolver: Arc::new(SingleCertAndKey::from(certified)), chain, fields: leaf })
     }
 
     /// Checks that clients can build a chain from the leaf to a CA. Returns a warning if the chain cannot be
@@ -65,7 +65,7 @@ impl Identity {
     ) -> Result<Option<String>, TlsError> {
         let location = path.display();
         let (leaf, others) = (&self.chain[0], &self.chain[1..]);
-        if others.is_empty() && self.facts.is_self_issued {
+        if others.is_empty() && self.fields.is_self_issued {
             return Ok(Some(format!(
                 "{location}: is self-signed; each client must be configured to trust this exact file"
             )));
@@ -78,15 +78,15 @@ impl Identity {
         if anchors.is_empty() {
             return Ok(Some(format!(
                 "{location}: holds no intermediate certificate; clients must trust '{}' itself",
-                self.facts.issuer
+                self.fields.issuer
             )));
         }
         let verified = Trust::of(path, anchors)?.verify(leaf, others, Role::Server, now);
-        verified.map(|()| None).map_err(|rejection| unfit(path, &self.facts, &rejection))
+        verified.map(|()| None).map_err(|rejection| rejection_error(path, &self.fields, &rejection))
     }
 }
 
-fn fits(
+fn check_key_matches(
     certificate: &Path,
     key: &Path,
     chain: &[CertificateDer<'_>],
@@ -95,15 +95,15 @@ fn fits(
     match chain.iter().position(|one| is_certificate_of(one, signer)) {
         Some(0) => Ok(()),
         Some(_) => {
-            let wrong =
+            let description =
                 format!("the certificate for the key {} is not the first one in the file", key.display());
-            Err(TlsError::new(certificate.display(), wrong, "put it first, then the intermediates"))
+            Err(TlsError::new(certificate.display(), description, "put it first, then the intermediates"))
         }
         None => {
-            let wrong = format!("is not the key of the certificate in {}", certificate.display());
+            let description = format!("is not the key of the certificate in {}", certificate.display());
             Err(TlsError::new(
                 key.display(),
-                wrong,
+                description,
                 "specify a certificate and a key that were issued together",
             ))
         }
@@ -113,12 +113,12 @@ fn fits(
 fn is_valid_at(path: &Path, leaf: &CertificateFields, now: UnixTime) -> Result<(), TlsError> {
     let now_s = i64::try_from(now.as_secs()).unwrap_or(i64::MAX);
     if leaf.expires_at_s < now_s {
-        let wrong = format!("the certificate has expired on {}", date(leaf.expires_at_s));
-        return Err(TlsError::new(path.display(), wrong, "have it renewed"));
+        let description = format!("the certificate has expired on {}", date(leaf.expires_at_s));
+        return Err(TlsError::new(path.display(), description, "have it renewed"));
     }
     if leaf.starts_at_s > now_s {
-        let wrong = format!("the certificate is not valid before {}", date(leaf.starts_at_s));
-        return Err(TlsError::new(path.display(), wrong, "check this machine's clock"));
+        let description = format!("the certificate is not valid before {}", date(leaf.starts_at_s));
+        return Err(TlsError::new(path.display(), description, "check this machine's clock"));
     }
     Ok(())
 }
@@ -128,7 +128,7 @@ fn date(at_s: i64) -> String {
 }
 
 /// Builds the error that explains why peers would reject this node's own certificate.
-pub(super) fn unfit(path: &Path, leaf: &CertificateFields, rejection: &Rejection) -> TlsError {
+pub(super) fn rejection_error(path: &Path, leaf: &CertificateFields, rejection: &Rejection) -> TlsError {
     let location = path.display();
     match &rejection.problem {
         Problem::UnknownIssuer(_) => TlsError::new(
@@ -160,7 +160,7 @@ pub(super) fn unfit(path: &Path, leaf: &CertificateFields, rejection: &Rejection
 }
 
 /// Performs a complete handshake in memory and returns the two connected ends.
-pub(super) fn shake_hands(
+pub(super) fn handshake_in_memory(
     client: Arc<ClientConfig>,
     server: Arc<ServerConfig>,
     host: ServerName<'static>,
@@ -168,8 +168,8 @@ pub(super) fn shake_hands(
     let mut client = Connection::from(ClientConnection::new(client, host)?);
     let mut server = Connection::from(ServerConnection::new(server)?);
     while client.is_handshaking() || server.is_handshaking() {
-        let moved = pass(&mut client, &mut server)? + pass(&mut server, &mut client)?;
-        if moved == 0 {
+        let transferred_bytes = transfer(&mut client, &mut server)? + transfer(&mut server, &mut client)?;
+        if transferred_bytes == 0 {
             return Err(Error::HandshakeNotComplete);
         }
     }
@@ -177,7 +177,7 @@ pub(super) fn shake_hands(
 }
 
 /// Transfers the pending TLS data from one end to the other. Returns the number of bytes.
-pub(super) fn pass(from: &mut Connection, to: &mut Connection) -> Result<usize, Error> {
+pub(super) fn transfer(from: &mut Connection, to: &mut Connection) -> Result<usize, Error> {
     let mut bytes = Vec::new();
     while from.wants_write() {
         from.write_tls(&mut bytes).map_err(|error| Error::General(error.to_string()))?;
@@ -198,65 +198,67 @@ mod tests {
     use rcgen::{CertificateParams, ExtendedKeyUsagePurpose, Issuer, KeyPair, KeyUsagePurpose};
 
     use super::super::tests::{Fixture, HOST, connect};
-    use super::super::{Authority, ClientAuth, links, server};
+    use super::super::{Authority, ClientAuth, peer_configs, server};
 
     /// Returns the error message for an identity with invalid files.
-    fn fault(location: &Fixture) -> String {
-        let fault = server(&location.settings(ClientAuth::None)).unwrap_err().to_string();
-        fault.replace(&format!("{}/", location.folder.path().display()), "")
+    fn error_text(fixture: &Fixture) -> String {
+        let message = server(&fixture.settings(ClientAuth::None)).unwrap_err().to_string();
+        message.replace(&format!("{}/", fixture.folder.path().display()), "")
     }
 
     #[test]
-    fn each_fault_of_an_identity_is_one_clear_line() {
-        let location = Fixture::new();
-        location.write("node.key", &location.authority.key_pem());
+    fn each_identity_error_is_one_clear_line() {
+        let fixture = Fixture::new();
+        fixture.write("node.key", &fixture.authority.key_pem());
         assert_eq!(
-            fault(&location),
+            error_text(&fixture),
             "node.key: is not the key of the certificate in node.pem; specify a certificate and a key that \
              were issued together"
         );
 
-        location.issue(&location.odd(|params| params.not_after = rcgen::date_time_ymd(2020, 1, 1)));
+        fixture.issue(&fixture.issue_custom(|params| params.not_after = rcgen::date_time_ymd(2020, 1, 1)));
         assert_eq!(
-            fault(&location),
+            error_text(&fixture),
             "node.pem: the certificate has expired on Jan  1 00:00:00 2020 +00:00; have it renewed"
         );
-        location.issue(&location.odd(|params| params.not_before = rcgen::date_time_ymd(3000, 1, 1)));
-        assert!(fault(&location).contains("is not valid before Jan  1 00:00:00 3000"));
-        location.issue(
-            &location.odd(|params| params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth]),
+        fixture.issue(&fixture.issue_custom(|params| params.not_before = rcgen::date_time_ymd(3000, 1, 1)));
+        assert!(error_text(&fixture).contains("is not valid before Jan  1 00:00:00 3000"));
+        fixture.issue(
+            &fixture.issue_custom(|params| {
+                params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth]
+            }),
         );
-        assert!(fault(&location).contains("not meant for this use"));
+        assert!(error_text(&fixture).contains("not meant for this use"));
 
-        let node = location.authority.node(&[HOST.to_owned()], 1).unwrap();
-        location.issue(&node);
-        location
-            .write("node.pem", &format!("{}{}", location.authority.certificate_pem(), node.certificate_pem));
+        let node = fixture.authority.node(&[HOST.to_owned()], 1).unwrap();
+        fixture.issue(&node);
+        fixture
+            .write("node.pem", &format!("{}{}", fixture.authority.certificate_pem(), node.certificate_pem));
         assert_eq!(
-            fault(&location),
+            error_text(&fixture),
             "node.pem: the certificate for the key node.key is not the first one in the file; put it first, \
              then the intermediates"
         );
-        location.write("node.pem", "");
-        assert_eq!(fault(&location), "node.pem: is empty; write a certificate into it, as PEM");
+        fixture.write("node.pem", "");
+        assert_eq!(error_text(&fixture), "node.pem: is empty; write a certificate into it, as PEM");
     }
 
     /// Kubernetes mounts secrets with mode 0644.
     #[test]
     fn a_key_that_others_can_read_is_used_with_a_warning() {
-        let location = Fixture::new();
-        std::fs::set_permissions(location.path("node.key"), Permissions::from_mode(0o644)).unwrap();
-        let warnings = server(&location.settings(ClientAuth::None)).unwrap().warnings;
+        let fixture = Fixture::new();
+        std::fs::set_permissions(fixture.path("node.key"), Permissions::from_mode(0o644)).unwrap();
+        let warnings = server(&fixture.settings(ClientAuth::None)).unwrap().warnings;
         assert!(
             warnings[0].contains("node.key: others can read this private key (mode 0644); run: chmod 600"),
             "{warnings:?}"
         );
-        assert!(links(&location.files()).is_ok());
+        assert!(peer_configs(&fixture.files()).is_ok());
     }
 
     #[test]
     fn a_missing_intermediate_is_named_and_accepted_once_it_is_there() {
-        let location = Fixture::new();
+        let fixture = Fixture::new();
         let mut params = CertificateParams::default();
         params.distinguished_name.push(rcgen::DnType::CommonName, "Middle CA");
         params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
@@ -265,22 +267,22 @@ mod tests {
         let mut root = CertificateParams::default();
         root.distinguished_name.push(rcgen::DnType::CommonName, "Root CA");
         root.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
-        location.write("ca.pem", &root.self_signed(&root_key).unwrap().pem());
+        fixture.write("ca.pem", &root.self_signed(&root_key).unwrap().pem());
         let key = KeyPair::generate().unwrap();
-        let middle = params.signed_by(&key, &Issuer::new(root, root_key)).unwrap();
+        let intermediate = params.signed_by(&key, &Issuer::new(root, root_key)).unwrap();
 
-        let authority = Authority::load(&middle.pem(), &key.serialize_pem()).unwrap();
+        let authority = Authority::load(&intermediate.pem(), &key.serialize_pem()).unwrap();
         let node = authority.node(&[HOST.to_owned()], 1).unwrap();
-        location.issue(&node);
-        let identity = server(&location.settings(ClientAuth::None)).unwrap();
-        assert!(connect(&location.client(None), &identity.config).is_ok());
-        assert!(links(&location.files()).is_ok());
+        fixture.issue(&node);
+        let identity = server(&fixture.settings(ClientAuth::None)).unwrap();
+        assert!(connect(&fixture.client(None), &identity.config).is_ok());
+        assert!(peer_configs(&fixture.files()).is_ok());
 
         let leaf = node.certificate_pem.split_inclusive("-----END CERTIFICATE-----").next().unwrap();
-        location.write("node.pem", leaf);
+        fixture.write("node.pem", leaf);
         let missing = "node.pem: an intermediate certificate is missing: there is no chain from the issuer 'CN=Middle \
              CA' to a trusted CA; append that issuer's certificate to the file";
-        assert_eq!(fault(&location), missing);
-        assert!(links(&location.files()).unwrap_err().to_string().ends_with(missing));
+        assert_eq!(error_text(&fixture), missing);
+        assert!(peer_configs(&fixture.files()).unwrap_err().to_string().ends_with(missing));
     }
 }

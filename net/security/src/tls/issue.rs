@@ -66,13 +66,13 @@ impl Authority {
     /// Loads an existing CA. `certificate_pem` has the CA's certificate first, followed by its issuers, if
     /// any.
     pub fn load(certificate_pem: &str, key_pem: &str) -> Result<Self, TlsError> {
-        let unusable = |wrong: &str| {
-            TlsError::new("CA certificate", wrong, "specify the PEM file of the CA certificate")
+        let unusable = |problem: &str| {
+            TlsError::new("CA certificate", problem, "specify the PEM file of the CA certificate")
         };
         let certificate = CertificateDer::from_pem_slice(certificate_pem.as_bytes())
             .map_err(|_| unusable("holds no PEM certificate"))?;
-        let facts = CertificateFields::of(&certificate).ok_or_else(|| unusable("cannot be parsed"))?;
-        if !facts.is_ca {
+        let fields = CertificateFields::of(&certificate).ok_or_else(|| unusable("cannot be parsed"))?;
+        if !fields.is_ca {
             return Err(unusable("is not a CA and cannot sign certificates"));
         }
         // Omit the reason, because it could reveal something about the key.
@@ -83,7 +83,7 @@ impl Authority {
                 "specify the PEM file of the CA's key",
             )
         })?;
-        if facts.public_key != key.subject_public_key_info() {
+        if fields.public_key != key.subject_public_key_info() {
             return Err(TlsError::new(
                 "CA key",
                 "does not match the CA certificate",
@@ -94,8 +94,8 @@ impl Authority {
         Ok(Self {
             issuer,
             certificate_pem: certificate_pem.to_owned(),
-            expires_at_s: u64::try_from(facts.expires_at_s).unwrap_or(0),
-            is_root: facts.is_self_issued,
+            expires_at_s: u64::try_from(fields.expires_at_s).unwrap_or(0),
+            is_root: fields.is_self_issued,
         })
     }
 
@@ -123,10 +123,10 @@ impl Authority {
         };
         let common_name: String = first.chars().take(COMMON_NAME_CHARS_MAX).collect();
         let (mut params, _) = params(&common_name, days, self.expires_at_s)?;
-        let names: Vec<String> = hosts.iter().map(|host| Name::of_host(host).to_string()).collect();
+        let names: Vec<String> = hosts.iter().map(|host| Name::from_host(host).to_string()).collect();
         if let Some(host) = names.iter().find(|name| !is_host(name)) {
-            let wrong = format!("'{host}' is neither a host name nor an IP address");
-            return Err(TlsError::new("hosts", wrong, "write it as in DNS, without a port"));
+            let problem = format!("'{host}' is neither a host name nor an IP address");
+            return Err(TlsError::new("hosts", problem, "write it as in DNS, without a port"));
         }
         params.subject_alt_names =
             CertificateParams::new(names).map_err(|error| failed(&error))?.subject_alt_names;
@@ -162,10 +162,10 @@ impl Authority {
 fn params(common_name: &str, days: u32, latest_s: u64) -> Result<(CertificateParams, u64), TlsError> {
     let chars = common_name.chars().count();
     if common_name.trim().is_empty() || chars > COMMON_NAME_CHARS_MAX {
-        let wrong = format!("has {chars} characters");
+        let problem = format!("has {chars} characters");
         return Err(TlsError::new(
             "common name",
-            wrong,
+            problem,
             format!("use 1 to {COMMON_NAME_CHARS_MAX} characters"),
         ));
     }

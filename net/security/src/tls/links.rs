@@ -16,15 +16,15 @@ use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 use super::certificate::{CertificateFields, Name};
 use super::error::TlsError;
 use super::files::Files;
-use super::identity::{Identity, shake_hands, unfit};
+use super::identity::{Identity, handshake_in_memory, rejection_error};
 use super::pem::Contents;
 use super::rejection::ISSUE_COMMAND;
-use super::sni::cover;
+use super::sni::matches_host;
 use super::trust::{Role, Trust};
 use super::verifier::{HostCheck, Verifier};
 
 /// A node's TLS identity for peer connections.
-pub struct LinkIdentity {
+pub struct PeerIdentity {
     /// Configuration for inbound peer connections.
     pub server: Arc<ServerConfig>,
     /// Configuration for outbound peer connections.
@@ -40,7 +40,7 @@ pub struct LinkIdentity {
 /// Reads the files and returns the configurations for both directions, and the certificate's expiry time in
 /// seconds since 1970. Sessions are never resumed: peer connections are few, and each must be checked against
 /// the current CAs and revocation lists.
-pub fn links(files: &Files) -> Result<(Arc<ServerConfig>, Arc<ClientConfig>, i64), TlsError> {
+pub fn peer_configs(files: &Files) -> Result<(Arc<ServerConfig>, Arc<ClientConfig>, i64), TlsError> {
     let identity =
         from_contents(files, &Contents::read(files, &super::Passwords::default())?, UnixTime::now())?;
     Ok((identity.server, identity.client, identity.expires_at_s))
@@ -50,7 +50,7 @@ pub(super) fn from_contents(
     files: &Files,
     contents: &Contents,
     now: UnixTime,
-) -> Result<LinkIdentity, TlsError> {
+) -> Result<PeerIdentity, TlsError> {
     let provider = Arc::new(super::cryptography::fastest());
     let identity = Identity::load(
         (&files.certificate, &contents.certificate),
@@ -67,7 +67,7 @@ pub(super) fn from_contents(
     };
     let location = files.certificate.display();
     let as_host = |name: &Name| ServerName::try_from(name.to_string().replacen('*', "node", 1)).ok();
-    let Some(own_name) = identity.facts.names.iter().find_map(as_host) else {
+    let Some(own_name) = identity.fields.names.iter().find_map(as_host) else {
         return Err(TlsError::new(
             location,
             "names no host (subject alternative name), so other nodes cannot tell it from a client's certificate",
@@ -76,13 +76,13 @@ pub(super) fn from_contents(
     };
     for role in [Role::Server, Role::Node] {
         let verified = trust.verify(&identity.chain[0], &identity.chain[1..], role, now);
-        verified.map_err(|rejection| unfit(&files.certificate, &identity.facts, &rejection))?;
+        verified.map_err(|rejection| rejection_error(&files.certificate, &identity.fields, &rejection))?;
     }
 
     let broken =
         |error: &dyn std::fmt::Display| TlsError::new(&location, error, "have the files issued again");
-    let clients = Verifier::of_clients(&trust, &provider, Role::Node, true);
-    let servers = Verifier::of_servers(&trust, &provider, HostCheck::AlternativeNames);
+    let clients = Verifier::for_clients(&trust, &provider, Role::Node, true);
+    let servers = Verifier::for_servers(&trust, &provider, HostCheck::AlternativeNames);
 
     let mut server = ServerConfig::builder_with_provider(Arc::clone(&provider))
         .with_protocol_versions(&[&TLS13])
@@ -100,12 +100,13 @@ pub(super) fn from_contents(
     client.resumption = Resumption::disabled();
 
     let (server, client) = (Arc::new(server), Arc::new(client));
-    shake_hands(Arc::clone(&client), Arc::clone(&server), own_name).map_err(|error| broken(&error))?;
-    Ok(LinkIdentity {
+    handshake_in_memory(Arc::clone(&client), Arc::clone(&server), own_name)
+        .map_err(|error| broken(&error))?;
+    Ok(PeerIdentity {
         server,
         client,
-        expires_at_s: identity.facts.expires_at_s,
-        names: identity.facts.names.iter().map(Name::to_string).collect(),
+        expires_at_s: identity.fields.expires_at_s,
+        names: identity.fields.names.iter().map(Name::to_string).collect(),
         warnings: [&contents.warnings[..], &trust.warnings].concat(),
     })
 }
@@ -116,5 +117,8 @@ pub(super) fn from_contents(
 #[must_use]
 pub fn is_for_host(certificate: &CertificateDer<'_>, host: &str) -> bool {
     CertificateFields::of(certificate)
-        .is_some_and(|facts| cover(&facts.names.iter().map(Name::to_string).collect::<Vec<_>>(), host))
+        .is_some_and(|facts| matches_host(&facts.names.iter().map(Name::to_string).collect::<Vec<_>>(), host))
 }
+
+#[doc(hidden)]
+pub use crate::former::tls_links::*;

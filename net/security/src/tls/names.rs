@@ -13,7 +13,7 @@ pub use super::rules::MappingRules;
 use crate::principal::Principal;
 
 /// The only attribute types that Java writes as keywords. All others are written as OIDs.
-const WORDS: [(&str, &str); 9] = [
+const ATTRIBUTE_KEYWORDS: [(&str, &str); 9] = [
     ("2.5.4.3", "CN"),
     ("2.5.4.6", "C"),
     ("2.5.4.7", "L"),
@@ -37,7 +37,7 @@ pub fn subject_name(certificate: &CertificateDer<'_>) -> Result<String, TlsError
 /// check expiry for a resumed session, so the caller must.
 #[must_use]
 pub fn expires_at_s(certificate: &CertificateDer<'_>) -> Option<i64> {
-    CertificateFields::of(certificate).map(|facts| facts.expires_at_s)
+    CertificateFields::of(certificate).map(|fields| fields.expires_at_s)
 }
 
 /// Returns a client's principal from its certificate chain, leaf first. A client without a certificate is
@@ -60,10 +60,10 @@ pub(super) fn java_name(name: &X509Name<'_>) -> String {
 fn java_attribute(attribute: &AttributeTypeAndValue<'_>) -> String {
     let number = attribute.attr_type().to_id_string();
     let value = attribute.attr_value();
-    let word = WORDS.iter().find(|(known, _)| *known == number).map(|(_, word)| *word);
-    match (word, text_of(value)) {
-        (Some(word), Some(text)) => format!("{word}={}", escaped(&text)),
-        (Some(word), None) => format!("{word}=#{}", hex(value)),
+    let keyword = ATTRIBUTE_KEYWORDS.iter().find(|(known, _)| *known == number).map(|(_, keyword)| *keyword);
+    match (keyword, text_of(value)) {
+        (Some(keyword), Some(text)) => format!("{keyword}={}", escaped(&text)),
+        (Some(keyword), None) => format!("{keyword}=#{}", hex(value)),
         (None, _) => format!("{number}=#{}", hex(value)),
     }
 }

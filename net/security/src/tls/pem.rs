@@ -42,7 +42,7 @@ impl Contents {
             warnings: [&files.key]
                 .into_iter()
                 .chain(&files.by_name)
-                .filter_map(|path| exposure(path))
+                .filter_map(|path| permissions_warning(path))
                 .collect(),
         })
     }
@@ -71,26 +71,26 @@ pub(crate) fn read_plain(path: &Path, usage: Usage, passwords: &Passwords) -> Re
 /// Reads a file as text. Binary contents are returned unchanged, so that a later error can name their format.
 pub(crate) fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
     let bytes =
-        File::open(expand_home(path)).and_then(file::read_bytes).map_err(|error| unreadable(path, &error))?;
+        File::open(expand_home(path)).and_then(file::read_bytes).map_err(|error| read_error(path, &error))?;
     match file::decode(&bytes, Latin1::Everywhere) {
         _ if stores::is_store(&bytes) => Ok(bytes),
         Ok(text) if text.contains("-----BEGIN") => Ok(text.into_bytes()),
-        Err(error) if binary_kind(&bytes).is_none() => Err(unreadable(path, &error)),
+        Err(error) if binary_kind(&bytes).is_none() => Err(read_error(path, &error)),
         _ => Ok(bytes),
     }
 }
 
 /// Returns a warning if other users can read the private key at `path`. The key is still used, because
 /// Kubernetes mounts secrets with mode 0644.
-fn exposure(path: &Path) -> Option<String> {
-    let about = std::fs::metadata(expand_home(path)).ok()?;
-    let (location, mode) = (path.display(), about.mode() & 0o7777);
-    is_open_to_others(about.mode(), about.uid(), own_user()).then(|| {
+fn permissions_warning(path: &Path) -> Option<String> {
+    let metadata = std::fs::metadata(expand_home(path)).ok()?;
+    let (location, mode) = (path.display(), metadata.mode() & 0o7777);
+    is_too_permissive(metadata.mode(), metadata.uid(), process_uid()).then(|| {
         format!("{location}: others can read this private key (mode {mode:04o}); run: chmod 600 {location}")
     })
 }
 
-fn unreadable(path: &Path, error: &std::io::Error) -> TlsError {
+fn read_error(path: &Path, error: &std::io::Error) -> TlsError {
     let location = if path.as_os_str().is_empty() {
         "(no file specified)".to_owned()
     } else {
@@ -108,15 +108,15 @@ fn unreadable(path: &Path, error: &std::io::Error) -> TlsError {
 /// Returns whether a key's file mode is too permissive. A root-owned file may be group-readable if this
 /// process is not root, because that is the only way for Kubernetes to give secrets to an unprivileged
 /// process.
-fn is_open_to_others(mode: u32, owner: u32, us: Option<u32>) -> bool {
+fn is_too_permissive(mode: u32, owner: u32, us: Option<u32>) -> bool {
     let is_shared_by_root = owner == 0 && us.is_some_and(|us| us != 0);
     let rejected = if is_shared_by_root { 0o037 } else { 0o077 };
     mode & rejected != 0
 }
 
 /// Returns this process's user id. Reading it from `/proc` avoids an unsafe call.
-fn own_user() -> Option<u32> {
-    std::fs::metadata("/proc/self").ok().map(|about| about.uid())
+fn process_uid() -> Option<u32> {
+    std::fs::metadata("/proc/self").ok().map(|metadata| metadata.uid())
 }
 
 /// Returns all certificates in a file, in file order. It is an error if there is none.
@@ -194,32 +194,32 @@ fn first_label(bytes: &[u8]) -> Option<String> {
 mod tests {
     use super::*;
 
-    fn wrong(bytes: &[u8]) -> String {
+    fn error_text(bytes: &[u8]) -> String {
         certificates(Path::new("node.pem"), bytes).unwrap_err().to_string()
     }
 
     #[test]
     fn error_names_the_actual_file_format() {
-        assert_eq!(wrong(b" \n"), "node.pem: is empty; write a certificate into it, as PEM");
-        assert!(wrong(b"\xFE\xED\xFE\xED\0\0\0\x02").starts_with("node.pem: is a key store; specify"));
-        assert!(wrong(b"\x30\x82\x01\x01").starts_with("node.pem: is binary (DER); convert"));
-        assert!(wrong(b"hello").starts_with("node.pem: is not PEM; "));
+        assert_eq!(error_text(b" \n"), "node.pem: is empty; write a certificate into it, as PEM");
+        assert!(error_text(b"\xFE\xED\xFE\xED\0\0\0\x02").starts_with("node.pem: is a key store; specify"));
+        assert!(error_text(b"\x30\x82\x01\x01").starts_with("node.pem: is binary (DER); convert"));
+        assert!(error_text(b"hello").starts_with("node.pem: is not PEM; "));
         let key = b"-----BEGIN PRIVATE KEY-----\nMDEy\n-----END PRIVATE KEY-----\n";
-        assert_eq!(wrong(key), "node.pem: holds PRIVATE KEY, not a certificate; specify the right file");
-        assert!(wrong(b"-----BEGIN CERTIFICATE-----\nMDEy\n").contains("is corrupt or truncated"));
+        assert_eq!(error_text(key), "node.pem: holds PRIVATE KEY, not a certificate; specify the right file");
+        assert!(error_text(b"-----BEGIN CERTIFICATE-----\nMDEy\n").contains("is corrupt or truncated"));
         let nonsense = b"-----BEGIN CERTIFICATE-----\nMDEy\n-----END CERTIFICATE-----\n";
-        assert!(wrong(nonsense).contains("certificate 1 in it cannot be parsed"));
+        assert!(error_text(nonsense).contains("certificate 1 in it cannot be parsed"));
     }
 
     #[test]
     fn detects_key_files_that_others_can_read() {
-        assert!(!is_open_to_others(0o100_600, 7, Some(7)));
-        assert!(is_open_to_others(0o100_640, 7, Some(7)));
-        assert!(is_open_to_others(0o100_604, 7, Some(7)));
-        assert!(!is_open_to_others(0o100_440, 0, Some(7)), "a secret that Kubernetes shares with our group");
-        assert!(is_open_to_others(0o100_444, 0, Some(7)));
-        assert!(is_open_to_others(0o100_440, 0, Some(0)));
-        assert!(is_open_to_others(0o100_440, 0, None));
+        assert!(!is_too_permissive(0o100_600, 7, Some(7)));
+        assert!(is_too_permissive(0o100_640, 7, Some(7)));
+        assert!(is_too_permissive(0o100_604, 7, Some(7)));
+        assert!(!is_too_permissive(0o100_440, 0, Some(7)), "a secret that Kubernetes shares with our group");
+        assert!(is_too_permissive(0o100_444, 0, Some(7)));
+        assert!(is_too_permissive(0o100_440, 0, Some(0)));
+        assert!(is_too_permissive(0o100_440, 0, None));
     }
 
     #[test]

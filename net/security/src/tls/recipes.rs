@@ -21,7 +21,7 @@ use super::rejection::ISSUE_COMMAND;
 use super::tests::{Fixture, HOST, connect};
 use super::trust::{Role, Trust};
 use super::verifier::Verifier;
-use super::{ClientAuth, ClientSettings, TlsSettings, TlsVersion, client, is_for_host, links, server};
+use super::{ClientAuth, ClientSettings, TlsSettings, TlsVersion, client, is_for_host, peer_configs, server};
 
 const RECIPES: &str = include_str!("recipes.txt");
 
@@ -85,7 +85,7 @@ fn handshakes(settings: &TlsSettings, chain: &str) -> [Result<(), Error>; 4] {
     let (dialling, listening) = peer(chain);
     let listener =
         |version| server(&TlsSettings { versions: vec![version], ..settings.clone() }).unwrap().config;
-    let (accepting, connecting, _) = links(&settings.files).unwrap();
+    let (accepting, connecting, _) = peer_configs(&settings.files).unwrap();
     [
         connect(&dialling, &listener(TlsVersion::Tls12)).map(drop),
         connect(&dialling, &listener(TlsVersion::Tls13)).map(drop),
@@ -162,7 +162,7 @@ fn the_same_certificates_serve_as_our_own() {
         let ours = client(&ClientSettings { trusted, identity, verify_host: false }).expect(chain);
         connect(&ours, &server(&settings).expect(chain).config).expect(chain);
         if is_for_host(&certificates(chain)[0], HOST) {
-            let (accepting, connecting, _) = links(&settings.files).expect(chain);
+            let (accepting, connecting, _) = peer_configs(&settings.files).expect(chain);
             connect(&connecting, &accepting).expect(chain);
         }
     }
@@ -226,7 +226,7 @@ fn a_node_with_a_weak_certificate_does_not_start_and_gives_a_command() {
     let (directory, settings) = node("rsa-ca", "");
     directory.write("node.pem", &file("sha1"));
     directory.write("node.key", key("sha1"));
-    for error in [server(&settings).unwrap_err(), links(&settings.files).unwrap_err()] {
+    for error in [server(&settings).unwrap_err(), peer_configs(&settings.files).unwrap_err()] {
         let text = error.to_string();
         assert!(text.contains("SHA-1") && text.ends_with(ISSUE_COMMAND), "{text}");
     }

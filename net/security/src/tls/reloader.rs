@@ -1,5 +1,5 @@
-//! Reloads certificates without a restart. The node calls [`Keeper::look`] once a minute, and
-//! [`Keeper::reload`] when an operator requests it. Each new connection uses the identity that is current
+//! Reloads certificates without a restart. The node calls [`Reloader::reload_if_changed`] once a minute, and
+//! [`Reloader::reload`] when an operator requests it. Each new connection uses the identity that is current
 //! when the connection starts.
 //!
 //! Changes are detected by file contents rather than timestamps or inodes, because Kubernetes updates secrets
@@ -14,7 +14,7 @@ use rustls_pki_types::UnixTime;
 
 use super::error::TlsError;
 use super::files::{Files, TlsSettings};
-use super::links::{self, LinkIdentity};
+use super::links::{self, PeerIdentity};
 use super::pem::Contents;
 use super::server::{self, ServerIdentity};
 use super::stores::Passwords;
@@ -31,7 +31,7 @@ pub struct Reloaded {
 type Build<T> = Box<dyn Fn(&Contents, Option<&T>) -> Result<(T, Reloaded), TlsError> + Send>;
 
 /// Keeps an identity up to date with its files. If the files are invalid, the old identity stays in use.
-pub struct Keeper<T = ServerIdentity> {
+pub struct Reloader<T = ServerIdentity> {
     files: Files,
     passwords: Passwords,
     build: Build<T>,
@@ -39,10 +39,10 @@ pub struct Keeper<T = ServerIdentity> {
     /// Fingerprint of the file contents that `current` was built from.
     fingerprint: [u8; 32],
     /// The last reported error, so that it is not reported again every minute.
-    fault: Option<TlsError>,
+    last_error: Option<TlsError>,
 }
 
-impl Keeper<ServerIdentity> {
+impl Reloader<ServerIdentity> {
     /// Loads a listener's identity for the first time.
     pub fn new(settings: TlsSettings) -> Result<Self, TlsError> {
         Self::with_passwords(settings, &Passwords::default())
@@ -54,7 +54,7 @@ impl Keeper<ServerIdentity> {
         Self::of(files, passwords, move |contents, old| {
             let new = server::from_contents(&settings, contents, UnixTime::now())?;
             if let Some(old) = old {
-                succeeds(&settings, old, &new)?;
+                check_replacement(&settings, old, &new)?;
             }
             let reported = Reloaded { expires_at_s: new.expires_at_s, warnings: new.warnings.clone() };
             Ok((new, reported))
@@ -62,14 +62,14 @@ impl Keeper<ServerIdentity> {
     }
 }
 
-impl Keeper<LinkIdentity> {
+impl Reloader<PeerIdentity> {
     /// Loads the identity for a node's peer connections for the first time.
-    pub fn for_links(files: Files) -> Result<Self, TlsError> {
-        Self::for_links_with_passwords(files, &Passwords::default())
+    pub fn for_peers(files: Files) -> Result<Self, TlsError> {
+        Self::for_peers_with_passwords(files, &Passwords::default())
     }
 
-    /// Like [`Self::for_links`], for files that may have passwords.
-    pub fn for_links_with_passwords(files: Files, passwords: &Passwords) -> Result<Self, TlsError> {
+    /// Like [`Self::for_peers`], for files that may have passwords.
+    pub fn for_peers_with_passwords(files: Files, passwords: &Passwords) -> Result<Self, TlsError> {
         let paths = files.clone();
         Self::of(files, passwords, move |contents, _| {
             let new = links::from_contents(&paths, contents, UnixTime::now())?;
@@ -79,7 +79,7 @@ impl Keeper<LinkIdentity> {
     }
 }
 
-impl<T> Keeper<T> {
+impl<T> Reloader<T> {
     fn of(
         files: Files,
         passwords: &Passwords,
@@ -93,7 +93,7 @@ impl<T> Keeper<T> {
             build: Box::new(build),
             current: Arc::new(ArcSwap::from_pointee(first)),
             fingerprint: contents.fingerprint(),
-            fault: None,
+            last_error: None,
         })
     }
 
@@ -105,22 +105,22 @@ impl<T> Keeper<T> {
 
     /// Reloads the files if their contents have changed. Returns `None` if there is nothing to report: the
     /// files are unchanged, or still have the same error.
-    pub fn look(&mut self) -> Option<Result<Reloaded, TlsError>> {
+    pub fn reload_if_changed(&mut self) -> Option<Result<Reloaded, TlsError>> {
         let response = Contents::read(&self.files, &self.passwords).and_then(|contents| {
             if contents.fingerprint() == self.fingerprint {
                 return Ok(None);
             }
-            self.take_over(&contents).map(Some)
+            self.install(&contents).map(Some)
         });
         match response {
-            Ok(news) => {
-                self.fault = None;
-                news.map(Ok)
+            Ok(reloaded) => {
+                self.last_error = None;
+                reloaded.map(Ok)
             }
-            Err(fault) if self.fault.as_ref() == Some(&fault) => None,
-            Err(fault) => {
-                self.fault = Some(fault.clone());
-                Some(Err(fault))
+            Err(failure) if self.last_error.as_ref() == Some(&failure) => None,
+            Err(failure) => {
+                self.last_error = Some(failure.clone());
+                Some(Err(failure))
             }
         }
     }
@@ -128,12 +128,12 @@ impl<T> Keeper<T> {
     /// Reloads the files unconditionally and always returns the result. Cached sessions are dropped.
     pub fn reload(&mut self) -> Result<Reloaded, TlsError> {
         let response =
-            Contents::read(&self.files, &self.passwords).and_then(|contents| self.take_over(&contents));
-        self.fault = response.as_ref().err().cloned();
+            Contents::read(&self.files, &self.passwords).and_then(|contents| self.install(&contents));
+        self.last_error = response.as_ref().err().cloned();
         response
     }
 
-    fn take_over(&mut self, contents: &Contents) -> Result<Reloaded, TlsError> {
+    fn install(&mut self, contents: &Contents) -> Result<Reloaded, TlsError> {
         let (new, reported) = (self.build)(contents, Some(&self.current.load()))?;
         self.current.store(Arc::new(new));
         self.fingerprint = contents.fingerprint();
@@ -143,32 +143,39 @@ impl<T> Keeper<T> {
 
 /// Checks that the new certificate may replace the old one. A changed subject or a missing host name is
 /// rejected by default, because it is more often caused by a wrong file than by an intended change.
-fn succeeds(settings: &TlsSettings, old: &ServerIdentity, new: &ServerIdentity) -> Result<(), TlsError> {
+fn check_replacement(
+    settings: &TlsSettings,
+    old: &ServerIdentity,
+    new: &ServerIdentity,
+) -> Result<(), TlsError> {
     let location = settings.files.certificate.display();
     if !settings.allow_dn_changes && old.subject != new.subject {
-        let wrong = format!("is now for '{}', not for '{}'", new.subject, old.subject);
+        let problem = format!("is now for '{}', not for '{}'", new.subject, old.subject);
         return Err(TlsError::new(
             location,
-            wrong,
+            problem,
             "set ssl.allow.dn.changes=true if this is intended, or restart",
         ));
     }
-    let lost = old.names.iter().find(|name| !new.names.contains(name));
-    if let Some(lost) = lost.filter(|_| !settings.allow_san_changes) {
-        let wrong = format!("is no longer for the host '{lost}'");
+    let missing_name = old.names.iter().find(|name| !new.names.contains(name));
+    if let Some(missing_name) = missing_name.filter(|_| !settings.allow_san_changes) {
+        let problem = format!("is no longer for the host '{missing_name}'");
         return Err(TlsError::new(
             location,
-            wrong,
+            problem,
             "set ssl.allow.san.changes=true if this is intended, or restart",
         ));
     }
     Ok(())
 }
 
+#[doc(hidden)]
+pub use crate::former::tls_reloader::*;
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::tls::tests::{Fixture, HOST, connect, revocations, talk};
+    use crate::tls::tests::{Fixture, HOST, connect, revocations, send_and_receive};
     use crate::tls::{ClientAuth, Issued};
 
     fn node(fixture: &Fixture, hosts: &[&str]) -> Issued {
@@ -177,7 +184,7 @@ mod tests {
     }
 
     /// Returns the certificate that the server presents to a new client.
-    fn seen(fixture: &Fixture, current: &ArcSwap<ServerIdentity>) -> Vec<u8> {
+    fn presented_certificate(fixture: &Fixture, current: &ArcSwap<ServerIdentity>) -> Vec<u8> {
         let (client, _) = connect(&fixture.client(None), &current.load().config).unwrap();
         client.peer_certificates().unwrap()[0].to_vec()
     }
@@ -185,82 +192,82 @@ mod tests {
     #[test]
     fn new_files_serve_new_clients_and_leave_the_others_alone() {
         let fixture = Fixture::new();
-        let mut reloader = Keeper::new(fixture.settings(ClientAuth::None)).unwrap();
+        let mut reloader = Reloader::new(fixture.settings(ClientAuth::None)).unwrap();
         let current = reloader.current();
-        let before = seen(&fixture, &current);
+        let before = presented_certificate(&fixture, &current);
         let (mut client, mut server) = connect(&fixture.client(None), &current.load().config).unwrap();
-        assert_eq!(reloader.look(), None);
+        assert_eq!(reloader.reload_if_changed(), None);
 
         fixture.issue(&node(&fixture, &[HOST, "10.0.0.1", "more.example"]));
-        let reported = reloader.look().unwrap().unwrap();
+        let reported = reloader.reload_if_changed().unwrap().unwrap();
         assert_eq!(reported.expires_at_s, current.load().expires_at_s);
-        assert_eq!(reloader.look(), None);
-        assert_ne!(seen(&fixture, &current), before);
-        assert_eq!(talk(&mut client, &mut server, b"still here"), b"still here");
+        assert_eq!(reloader.reload_if_changed(), None);
+        assert_ne!(presented_certificate(&fixture, &current), before);
+        assert_eq!(send_and_receive(&mut client, &mut server, b"still here"), b"still here");
     }
 
     #[test]
     fn no_connection_fails_while_certificates_are_replaced() {
         let fixture = Fixture::new();
-        let mut reloader = Keeper::new(fixture.settings(ClientAuth::None)).unwrap();
+        let mut reloader = Reloader::new(fixture.settings(ClientAuth::None)).unwrap();
         let (current, client) = (reloader.current(), fixture.client(None));
         std::thread::scope(|scope| {
             for _ in 0..2 {
                 scope.spawn(|| {
                     for _ in 0..50 {
                         let (mut client, mut server) = connect(&client, &current.load().config).unwrap();
-                        talk(&mut server, &mut client, b"x");
+                        send_and_receive(&mut server, &mut client, b"x");
                     }
                 });
             }
             for _ in 0..10 {
                 fixture.issue(&node(&fixture, &[HOST, "10.0.0.1"]));
-                assert!(reloader.look().unwrap().is_ok());
+                assert!(reloader.reload_if_changed().unwrap().is_ok());
             }
         });
     }
 
     #[test]
-    fn half_written_files_keep_the_old_identity_until_they_fit() {
+    fn half_written_files_keep_the_old_identity_until_they_match() {
         let fixture = Fixture::new();
-        let mut reloader = Keeper::new(fixture.settings(ClientAuth::None)).unwrap();
+        let mut reloader = Reloader::new(fixture.settings(ClientAuth::None)).unwrap();
         let current = reloader.current();
-        let before = seen(&fixture, &current);
+        let before = presented_certificate(&fixture, &current);
         let new = node(&fixture, &[HOST, "10.0.0.1"]);
 
         fixture.write("node.pem", &new.certificate_pem);
-        let fault = reloader.look().unwrap().unwrap_err().to_string();
-        assert!(fault.contains("is not the key of the certificate"), "{fault}");
-        assert_eq!(reloader.look(), None, "the same error is reported once");
+        let failure = reloader.reload_if_changed().unwrap().unwrap_err().to_string();
+        assert!(failure.contains("is not the key of the certificate"), "{failure}");
+        assert_eq!(reloader.reload_if_changed(), None, "the same error is reported once");
         assert!(reloader.reload().is_err(), "an explicit reload always reports it");
         fixture.write("node.key", "");
-        assert!(reloader.look().unwrap().unwrap_err().to_string().contains("is empty"));
-        assert_eq!(seen(&fixture, &current), before);
+        assert!(reloader.reload_if_changed().unwrap().unwrap_err().to_string().contains("is empty"));
+        assert_eq!(presented_certificate(&fixture, &current), before);
 
         fixture.write("node.key", &new.key_pem);
-        assert!(reloader.look().unwrap().is_ok());
-        assert_ne!(seen(&fixture, &current), before);
+        assert!(reloader.reload_if_changed().unwrap().is_ok());
+        assert_ne!(presented_certificate(&fixture, &current), before);
     }
 
     #[test]
     fn another_subject_or_fewer_hosts_must_be_allowed() {
         let fixture = Fixture::new();
         let mut settings = fixture.settings(ClientAuth::None);
-        let mut careful = Keeper::new(settings.clone()).unwrap();
+        let mut strict = Reloader::new(settings.clone()).unwrap();
         fixture.issue(&node(&fixture, &[HOST]));
-        let fault = careful.look().unwrap().unwrap_err().to_string();
+        let failure = strict.reload_if_changed().unwrap().unwrap_err().to_string();
         assert!(
-            fault.contains("no longer for the host '10.0.0.1'; set ssl.allow.san.changes=true"),
-            "{fault}"
+            failure.contains("no longer for the host '10.0.0.1'; set ssl.allow.san.changes=true"),
+            "{failure}"
         );
         fixture.issue(&node(&fixture, &["new.example", HOST, "10.0.0.1"]));
-        let fault = careful.look().unwrap().unwrap_err().to_string();
-        assert!(fault.contains("is now for 'CN=new.example', not for 'CN=node1.example'"), "{fault}");
+        let failure = strict.reload_if_changed().unwrap().unwrap_err().to_string();
+        assert!(failure.contains("is now for 'CN=new.example', not for 'CN=node1.example'"), "{failure}");
 
         (settings.allow_dn_changes, settings.allow_san_changes) = (true, true);
-        let mut easy = Keeper::new(settings).unwrap();
+        let mut lenient = Reloader::new(settings).unwrap();
         fixture.issue(&node(&fixture, &["other.example"]));
-        assert!(easy.look().unwrap().is_ok());
+        assert!(lenient.reload_if_changed().unwrap().is_ok());
     }
 
     #[test]
@@ -269,29 +276,29 @@ mod tests {
         fixture.write("revoked.pem", &revocations(&fixture.authority, &[]));
         let mut settings = fixture.settings(ClientAuth::Required);
         settings.files.revoked = Some(fixture.path("revoked.pem"));
-        let mut reloader = Keeper::new(settings).unwrap();
+        let mut reloader = Reloader::new(settings).unwrap();
         let mallory = fixture.authority.client("mallory", 1).unwrap();
         let client = fixture.client(Some(&mallory));
         let dial = || {
             let (mut client, mut server) = connect(&client, &reloader.current.load().config)?;
-            talk(&mut server, &mut client, b"x");
+            send_and_receive(&mut server, &mut client, b"x");
             Ok::<_, rustls::Error>(server.handshake_kind())
         };
         dial().unwrap();
         assert_eq!(dial(), Ok(Some(rustls::HandshakeKind::Resumed)));
         fixture.write("revoked.pem", &revocations(&fixture.authority, &[&mallory]));
-        assert!(reloader.look().unwrap().is_ok());
+        assert!(reloader.reload_if_changed().unwrap().is_ok());
         let error = connect(&client, &reloader.current.load().config).unwrap_err();
         assert!(error.to_string().contains("Revoked"), "{error}");
     }
 
     #[test]
-    fn links_are_renewed_for_both_directions() {
+    fn peer_certificates_are_reloaded_for_both_directions() {
         let fixture = Fixture::new();
-        let mut reloader = Keeper::for_links(fixture.files()).unwrap();
+        let mut reloader = Reloader::for_peers(fixture.files()).unwrap();
         let old = reloader.current().load_full();
         fixture.issue(&node(&fixture, &[HOST]));
-        assert!(reloader.look().unwrap().is_ok());
+        assert!(reloader.reload_if_changed().unwrap().is_ok());
         let new = reloader.current().load_full();
         let (client, server) = connect(&new.client, &old.server).unwrap();
         assert_ne!(client.peer_certificates(), server.peer_certificates());

@@ -28,11 +28,11 @@ impl Revocations {
     ) -> Result<Self, TlsError> {
         let mut all = Self::default();
         for (index, list) in lists.iter().enumerate() {
-            let wrong = |problem: &str, remedy| {
+            let crl_error = |problem: &str, remedy| {
                 TlsError::new(path.display(), format!("list {} in it {problem}", index + 1), remedy)
             };
             let (_, list) = CertificateRevocationList::from_der(list)
-                .map_err(|_| wrong("cannot be parsed", "have it issued again"))?;
+                .map_err(|_| crl_error("cannot be parsed", "have it issued again"))?;
             // The only critical extension that a CRL entry can have is one that names another issuer, which
             // makes the list an indirect CRL.
             if list
@@ -40,7 +40,7 @@ impl Revocations {
                 .flat_map(|entry| entry.extensions())
                 .any(|extension| extension.critical)
             {
-                return Err(wrong(
+                return Err(crl_error(
                     "is an indirect CRL",
                     "use a list that the certificates' own CA has issued",
                 ));

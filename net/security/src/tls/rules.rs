@@ -212,11 +212,11 @@ fn pieces(replacement: &str, groups: usize) -> Result<Vec<Piece>, String> {
                         "in the replacement '{replacement}' write $1 for a group and \\$ for a dollar sign"
                     ));
                 }
-                let fitting = (1..=digits).rev().find_map(|length| {
+                let group_reference = (1..=digits).rev().find_map(|length| {
                     let group = rest[..length].parse::<usize>().ok()?;
                     (group <= groups).then_some((group, length))
                 });
-                match fitting {
+                match group_reference {
                     Some((group, length)) => {
                         pieces.push(Piece::Text(std::mem::take(&mut text)));
                         pieces.push(Piece::Group(group));

@@ -16,9 +16,9 @@ use rustls_pki_types::{ServerName, UnixTime};
 use super::certificate::Name;
 use super::error::TlsError;
 use super::files::{ClientAuth, TlsSettings, TlsVersion};
-use super::identity::{Identity, shake_hands};
+use super::identity::{Identity, handshake_in_memory};
 use super::pem::Contents;
-use super::sni::{ByName, cover};
+use super::sni::{ByName, matches_host};
 use super::trust::{Role, Trust};
 use super::verifier::Verifier;
 
@@ -50,7 +50,7 @@ impl ServerIdentity {
     /// Returns whether a certificate covers `host`. Clients that do not verify host names connect either way.
     #[must_use]
     pub fn serves(&self, host: &str) -> bool {
-        cover(&self.names, host)
+        matches_host(&self.names, host)
     }
 }
 
@@ -78,7 +78,7 @@ pub(super) fn from_contents(
 
     let mut warnings = contents.warnings.clone();
     warnings.extend(identity.check_chain(&files.certificate, roots, now)?);
-    if identity.facts.names.is_empty() {
+    if identity.fields.names.is_empty() {
         warnings.push(format!(
             "{}: names no host (subject alternative name); most clients refuse it",
             files.certificate.display()
@@ -104,8 +104,8 @@ pub(super) fn from_contents(
     config.send_tls13_tickets = 1;
     Ok(ServerIdentity {
         config: Arc::new(config),
-        expires_at_s: identities.iter().map(|one| one.facts.expires_at_s).min().unwrap_or_default(),
-        names: identities.iter().flat_map(|one| &one.facts.names).map(Name::to_string).collect(),
+        expires_at_s: identities.iter().map(|one| one.fields.expires_at_s).min().unwrap_or_default(),
+        names: identities.iter().flat_map(|one| &one.fields.names).map(Name::to_string).collect(),
         subject: super::names::subject_name(&identities[0].chain[0])?,
         warnings,
     })
@@ -148,7 +148,7 @@ fn verifier(
             "set the CA's certificate: trusted = FILE",
         ));
     };
-    Ok(Verifier::of_clients(trust, provider, Role::Client, client_auth == ClientAuth::Required))
+    Ok(Verifier::for_clients(trust, provider, Role::Client, client_auth == ClientAuth::Required))
 }
 
 /// Performs a test handshake in each TLS version. Returns a warning for each version in which the key matches
@@ -168,7 +168,7 @@ fn self_test(
             .with_custom_certificate_verifier(Verifier::for_self_test(provider))
             .with_no_client_auth();
         let host = ServerName::IpAddress(std::net::Ipv4Addr::LOCALHOST.into());
-        if let Err(error) = shake_hands(Arc::new(client), Arc::clone(&server), host) {
+        if let Err(error) = handshake_in_memory(Arc::new(client), Arc::clone(&server), host) {
             failures.push(format!("no handshake succeeds with {:?} and this key: {error}", version.version));
         }
     }
@@ -237,7 +237,7 @@ fn iana_name(suite: &SupportedCipherSuite) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::super::links;
+    use super::super::peer_configs;
     use super::super::tests::{Fixture, connect};
     use super::*;
 
@@ -270,7 +270,7 @@ mod tests {
         let identity = server(&directory.settings(ClientAuth::None)).unwrap();
         assert!(identity.warnings[0].contains("is self-signed"), "{:?}", identity.warnings);
         assert!(identity.warnings[1].contains("names no host"), "{:?}", identity.warnings);
-        assert!(links(&directory.files()).unwrap_err().to_string().contains("names no host"));
+        assert!(peer_configs(&directory.files()).unwrap_err().to_string().contains("names no host"));
     }
 
     #[test]

@@ -19,7 +19,7 @@ pub(super) struct ByName(Vec<(Vec<String>, Arc<dyn ResolvesServerCert>)>);
 impl ByName {
     pub(super) fn new(identities: &[Identity]) -> Self {
         let entry = |identity: &Identity| {
-            (identity.facts.names.iter().map(Name::to_string).collect(), Arc::clone(&identity.resolver) as _)
+            (identity.fields.names.iter().map(Name::to_string).collect(), Arc::clone(&identity.resolver) as _)
         };
         Self(identities.iter().map(entry).collect())
     }
@@ -27,14 +27,15 @@ impl ByName {
 
 impl ResolvesServerCert for ByName {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        let named = hello.server_name().and_then(|host| self.0.iter().find(|(names, _)| cover(names, host)));
+        let named =
+            hello.server_name().and_then(|host| self.0.iter().find(|(names, _)| matches_host(names, host)));
         named.or(self.0.first())?.1.resolve(hello)
     }
 }
 
 /// Returns whether one of a certificate's names matches this host.
-pub(super) fn cover(names: &[String], host: &str) -> bool {
-    let host = Name::of_host(host);
+pub(super) fn matches_host(names: &[String], host: &str) -> bool {
+    let host = Name::from_host(host);
     let (is_address, host) = (matches!(host, Name::Ip(_)), host.to_string());
     names.iter().any(|name| match name.strip_prefix("*.").filter(|_| !is_address) {
         Some(parent) => host.split_once('.').is_some_and(|(label, rest)| !label.is_empty() && rest == parent),
@@ -44,12 +45,12 @@ pub(super) fn cover(names: &[String], host: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::super::identity::shake_hands;
+    use super::super::identity::handshake_in_memory;
     use super::super::tests::{Fixture, HOST};
-    use super::super::{ClientAuth, Keeper};
+    use super::super::{ClientAuth, Reloader};
 
     #[test]
-    fn a_client_is_shown_the_certificate_of_the_host_that_it_asks_for() {
+    fn a_client_gets_the_certificate_of_the_host_that_it_requests() {
         let directory = Fixture::new();
         let write = |days| {
             let issued = directory.authority.node(&["outside.example".to_owned()], days).unwrap();
@@ -57,17 +58,18 @@ mod tests {
         };
         let mut settings = directory.settings(ClientAuth::None);
         settings.files.by_name = vec![write(1)];
-        let mut reloader = Keeper::new(settings).unwrap();
+        let mut reloader = Reloader::new(settings).unwrap();
         let first = reloader.current().load_full();
-        for (host, gets_in) in
+        for (host, is_accepted) in
             [(HOST, true), ("OUTSIDE.example", true), ("10.0.0.1", true), ("no.example", false)]
         {
-            let shaken = shake_hands(directory.client(None), first.config.clone(), host.try_into().unwrap());
-            assert_eq!((shaken.is_ok(), first.serves(host)), (gets_in, gets_in), "{host}");
+            let handshake =
+                handshake_in_memory(directory.client(None), first.config.clone(), host.try_into().unwrap());
+            assert_eq!((handshake.is_ok(), first.serves(host)), (is_accepted, is_accepted), "{host}");
         }
         write(3);
         assert!(
-            reloader.look().unwrap().unwrap().expires_at_s > first.expires_at_s,
+            reloader.reload_if_changed().unwrap().unwrap().expires_at_s > first.expires_at_s,
             "the earliest expiry is reported"
         );
     }

@@ -14,7 +14,7 @@ use rustls_pki_types::{CertificateDer, ServerName};
 use tempfile::TempDir;
 
 use super::files::{ClientAuth, Files, TlsSettings, TlsVersion};
-use super::identity::{pass, shake_hands};
+use super::identity::{handshake_in_memory, transfer};
 use super::*;
 
 /// The name that all test nodes have.
@@ -75,7 +75,7 @@ impl Fixture {
     }
 
     /// Issues an unusual certificate that `mint` would not issue.
-    pub(crate) fn odd(&self, change: impl FnOnce(&mut CertificateParams)) -> Issued {
+    pub(crate) fn issue_custom(&self, change: impl FnOnce(&mut CertificateParams)) -> Issued {
         let mut params = CertificateParams::new([HOST.to_owned()]).unwrap();
         params.extended_key_usages =
             vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
@@ -99,7 +99,7 @@ pub(super) fn connect(
     client: &Arc<ClientConfig>,
     server: &Arc<ServerConfig>,
 ) -> Result<(Connection, Connection), Error> {
-    shake_hands(Arc::clone(client), Arc::clone(server), host(HOST))
+    handshake_in_memory(Arc::clone(client), Arc::clone(server), host(HOST))
 }
 
 fn principal_of(server: &Connection) -> Option<String> {
@@ -111,9 +111,9 @@ fn der(pem: &str) -> CertificateDer<'static> {
 }
 
 /// Sends `text` from one end of a TLS connection, and returns what the other end receives.
-pub(super) fn talk(from: &mut Connection, to: &mut Connection, text: &[u8]) -> Vec<u8> {
+pub(super) fn send_and_receive(from: &mut Connection, to: &mut Connection, text: &[u8]) -> Vec<u8> {
     from.writer().write_all(text).unwrap();
-    pass(from, to).unwrap();
+    transfer(from, to).unwrap();
     let mut received = vec![0; text.len()];
     to.reader().read_exact(&mut received).unwrap();
     received
@@ -128,7 +128,7 @@ fn a_client_without_certificate_is_anonymous_unless_one_is_required() {
         assert_eq!(identity.warnings, Vec::<String>::new());
         let (mut client, mut server) = connect(&anonymous, &identity.config).unwrap();
         assert_eq!(principal_of(&server).as_deref(), Some("User:ANONYMOUS"));
-        assert_eq!(talk(&mut client, &mut server, b"hello"), b"hello");
+        assert_eq!(send_and_receive(&mut client, &mut server, b"hello"), b"hello");
     }
     let identity = server(&directory.settings(ClientAuth::Required)).unwrap();
     assert_eq!(connect(&anonymous, &identity.config).unwrap_err(), Error::NoCertificatesPresented);
@@ -151,9 +151,9 @@ fn a_certificate_gives_the_principal_in_both_modes_and_versions() {
 fn a_bad_certificate_ends_the_handshake_in_both_modes() {
     let directory = Fixture::new();
     let untrusted = Authority::new("Test CA", 10).unwrap().client("alice", 1).unwrap();
-    let expired = directory.odd(|params| params.not_after = rcgen::date_time_ymd(2020, 1, 1));
-    let servers_only =
-        directory.odd(|params| params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth]);
+    let expired = directory.issue_custom(|params| params.not_after = rcgen::date_time_ymd(2020, 1, 1));
+    let servers_only = directory
+        .issue_custom(|params| params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth]);
     for client_auth in [ClientAuth::Requested, ClientAuth::Required] {
         let identity = server(&directory.settings(client_auth)).unwrap();
         for (issued, reason) in
@@ -231,7 +231,7 @@ fn a_session_resumes_on_its_own_listener_and_on_no_other() {
         let kind = |config: &Arc<ServerConfig>| {
             let (mut client, mut server) = connect(&anonymous, config)?;
             // TLS 1.3 sends the session ticket after the handshake.
-            talk(&mut server, &mut client, b"x");
+            send_and_receive(&mut server, &mut client, b"x");
             Ok(server.handshake_kind())
         };
         assert_eq!(kind(&open), Ok(Some(HandshakeKind::Full)));
@@ -249,7 +249,7 @@ fn sessions_can_be_off() {
     let anonymous = directory.client(None);
     for _ in 0..2 {
         let (mut client, mut server) = connect(&anonymous, &config).unwrap();
-        talk(&mut server, &mut client, b"x");
+        send_and_receive(&mut server, &mut client, b"x");
         assert_eq!(server.handshake_kind(), Some(HandshakeKind::Full));
     }
 }
@@ -274,16 +274,16 @@ fn records_may_arrive_cut_at_every_byte() {
 #[test]
 fn nodes_verify_each_other_and_reject_client_certificates() {
     let directory = Fixture::new();
-    let (listening, dialling, expires_at_s) = links(&directory.files()).unwrap();
-    let (_, server) = connect(&dialling, &listening).unwrap();
+    let (inbound, outbound, expires_at_s) = peer_configs(&directory.files()).unwrap();
+    let (_, server) = connect(&outbound, &inbound).unwrap();
     let leaf = &server.peer_certificates().unwrap()[0];
     assert_eq!(super::expires_at_s(leaf), Some(expires_at_s));
     assert!(is_for_host(leaf, HOST) && is_for_host(leaf, "10.0.0.1") && is_for_host(leaf, "Node1.Example."));
     assert!(!is_for_host(leaf, "node2.example") && !is_for_host(leaf, "10.0.0.2"));
 
-    assert!(connect(&directory.client(None), &listening).is_err());
+    assert!(connect(&directory.client(None), &inbound).is_err());
     let (_, server) =
-        connect(&directory.client(Some(&directory.authority.client(HOST, 1).unwrap())), &listening).unwrap();
+        connect(&directory.client(Some(&directory.authority.client(HOST, 1).unwrap())), &inbound).unwrap();
     assert!(
         !is_for_host(&server.peer_certificates().unwrap()[0], HOST),
         "a client's common name is not a host"
@@ -297,9 +297,12 @@ fn nodes_verify_each_other_and_reject_client_certificates() {
         "a wildcard matches one label"
     );
     directory.issue(&directory.authority.node(&["*.example".to_owned()], 1).unwrap());
-    let (listening, dialling, _) = links(&directory.files()).unwrap();
-    assert!(connect(&dialling, &listening).is_ok(), "a wildcard certificate must work for all nodes");
-    assert!(!super::sni::cover(&["*.0.0.1".to_owned()], "10.0.0.1"), "a wildcard never matches an address");
+    let (inbound, outbound, _) = peer_configs(&directory.files()).unwrap();
+    assert!(connect(&outbound, &inbound).is_ok(), "a wildcard certificate must work for all nodes");
+    assert!(
+        !super::sni::matches_host(&["*.0.0.1".to_owned()], "10.0.0.1"),
+        "a wildcard never matches an address"
+    );
 }
 
 #[test]
@@ -308,12 +311,15 @@ fn revoked_node_cannot_open_a_peer_connection() {
     let other = directory.authority.node(&["node2.example".to_owned()], 1).unwrap();
     directory.write("revoked.pem", &revocations(&directory.authority, &[&other]));
     let files = Files { revoked: Some(directory.path("revoked.pem")), ..directory.files() };
-    let (listening, _, _) = links(&files).unwrap();
-    let error = connect(&directory.client(Some(&other)), &listening).unwrap_err();
+    let (inbound, _, _) = peer_configs(&files).unwrap();
+    let error = connect(&directory.client(Some(&other)), &inbound).unwrap_err();
     assert!(error.to_string().contains("Revoked"), "{error}");
     directory.issue(&other);
     assert!(
-        links(&files).unwrap_err().to_string().ends_with("the certificate is revoked; have a new one issued")
+        peer_configs(&files)
+            .unwrap_err()
+            .to_string()
+            .ends_with("the certificate is revoked; have a new one issued")
     );
 }
 
@@ -328,7 +334,7 @@ fn client_needs_a_ca_and_may_skip_host_verification() {
     let dial = |verify_host, name| {
         let settings =
             ClientSettings { trusted: Some(directory.path("ca.pem")), identity: None, verify_host };
-        shake_hands(client(&settings).unwrap(), Arc::clone(&identity.config), host(name))
+        handshake_in_memory(client(&settings).unwrap(), Arc::clone(&identity.config), host(name))
     };
     assert!(dial(true, "10.0.0.1").is_ok());
     assert!(dial(true, "other.example").is_err());
@@ -342,9 +348,9 @@ fn no_key_shows_in_debug() {
     let directory = Fixture::new();
     let issued = directory.authority.client("alice", 1).unwrap();
     let identity = server(&directory.settings(ClientAuth::None)).unwrap();
-    let shown = format!("{issued:?} {:?} {identity:?} {:?}", directory.authority, identity.config);
-    assert!(!shown.contains("PRIVATE"));
+    let debug_output = format!("{issued:?} {:?} {identity:?} {:?}", directory.authority, identity.config);
+    assert!(!debug_output.contains("PRIVATE"));
     for line in issued.key_pem.lines().chain(directory.authority.key_pem().lines()) {
-        assert!(!shown.contains(line));
+        assert!(!debug_output.contains(line));
     }
 }

@@ -48,7 +48,7 @@ pub(super) enum Role {
 pub(super) struct Trust {
     anchors: Vec<(CertificateDer<'static>, Parsed)>,
     /// Version 1 anchors that are trusted only for themselves, not as issuers.
-    not_issuers: Vec<CertificateDer<'static>>,
+    non_ca_certificates: Vec<CertificateDer<'static>>,
     revoked: Revocations,
     /// Warnings about settings that may not behave as expected.
     pub warnings: Vec<String>,
@@ -85,7 +85,7 @@ impl Trust {
             if ca.version() == X509Version::V1
                 && !own.iter().any(|(own_der, own)| *own_der != der && own.is_signed_by(anchor))
             {
-                trust.not_issuers.push(der.clone());
+                trust.non_ca_certificates.push(der.clone());
                 continue;
             }
             if ca.subject_alternative_name().is_ok_and(|names| names.is_some()) && ca.key_usage() == Ok(None)
@@ -112,9 +112,9 @@ impl Trust {
     /// Creates a trust store from these certificates. `path` is their source, for error messages.
     pub(crate) fn of(path: &Path, certificates: Vec<CertificateDer<'static>>) -> Result<Self, TlsError> {
         let anchor = |(index, der): (usize, CertificateDer<'static>)| {
-            let wrong = || format!("certificate {} in it cannot be parsed", index + 1);
+            let description = || format!("certificate {} in it cannot be parsed", index + 1);
             let parsed = Parsed::new(&der)
-                .ok_or_else(|| TlsError::new(path.display(), wrong(), "remove it from the file"))?;
+                .ok_or_else(|| TlsError::new(path.display(), description(), "remove it from the file"))?;
             Ok((der, parsed))
         };
         let anchors = certificates.into_iter().enumerate().map(anchor).collect::<Result<_, _>>()?;
@@ -197,7 +197,9 @@ impl Trust {
                 if other.parsed.is_ca() { Ok(()) } else { Err(Problem::IssuerIsNoCa(subject())) }
             }) {
                 Ok(()) => usable.push(other),
-                Err(unfit) if !other.parsed.names_issuer(&other.parsed) => problem = problem.or(Some(unfit)),
+                Err(issuer_problem) if !other.parsed.names_issuer(&other.parsed) => {
+                    problem = problem.or(Some(issuer_problem))
+                }
                 Err(_) => {}
             }
         }
@@ -234,7 +236,7 @@ impl Trust {
         anchor: &Parsed,
     ) -> Result<(), Problem> {
         let ca = fields(anchor_der).ok_or(Problem::Malformed)?;
-        if !anchor.is_ca() || self.not_issuers.iter().any(|der| der == anchor_der) {
+        if !anchor.is_ca() || self.non_ca_certificates.iter().any(|der| der == anchor_der) {
             return Err(Problem::IssuerIsNoCa(ca.subject().to_string()));
         }
         self.check_key(&ca)?;
@@ -324,9 +326,9 @@ fn check_purpose(certificate: &X509Certificate<'_>, role: Role) -> Result<(), Pr
 fn path_problem(error: PathError, leaf: &Presented<'_>, anchor: &Parsed) -> Problem {
     // If the leaf's authority key identifier differs from the anchor's key, AWS-LC reports an unknown issuer
     // without checking any signature. If the names match, report a bad signature instead.
-    let is_of_namesake = || leaf.parsed.names_issuer(anchor) && !leaf.parsed.is_signed_by(anchor);
+    let is_signed_by_other_key = || leaf.parsed.names_issuer(anchor) && !leaf.parsed.is_signed_by(anchor);
     match error.is_unknown_issuer() {
-        true if is_of_namesake() => Problem::BadSignature,
+        true if is_signed_by_other_key() => Problem::BadSignature,
         true => Problem::UnknownIssuer(leaf.fields.issuer().to_string()),
         false if error.is_bad_signature() => Problem::BadSignature,
         false => Problem::Path(error.text()),

@@ -14,7 +14,7 @@ use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 use super::algorithms::HandshakeSignatures;
 use super::certificate::{CertificateFields, Name};
 use super::rejection::ISSUE_COMMAND;
-use super::sni::cover;
+use super::sni::matches_host;
 use super::trust::{Role, Trust};
 
 /// Maximum number of rejections logged per second. Anyone who can reach the port can cause one.
@@ -48,7 +48,7 @@ pub(super) struct Verifier {
 
 impl Verifier {
     /// Creates a verifier for the certificates of connecting peers in this role.
-    pub(crate) fn of_clients(
+    pub(crate) fn for_clients(
         trust: &Arc<Trust>,
         provider: &CryptoProvider,
         role: Role,
@@ -59,7 +59,7 @@ impl Verifier {
     }
 
     /// Creates a verifier for server certificates.
-    pub(crate) fn of_servers(
+    pub(crate) fn for_servers(
         trust: &Arc<Trust>,
         provider: &CryptoProvider,
         host_check: HostCheck,
@@ -115,15 +115,15 @@ impl Verifier {
         host: &ServerName<'_>,
         now: UnixTime,
     ) -> Result<(), Error> {
-        let facts = CertificateFields::of(leaf).ok_or(CertificateError::BadEncoding)?;
-        let has_dns_name = facts.names.iter().any(|name| matches!(name, Name::Dns(_)));
+        let fields = CertificateFields::of(leaf).ok_or(CertificateError::BadEncoding)?;
+        let has_dns_name = fields.names.iter().any(|name| matches!(name, Name::Dns(_)));
         let counts = self.host_check == HostCheck::OrCommonName
             && !has_dns_name
             && matches!(host, ServerName::DnsName(_))
             && self.trust.as_ref().is_none_or(|trust| !trust.may_constrain_names(others));
-        let common_name = facts.common_name.filter(|_| counts).map(|name| Name::of_host(&name));
-        let presented: Vec<String> = facts.names.iter().chain(&common_name).map(Name::to_string).collect();
-        if cover(&presented, &host.to_str()) {
+        let common_name = fields.common_name.filter(|_| counts).map(|name| Name::from_host(&name));
+        let presented: Vec<String> = fields.names.iter().chain(&common_name).map(Name::to_string).collect();
+        if matches_host(&presented, &host.to_str()) {
             return Ok(());
         }
         let (host_name, names) = (host.to_str(), format!("{presented:?}"));

@@ -19,7 +19,7 @@ pub(super) async fn longest_run(stats: impl Fn() -> ConnectionStats) -> usize {
 }
 
 #[test]
-fn other_tasks_run_while_frames_of_any_length_pour_in() {
+fn other_tasks_run_while_frames_of_any_length_keep_arriving() {
     for length in [4 << 10, 1 << 20, TOTAL_BYTES] {
         let server = Server::start(ConnectionConfig::default());
         let (reply, longest) = mpsc::channel();

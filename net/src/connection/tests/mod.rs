@@ -27,9 +27,9 @@ pub(super) mod kind {
     /// Echo at once, not pipelined.
     pub(crate) const ECHO: u8 = b'e';
     /// Echo after N milliseconds, pipelined.
-    pub(crate) const LATER: u8 = b'l';
+    pub(crate) const DELAYED: u8 = b'l';
     /// Echo after N milliseconds, not pipelined.
-    pub(crate) const ALONE: u8 = b'a';
+    pub(crate) const DELAYED_EXCLUSIVE: u8 = b'a';
     /// Pipelined. The next `RELEASE` request completes all such requests, newest first.
     pub(crate) const DEFER: u8 = b'd';
     pub(crate) const RELEASE: u8 = b'r';
@@ -38,7 +38,7 @@ pub(super) mod kind {
     pub(crate) const NO_REPLY: u8 = b'n';
     pub(crate) const CLOSE: u8 = b'c';
     /// Echo, then close.
-    pub(crate) const LEAVE: u8 = b'w';
+    pub(crate) const ECHO_THEN_CLOSE: u8 = b'w';
     pub(crate) const ABANDON: u8 = b'x';
     /// Respond with N slices of 64 KiB.
     pub(crate) const BIG: u8 = b'b';
@@ -53,7 +53,7 @@ pub(super) mod kind {
     pub(crate) const MOVE_SILENT: u8 = b'n';
     pub(crate) const MOVE_MUTE: u8 = b'm';
     /// Respond with the shard and the connection's counts of requests, arrivals and cancelled moves.
-    pub(crate) const WHERE: u8 = b'h';
+    pub(crate) const DESCRIBE: u8 = b'h';
 }
 
 /// The test service's per-connection state.
@@ -61,11 +61,11 @@ pub(super) mod kind {
 pub(super) struct TestConnection {
     requests: u8,
     move_count: u8,
-    stays: u8,
+    cancelled_moves: u8,
     /// Set between leaving one shard and arriving on another.
     packed: bool,
     /// Whether the TLS handshake has completed, on a TLS listener.
-    known: bool,
+    is_secured: bool,
 }
 
 #[derive(Default)]
@@ -74,7 +74,7 @@ struct TestService {
     deferred: RefCell<Vec<(Responder, BytesMut)>>,
     in_progress: Rc<RefCell<u32>>,
     closed: RefCell<Option<mpsc::Sender<String>>>,
-    let_go: Arc<AtomicBool>,
+    is_released: Arc<AtomicBool>,
     security: Option<Arc<ServerConfig>>,
 }
 
@@ -117,16 +117,16 @@ impl Service for TestService {
         client: &mut TestConnection,
         _: Option<Vec<CertificateDer<'static>>>,
     ) -> Result<(), CloseReason> {
-        assert!(!std::mem::replace(&mut client.known, true), "secured was called twice");
+        assert!(!std::mem::replace(&mut client.is_secured, true), "secured was called twice");
         Ok(())
     }
 
     fn is_stranger(&self, client: &TestConnection) -> bool {
-        self.security.is_some() && !client.known
+        self.security.is_some() && !client.is_secured
     }
 
     fn pipelines(&self, _connection: &Self::Connection, frame: &[u8]) -> bool {
-        matches!(frame[0], kind::LATER | kind::DEFER | kind::RELEASE | kind::HELD | kind::MOVE)
+        matches!(frame[0], kind::DELAYED | kind::DEFER | kind::RELEASE | kind::HELD | kind::MOVE)
     }
 
     fn call(&self, client: &mut TestConnection, frame: BytesMut, slot: &Slot) -> Call {
@@ -143,11 +143,11 @@ impl Service for TestService {
                     _ => reply(&frame),
                 })
             }
-            kind::WHERE => {
-                let TestConnection { requests, move_count: arrivals, stays, .. } = *client;
+            kind::DESCRIBE => {
+                let TestConnection { requests, move_count: arrivals, cancelled_moves: stays, .. } = *client;
                 Call::Done(reply(&[self.shard, requests, arrivals, stays]))
             }
-            kind::LATER | kind::ALONE => self.echo_after(frame),
+            kind::DELAYED | kind::DELAYED_EXCLUSIVE => self.echo_after(frame),
             kind::DEFER => {
                 self.deferred.borrow_mut().push((slot.responder(), frame));
                 Call::Deferred
@@ -160,9 +160,9 @@ impl Service for TestService {
                 Call::Done(reply(&frame))
             }
             kind::HELD => {
-                let let_go = self.let_go.clone();
+                let is_released = self.is_released.clone();
                 Call::Later(Box::pin(async move {
-                    while !let_go.load(Ordering::Acquire) {
+                    while !is_released.load(Ordering::Acquire) {
                         sleep(Duration::from_millis(2)).await;
                     }
                     reply(&frame)
@@ -186,7 +186,7 @@ impl Service for TestService {
                 let mute_ms = u64::from(frame[1]) * 10;
                 Call::Done(Outcome::ReplyThenMute { frame: response(&frame).into(), mute_ms })
             }
-            kind::LEAVE => {
+            kind::ECHO_THEN_CLOSE => {
                 let (frame, reason) = (response(&frame).into(), CloseReason::Service("gone elsewhere"));
                 Call::Done(Outcome::ReplyThenClose { frame, reason })
             }
@@ -201,7 +201,7 @@ impl Service for TestService {
 
     fn stays(&self, client: &mut TestConnection) {
         assert!(std::mem::take(&mut client.packed));
-        client.stays += 1;
+        client.cancelled_moves += 1;
     }
 
     fn arrives(&self, client: &mut TestConnection) {
@@ -227,27 +227,27 @@ enum Command {
 }
 
 /// The initial state of one shard of a test server.
-struct Seed {
+struct ShardParams {
     accepted: Unbound<Accepted>,
     moved: Unbound<Moved<TestConnection>>,
     commands: Unbound<Command>,
     closed: mpsc::Sender<String>,
-    channels: Ways<TestConnection>,
+    channels: ShardChannels<TestConnection>,
     config: ConnectionConfig,
-    let_go: Arc<AtomicBool>,
+    is_released: Arc<AtomicBool>,
     security: Option<Arc<ServerConfig>>,
 }
 
-impl Seed {
+impl ShardParams {
     async fn run(self, shard: u8) {
         let closed = RefCell::new(Some(self.closed));
-        let (let_go, security) = (self.let_go, self.security);
-        let service = TestService { shard, closed, let_go, security, ..TestService::default() };
-        let connections = Connections::linked(Rc::new(service), self.config, self.channels);
+        let (is_released, security) = (self.is_released, self.security);
+        let service = TestService { shard, closed, is_released, security, ..TestService::default() };
+        let connections = Connections::with_channels(Rc::new(service), self.config, self.channels);
         let serving = connections.clone().serve(self.accepted.bind().unwrap());
         let serving_moved = connections.clone().serve_moved(self.moved.bind().unwrap());
         let mut commands = self.commands.bind().unwrap();
-        let obeying = async {
+        let handling_commands = async {
             loop {
                 match commands.recv().await {
                     Command::Stats(reply) => reply.send(connections.stats()).unwrap(),
@@ -258,14 +258,14 @@ impl Seed {
                         reply.send(connections.drain(grace).await).unwrap();
                         return;
                     }
-                    Command::Block(there, until) => {
-                        there.send(()).unwrap();
+                    Command::Block(blocked_sender, until) => {
+                        blocked_sender.send(()).unwrap();
                         let _ = until.recv();
                     }
                 }
             }
         };
-        or(or(serving, serving_moved), obeying).await;
+        or(or(serving, serving_moved), handling_commands).await;
     }
 }
 
@@ -273,9 +273,9 @@ pub(super) struct Server {
     address: SocketAddr,
     pub(super) acceptor: Acceptor,
     commands: Vec<Sender<Command>>,
-    pub(super) channels: Ways<TestConnection>,
+    pub(super) channels: ShardChannels<TestConnection>,
     reasons: mpsc::Receiver<String>,
-    let_go: Arc<AtomicBool>,
+    release_held: Arc<AtomicBool>,
     shards: Option<Shards>,
 }
 
@@ -304,25 +304,33 @@ impl Server {
             (0..shard_count).map(|_| mailbox(4_096).unwrap()).unzip();
         let (commands, command_inboxes): (Vec<_>, Vec<_>) =
             (0..shard_count).map(|_| mailbox(16).unwrap()).unzip();
-        let (channels, moved_inboxes): (Ways<TestConnection>, Vec<_>) =
+        let (channels, moved_inboxes): (ShardChannels<TestConnection>, Vec<_>) =
             (0..shard_count).map(|_| mailbox(moved_max).unwrap()).unzip();
-        let let_go = Arc::new(AtomicBool::new(false));
+        let is_released = Arc::new(AtomicBool::new(false));
         let inboxes = accepted_inboxes.into_iter().zip(moved_inboxes).zip(command_inboxes);
-        let seeds = inboxes.map(|((accepted, moved), commands)| Seed {
+        let shard_params = inboxes.map(|((accepted, moved), commands)| ShardParams {
             accepted,
             moved,
             commands,
             closed: closed.clone(),
             channels: channels.clone(),
             config,
-            let_go: let_go.clone(),
+            is_released: is_released.clone(),
             security: security.clone(),
         });
-        let run = |context: ShardContext, seed: Seed| seed.run(u8::try_from(context.shard).unwrap());
-        let shards = run_shards(&ShardsConfig::new(shard_count), seeds.collect(), run).unwrap();
+        let run = |context: ShardContext, seed: ShardParams| seed.run(u8::try_from(context.shard).unwrap());
+        let shards = run_shards(&ShardsConfig::new(shard_count), shard_params.collect(), run).unwrap();
         let accepted = vec![accepted[0].clone()];
         let acceptor = Acceptor::start(vec![listener], accepted, ConnectionLimits::default()).unwrap();
-        Self { address, acceptor, commands, channels, reasons, let_go, shards: Some(shards) }
+        Self {
+            address,
+            acceptor,
+            commands,
+            channels,
+            reasons,
+            release_held: is_released,
+            shards: Some(shards),
+        }
     }
 
     pub(super) fn client(&self) -> TcpStream {
@@ -358,15 +366,15 @@ impl Server {
     }
 
     /// Releases all held requests, including future ones.
-    pub(super) fn let_go(&self) {
-        self.let_go.store(true, Ordering::Release);
+    pub(super) fn release_held(&self) {
+        self.release_held.store(true, Ordering::Release);
     }
 
     /// Blocks a shard until the returned value is dropped.
     pub(super) fn block(&self, shard: usize) -> mpsc::Sender<()> {
-        let ((there, is_there), (until, blocks)) = (mpsc::channel(), mpsc::channel());
-        self.commands[shard].try_send(Command::Block(there, blocks)).ok().unwrap();
-        is_there.recv_timeout(Duration::from_secs(20)).unwrap();
+        let ((blocked_sender, blocked_receiver), (until, blocks)) = (mpsc::channel(), mpsc::channel());
+        self.commands[shard].try_send(Command::Block(blocked_sender, blocks)).ok().unwrap();
+        blocked_receiver.recv_timeout(Duration::from_secs(20)).unwrap();
         until
     }
 
@@ -433,7 +441,7 @@ pub(super) fn assert_closed(client: &mut TcpStream) {
 }
 
 #[test]
-fn frames_split_at_every_byte_are_answered() {
+fn frames_split_at_every_byte_get_responses() {
     let server = Server::start(ConnectionConfig::default());
     let mut client = server.client();
     let mut wire = response(b"e1").to_vec();
@@ -471,12 +479,12 @@ fn large_frames_come_through_whole() {
 }
 
 #[test]
-fn pipelined_requests_run_together_and_are_answered_in_order() {
+fn pipelined_requests_run_concurrently_and_get_responses_in_order() {
     let server = Server::start(ConnectionConfig::default());
     let mut client = server.client();
     // Later requests complete sooner.
     let requests: Vec<Vec<u8>> =
-        (0..10u8).map(|number| vec![kind::LATER, 100 - 10 * number, number]).collect();
+        (0..10u8).map(|number| vec![kind::DELAYED, 100 - 10 * number, number]).collect();
     let wire: Vec<u8> = requests.iter().flat_map(|request| response(request).to_vec()).collect();
     client.write_all(&wire).unwrap();
     for request in &requests {
@@ -498,12 +506,26 @@ fn pipelined_requests_run_together_and_are_answered_in_order() {
 fn non_pipelined_request_runs_alone() {
     let server = Server::start(ConnectionConfig::default());
     let mut client = server.client();
-    let sequence: [&[u8]; 5] =
-        [&[kind::LATER, 30], &[kind::COUNT, 0], &[kind::ALONE, 30], &[kind::LATER, 1], &[kind::COUNT, 0]];
+    let sequence: [&[u8]; 5] = [
+        &[kind::DELAYED, 30],
+        &[kind::COUNT, 0],
+        &[kind::DELAYED_EXCLUSIVE, 30],
+        &[kind::DELAYED, 1],
+        &[kind::COUNT, 0],
+    ];
     let wire: Vec<u8> = sequence.iter().flat_map(|request| response(request).to_vec()).collect();
     client.write_all(&wire).unwrap();
     let got: Vec<_> = (0..5).map(|_| receive(&mut client)).collect();
-    assert_eq!(got, [vec![kind::LATER, 30], vec![0], vec![kind::ALONE, 30], vec![kind::LATER, 1], vec![0]]);
+    assert_eq!(
+        got,
+        [
+            vec![kind::DELAYED, 30],
+            vec![0],
+            vec![kind::DELAYED_EXCLUSIVE, 30],
+            vec![kind::DELAYED, 1],
+            vec![0]
+        ]
+    );
 }
 
 #[test]
@@ -529,13 +551,13 @@ fn last_response_is_sent_before_the_connection_closes() {
 }
 
 #[test]
-fn close_answers_what_came_before_and_nothing_after() {
+fn close_responds_to_earlier_requests_only() {
     let server = Server::start(ConnectionConfig::default());
     let mut client = server.client();
-    for payload in [&[kind::LATER, 50][..], b"c", b"e2"] {
+    for payload in [&[kind::DELAYED, 50][..], b"c", b"e2"] {
         send(&mut client, payload);
     }
-    assert_eq!(receive(&mut client), [kind::LATER, 50]);
+    assert_eq!(receive(&mut client), [kind::DELAYED, 50]);
     assert_closed(&mut client);
     assert_eq!(server.reason(), "asked to");
     let mut client = server.client();
@@ -638,16 +660,16 @@ fn the_memory_of_the_shard_is_bounded_and_reading_resumes() {
             })
         })
         .collect();
-    let mut most = 0;
+    let mut peak_bytes = 0;
     while clients.iter().any(|client| !client.is_finished()) {
-        most = most.max(server.stats().request_bytes);
+        peak_bytes = peak_bytes.max(server.stats().request_bytes);
         std::thread::sleep(Duration::from_millis(1));
     }
     for client in clients {
         client.join().unwrap();
     }
     let bound = config.shard_request_bytes_max + 2 * frame_bytes + (1 << 20);
-    assert!(most > 0 && most <= bound, "{most} bytes held, {bound} allowed");
+    assert!(peak_bytes > 0 && peak_bytes <= bound, "{peak_bytes} bytes held, {bound} allowed");
     assert_eq!(server.stats().request_bytes, 0);
 }
 
@@ -709,7 +731,7 @@ fn a_reset_ends_only_its_own_connection() {
     for _ in 0..20 {
         let mut client = server.client();
         send(&mut client, &[kind::BIG, 100]);
-        send(&mut client, &[kind::LATER, 20]);
+        send(&mut client, &[kind::DELAYED, 20]);
         SockRef::from(&client).set_linger(Some(Duration::ZERO)).unwrap();
         drop(client);
         send(&mut other, b"e");
@@ -722,24 +744,24 @@ fn a_reset_ends_only_its_own_connection() {
 fn half_closed_client_still_gets_its_responses() {
     let server = Server::start(ConnectionConfig::default());
     let mut client = server.client();
-    send(&mut client, &[kind::LATER, 50]);
+    send(&mut client, &[kind::DELAYED, 50]);
     client.shutdown(Shutdown::Write).unwrap();
-    assert_eq!(receive(&mut client), [kind::LATER, 50]);
+    assert_eq!(receive(&mut client), [kind::DELAYED, 50]);
     assert_closed(&mut client);
     assert_eq!(server.reason(), "closed by the client");
 }
 
 #[test]
-fn shutdown_answers_in_flight_requests() {
+fn shutdown_responds_to_in_flight_requests() {
     let server = Server::start(ConnectionConfig::default());
     let (mut busy, mut idle) = (server.client(), server.client());
     for number in 0..5 {
-        send(&mut busy, &[kind::LATER, 100 + number]);
+        send(&mut busy, &[kind::DELAYED, 100 + number]);
     }
     server.wait_for("the requests are in flight", |stats| stats.requests == 5 && stats.open == 2);
     let drained = server.start_drain(Duration::from_secs(10));
     for number in 0..5 {
-        assert_eq!(receive(&mut busy), [kind::LATER, 100 + number]);
+        assert_eq!(receive(&mut busy), [kind::DELAYED, 100 + number]);
     }
     assert_closed(&mut busy);
     assert_closed(&mut idle);
@@ -749,10 +771,10 @@ fn shutdown_answers_in_flight_requests() {
 /// Covers requests that the server has not yet read when shutdown begins, and a request that waits behind an
 /// earlier one.
 #[test]
-fn shutdown_answers_requests_that_have_already_arrived() {
+fn shutdown_responds_to_requests_that_have_already_arrived() {
     let server = Server::start(ConnectionConfig::default());
     let (mut client, mut second) = (server.client(), server.client());
-    let requests = [[kind::ECHO, 1], [kind::LATER, 50], [kind::ECHO, 2]];
+    let requests = [[kind::ECHO, 1], [kind::DELAYED, 50], [kind::ECHO, 2]];
     for client in [&mut client, &mut second] {
         send(client, &[kind::ECHO, 0]);
         assert_eq!(receive(client), [kind::ECHO, 0]);
@@ -786,10 +808,10 @@ fn shutdown_does_not_wait_for_a_client_that_is_never_idle() {
 #[test]
 fn shutdown_aborts_connections_after_the_grace_period() {
     let server = Server::start(ConnectionConfig::default());
-    let (mut stuck, mut deaf) = (server.client(), server.client());
+    let (mut stuck, mut non_reading) = (server.client(), server.client());
     send(&mut stuck, &[kind::DEFER, 1]);
     // This client never reads, so the server waits on its full socket.
-    send(&mut deaf, &[kind::BIG, 255]);
+    send(&mut non_reading, &[kind::BIG, 255]);
     server.wait_for("the requests are in flight", |stats| stats.requests == 2);
     let drained = server.start_drain(Duration::from_millis(100));
     assert!(!drained.recv_timeout(Duration::from_secs(20)).unwrap());

@@ -26,7 +26,7 @@ fn call(client: &mut TcpStream, payload: &[u8]) -> Vec<u8> {
 
 /// The shard that a connection is on.
 fn shard_of(client: &mut TcpStream) -> u8 {
-    call(client, &[kind::WHERE])[0]
+    call(client, &[kind::DESCRIBE])[0]
 }
 
 fn wire(requests: &[&[u8]]) -> Vec<u8> {
@@ -46,14 +46,14 @@ fn buffered_bytes_move_with_the_connection_and_responses_stay_in_order() {
     let mut client = server.client();
     let long: Bytes = [b"e".repeat(40_000), vec![1]].concat().into();
     let requests: [&[u8]; 9] = [
-        &[kind::WHERE],
-        &[kind::LATER, 40],
-        &[kind::LATER, 10],
+        &[kind::DESCRIBE],
+        &[kind::DELAYED, 40],
+        &[kind::DELAYED, 10],
         &[kind::MOVE, 1],
-        &[kind::WHERE],
+        &[kind::DESCRIBE],
         b"e after it",
-        &[kind::LATER, 5],
-        &[kind::WHERE],
+        &[kind::DELAYED, 5],
+        &[kind::DESCRIBE],
         &long,
     ];
     let wire = wire(&requests);
@@ -68,13 +68,13 @@ fn buffered_bytes_move_with_the_connection_and_responses_stay_in_order() {
         std::thread::sleep(Duration::from_millis(round as u64 * 7 % 60));
         client.write_all(&wire[split..]).unwrap();
         let got: Vec<_> = (0..requests.len()).map(|_| receive(&mut client)).collect();
-        let state = |shard: u8, requests: u8, arrivals: u8| {
-            vec![shard, (round as u8).wrapping_mul(10).wrapping_add(requests), arrivals, 0]
+        let state = |shard: u8, requests: u8, move_count: u8| {
+            vec![shard, (round as u8).wrapping_mul(10).wrapping_add(requests), move_count, 0]
         };
-        let arrivals = 2 * round as u8;
-        assert_eq!(got[0], state(0, 1, arrivals), "split at {split}");
-        assert_eq!(got[4], state(1, 5, arrivals + 1), "split at {split}");
-        assert_eq!(got[7], state(1, 8, arrivals + 1), "split at {split}");
+        let move_count = 2 * round as u8;
+        assert_eq!(got[0], state(0, 1, move_count), "split at {split}");
+        assert_eq!(got[4], state(1, 5, move_count + 1), "split at {split}");
+        assert_eq!(got[7], state(1, 8, move_count + 1), "split at {split}");
         for index in [1, 2, 3, 5, 6, 8] {
             assert!(got[index] == requests[index], "request {index}, split at {split}");
         }
@@ -131,7 +131,7 @@ fn move_is_cancelled_after_a_timeout() {
     for request in requests {
         assert_eq!(receive(&mut client), request);
     }
-    assert_eq!(call(&mut client, &[kind::WHERE]), [0, 4, 0, 0]);
+    assert_eq!(call(&mut client, &[kind::DESCRIBE]), [0, 4, 0, 0]);
     call(&mut client, &[kind::MOVE, 1]);
     assert_eq!(shard_of(&mut client), 1, "the second move must succeed");
 }
@@ -144,7 +144,7 @@ fn a_full_mailbox_leaves_a_connection_where_it_is() {
     call(&mut first, &[kind::MOVE, 1]);
     server.wait_for("the first connection has left the shard", |stats| stats.open == 1);
     let long = [vec![kind::ECHO, 1], vec![7; 30_000]].concat();
-    let requests: [&[u8]; 4] = [&[kind::MOVE, 1], b"e next", &long, &[kind::WHERE]];
+    let requests: [&[u8]; 4] = [&[kind::MOVE, 1], b"e next", &long, &[kind::DESCRIBE]];
     let bytes = wire(&requests);
     let split = bytes.len() - 10_000;
     second.write_all(&bytes[..split]).unwrap();
@@ -158,9 +158,9 @@ fn a_full_mailbox_leaves_a_connection_where_it_is() {
         "the move failed, and the connection continues with its buffered bytes"
     );
     drop(unblock);
-    assert_eq!(call(&mut first, &[kind::WHERE]), [1, 2, 1, 0]);
+    assert_eq!(call(&mut first, &[kind::DESCRIBE]), [1, 2, 1, 0]);
     call(&mut second, &[kind::MOVE, 1]);
-    assert_eq!(call(&mut second, &[kind::WHERE]), [1, 6, 1, 1]);
+    assert_eq!(call(&mut second, &[kind::DESCRIBE]), [1, 6, 1, 1]);
 }
 
 #[test]
@@ -177,7 +177,7 @@ fn move_to_a_missing_or_stopped_shard_is_cancelled() {
 }
 
 #[test]
-fn shutdown_during_a_pending_move_answers_all_received_requests() {
+fn shutdown_during_a_pending_move_responds_to_all_received_requests() {
     let server = two_shards();
     let mut client = server.client();
     let requests: [&[u8]; 3] = [&[kind::HELD, 1], &[kind::MOVE, 1], b"e has come"];
@@ -185,7 +185,7 @@ fn shutdown_during_a_pending_move_answers_all_received_requests() {
     server.wait_for("the requests are in flight", |stats| stats.requests == 2);
     let drained = server.start_drain(Duration::from_secs(10));
     server.wait_until("the shard is draining", || server.has_taken_commands(0));
-    server.let_go();
+    server.release_held();
     assert_eq!(receive(&mut client), requests[0]);
     assert_eq!(receive(&mut client), requests[1]);
     assert_eq!(receive(&mut client), requests[2]);
@@ -197,7 +197,7 @@ fn shutdown_during_a_pending_move_answers_all_received_requests() {
 }
 
 #[test]
-fn connection_arriving_at_a_draining_shard_is_answered_and_closed() {
+fn connection_arriving_at_a_draining_shard_gets_its_responses_and_is_closed() {
     let server = two_shards();
     let (mut stuck, mut late) = (server.client(), server.client());
     call(&mut stuck, &[kind::MOVE, 1]);
@@ -210,7 +210,7 @@ fn connection_arriving_at_a_draining_shard_is_answered_and_closed() {
     assert_eq!(receive(&mut late), [kind::MOVE, 1]);
     assert_eq!(receive(&mut late), b"e after the move");
     assert_closed(&mut late);
-    server.let_go();
+    server.release_held();
     assert_eq!(receive(&mut stuck), [kind::HELD, 1]);
     assert_closed(&mut stuck);
     assert!(drained.recv_timeout(Duration::from_secs(20)).unwrap());
@@ -244,7 +244,7 @@ fn muted_connection_stays_muted_after_a_move() {
     // Measure from before the first request, because this thread may see its response late. The server counts
     // whole milliseconds.
     let requested_at = Instant::now();
-    client.write_all(&wire(&[&[kind::MOVE, 1, kind::MOVE_MUTE], &[kind::WHERE]])).unwrap();
+    client.write_all(&wire(&[&[kind::MOVE, 1, kind::MOVE_MUTE], &[kind::DESCRIBE]])).unwrap();
     receive(&mut client);
     assert_eq!(receive(&mut client)[0], 1);
     assert!(requested_at.elapsed() >= Duration::from_millis(99));
@@ -267,7 +267,7 @@ fn client_disconnect_during_a_move_leaks_nothing() {
 }
 
 #[test]
-fn many_connections_move_to_and_fro_and_nothing_is_lost() {
+fn many_connections_move_between_shards_and_nothing_is_lost() {
     let server = two_shards();
     let clients: Vec<_> = (0..8u8)
         .map(|number| {
@@ -296,7 +296,7 @@ fn many_connections_move_to_and_fro_and_nothing_is_lost() {
     for client in clients {
         client.join().unwrap();
     }
-    let arrivals = server.stats_of(0).arrivals + server.stats_of(1).arrivals;
-    assert!(arrivals >= 8 * 100, "only {arrivals} moves succeeded");
+    let move_count = server.stats_of(0).arrivals + server.stats_of(1).arrivals;
+    assert!(move_count >= 8 * 100, "only {move_count} moves succeeded");
     assert_nothing_left(&server);
 }

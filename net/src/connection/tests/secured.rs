@@ -36,7 +36,7 @@ fn connect(server: &Server, config: &Arc<ClientConfig>) -> Client {
 }
 
 /// Encrypts a request and returns its TLS records.
-fn sealed(client: &mut Client, request: &[u8]) -> Vec<u8> {
+fn encrypt_request(client: &mut Client, request: &[u8]) -> Vec<u8> {
     let mut cipher = Vec::new();
     client.conn.writer().write_all(&response(request)).unwrap();
     while client.conn.wants_write() {
@@ -46,21 +46,23 @@ fn sealed(client: &mut Client, request: &[u8]) -> Vec<u8> {
 }
 
 #[test]
-fn records_split_at_every_byte_are_answered() {
+fn records_split_at_every_byte_get_responses() {
     for version in VERSIONS {
         let (security, config) = configs(version);
         let server = start(ConnectionConfig::default(), security);
         let mut client = connect(&server, &config);
         send(&mut client, b"e0");
         assert_eq!(receive(&mut client), b"e0");
-        let length = sealed(&mut client, b"e1").len() + sealed(&mut client, b"l\x01 two").len();
+        let length =
+            encrypt_request(&mut client, b"e1").len() + encrypt_request(&mut client, b"l\x01 two").len();
         // Those records were never sent, so this connection is unusable.
         drop(client);
         let mut client = connect(&server, &config);
         send(&mut client, b"e0");
         receive(&mut client);
         for split in 1..length {
-            let wire = [sealed(&mut client, b"e1"), sealed(&mut client, b"l\x01 two")].concat();
+            let wire =
+                [encrypt_request(&mut client, b"e1"), encrypt_request(&mut client, b"l\x01 two")].concat();
             client.sock.write_all(&wire[..split]).unwrap();
             if split % 3 == 0 {
                 std::thread::sleep(Duration::from_millis(1));
@@ -72,7 +74,7 @@ fn records_split_at_every_byte_are_answered() {
 }
 
 #[test]
-fn large_frames_and_answers_come_through_whole_while_keys_change() {
+fn large_frames_and_responses_arrive_intact_while_keys_change() {
     for version in VERSIONS {
         let (security, config) = configs(version);
         let server = start(ConnectionConfig::default(), security);
@@ -196,10 +198,10 @@ fn close_notify_works_in_both_directions() {
 
         // The client sends close_notify and leaves the socket open. It still gets its response.
         let mut client = connect(&server, &config);
-        send(&mut client, &[kind::LATER, 50]);
+        send(&mut client, &[kind::DELAYED, 50]);
         client.conn.send_close_notify();
         client.flush().unwrap();
-        assert_eq!(receive(&mut client), [kind::LATER, 50]);
+        assert_eq!(receive(&mut client), [kind::DELAYED, 50]);
         assert_eq!(client.read(&mut [0]).map_err(|error| error.kind()), Ok::<_, ErrorKind>(0));
         assert_eq!(server.reason(), "closed by the client");
 
@@ -214,7 +216,7 @@ fn close_notify_works_in_both_directions() {
 
 /// Sends the requests in groups of 20, because this client does not read while it writes.
 #[test]
-fn connections_move_to_and_fro_under_load_and_nothing_is_lost() {
+fn connections_move_between_shards_under_load_and_nothing_is_lost() {
     for version in VERSIONS {
         let (security, config) = configs(version);
         let server = Server::start_secured(2, 64, ConnectionConfig::default(), Some(security));
@@ -248,8 +250,8 @@ fn connections_move_to_and_fro_under_load_and_nothing_is_lost() {
         for client in clients {
             client.join().unwrap();
         }
-        let arrivals = server.stats_of(0).arrivals + server.stats_of(1).arrivals;
-        assert!(arrivals >= 6 * 60, "only {arrivals} moves succeeded");
+        let move_count = server.stats_of(0).arrivals + server.stats_of(1).arrivals;
+        assert!(move_count >= 6 * 60, "only {move_count} moves succeeded");
         for shard in 0..2 {
             server.wait_for_on(shard, "gone", |stats| stats.open == 0 && stats.request_bytes == 0);
         }

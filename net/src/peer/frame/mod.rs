@@ -16,7 +16,7 @@
 //! The body checksum covers the table and every part. This includes record batches, although they carry their
 //! own CRC, because Kafka's CRC does not cover the base offset, length, leader epoch or magic. The receiver
 //! of a verified frame need not check the batches again. The sender derives the body checksum from the
-//! batches' known checksums ([`KnownSum`]), so each batch is checksummed once per node.
+//! batches' known checksums ([`KnownChecksum`]), so each batch is checksummed once per node.
 //!
 //! Invariants:
 //! - A length is validated before any memory is allocated for it.
@@ -26,11 +26,11 @@
 use std::mem::{MaybeUninit, offset_of, size_of};
 
 use bytes::{Bytes, BytesMut};
-pub use chronik_net_codec::peer_protocol::{BODY_BYTES_MAX, PIECE_BODY_BYTES_MAX, PIECES_FROM};
+pub use chronik_net_codec::peer_protocol::{BODY_BYTES_MAX, FRAGMENTS_FROM, UNFRAGMENTED_BODY_BYTES_MAX};
 use zerocopy::byteorder::little_endian::{U16, U32, U64};
 use zerocopy::{FromBytes, FromZeros, Immutable, IntoBytes, KnownLayout, Unaligned};
 
-use super::crc_combine::joined;
+use super::crc_combine::combine;
 
 /// First bytes of every frame: "CHRK".
 pub const MAGIC: [u8; 4] = *b"CHRK";
@@ -44,7 +44,7 @@ pub const PARTS_MAX: usize = 16_384;
 /// The largest kind that callers may use. Higher kinds are reserved for the peer connection itself.
 pub const KIND_MAX: u8 = 238;
 /// A piece of a frame (`fragments.rs`).
-pub(super) const KIND_PIECE: u8 = 239;
+pub(super) const KIND_FRAGMENT: u8 = 239;
 /// Maximum body size of a control frame: a handshake or a refusal.
 pub const CONTROL_BODY_BYTES_MAX: usize = 512;
 /// Maximum initial allocation for a frame. The memory is not written to until the body arrives. The size
@@ -104,13 +104,13 @@ pub struct Frame {
     /// The payload. It is sent without copying, and received as slices of one buffer.
     pub parts: Vec<Bytes>,
     /// Checksums that the sender already knows, in part order. Empty in a received frame.
-    pub sums: Vec<KnownSum>,
+    pub sums: Vec<KnownChecksum>,
 }
 
 /// The known CRC-32C of a part, from a given byte to the end of the part. If the checksum is wrong, the
 /// receiver rejects the frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct KnownSum {
+pub struct KnownChecksum {
     /// Index of the part.
     pub part: usize,
     /// Number of leading bytes that the checksum does not cover.
@@ -156,7 +156,7 @@ impl Frame {
             return Err(FrameError::Parts);
         }
         let bytes = self.body_bytes();
-        let max = if version < PIECES_FROM { PIECE_BODY_BYTES_MAX } else { BODY_BYTES_MAX };
+        let max = if version < FRAGMENTS_FROM { UNFRAGMENTED_BODY_BYTES_MAX } else { BODY_BYTES_MAX };
         if bytes > max {
             return Err(FrameError::TooLong { bytes, max });
         }
@@ -222,7 +222,7 @@ impl Encoder {
         let part_count = u16::try_from(frame.parts.len()).expect("parts are bounded");
         let body_bytes = u32::try_from(frame.body_bytes()).expect("a body is bounded");
         assert!(
-            body_bytes as usize <= PIECE_BODY_BYTES_MAX,
+            body_bytes as usize <= UNFRAGMENTED_BODY_BYTES_MAX,
             "a frame body of {body_bytes} bytes is too large to send in one piece"
         );
         let front_bytes = HEADER_BYTES + LENGTH_BYTES * frame.parts.len();
@@ -239,7 +239,7 @@ impl Encoder {
             let (front, rest) = part.split_at(known.map_or(part.len(), |sum| sum.from));
             body_crc = crc32c::crc32c_append(body_crc, front);
             if let Some(sum) = known {
-                body_crc = joined(body_crc, sum.crc, u32::try_from(rest.len()).expect("a body is bounded"));
+                body_crc = combine(body_crc, sum.crc, u32::try_from(rest.len()).expect("a body is bounded"));
             }
         }
         let mut header = Header {
@@ -288,7 +288,7 @@ impl Default for Decoder {
 impl Decoder {
     /// Sets the negotiated version, which all frames except control frames must have. Until this is called,
     /// only control frames are accepted.
-    pub fn agree(&mut self, version: u16) {
+    pub fn set_version(&mut self, version: u16) {
         self.version = Some(version);
     }
 
@@ -336,7 +336,7 @@ impl Decoder {
         if header.header_crc.get() != header.checksum() {
             return Err(FrameError::HeaderChecksum);
         }
-        let is_control = header.kind > KIND_PIECE;
+        let is_control = header.kind > KIND_FRAGMENT;
         let expected = if is_control { Some(CONTROL_VERSION) } else { self.version };
         let got = header.version.get();
         if expected != Some(got) {
@@ -346,7 +346,7 @@ impl Decoder {
             return Err(FrameError::Kind { kind: header.kind });
         }
         let bytes = header.body_bytes.get() as usize;
-        let max = if is_control { CONTROL_BODY_BYTES_MAX } else { PIECE_BODY_BYTES_MAX };
+        let max = if is_control { CONTROL_BODY_BYTES_MAX } else { UNFRAGMENTED_BODY_BYTES_MAX };
         if bytes > max {
             return Err(FrameError::TooLong { bytes, max });
         }
@@ -419,14 +419,14 @@ impl Decoder {
             target_shard: header.target_shard.get(),
             group: header.group.get(),
             small: header.small,
-            parts: cut(Bytes::from(partial.body), usize::from(header.part_count.get()))?,
+            parts: split_parts(Bytes::from(partial.body), usize::from(header.part_count.get()))?,
             sums: Vec::new(),
         }))
     }
 }
 
 /// Splits a body into its parts. The caller must have checked that the table fits in the body.
-pub(super) fn cut(body: Bytes, part_count: usize) -> Result<Vec<Bytes>, FrameError> {
+pub(super) fn split_parts(body: Bytes, part_count: usize) -> Result<Vec<Bytes>, FrameError> {
     let (table, _) = body.split_at(part_count * LENGTH_BYTES);
     let mut position = table.len();
     let mut parts = Vec::with_capacity(part_count);
@@ -470,3 +470,6 @@ impl Partial {
 
 #[cfg(test)]
 mod tests;
+
+#[doc(hidden)]
+pub use crate::former::peer_frame::*;

@@ -26,7 +26,7 @@ fn wire(frames: &[Frame]) -> Vec<u8> {
 
 fn decoder() -> Decoder {
     let mut decoder = Decoder::default();
-    decoder.agree(1);
+    decoder.set_version(1);
     decoder
 }
 
@@ -92,12 +92,13 @@ fn payload_is_not_copied_on_the_way_out_and_is_one_buffer_on_the_way_in() {
 #[test]
 fn known_checksums_are_reused_by_the_encoder() {
     let parts = vec![Bytes::from_static(b"head"), vec![7; 5_000].into(), Bytes::new(), vec![8; 300].into()];
-    let sum = |part: usize, from: usize| KnownSum { part, from, crc: crc32c::crc32c(&parts[part][from..]) };
+    let sum =
+        |part: usize, from: usize| KnownChecksum { part, from, crc: crc32c::crc32c(&parts[part][from..]) };
     let sums = vec![sum(1, 21), sum(2, 0), sum(3, 0)];
     let plain = Frame { parts: parts.clone(), ..Frame::new(1, 2, 3) };
     let sent = Frame { sums: sums.clone(), ..plain.clone() };
     assert_eq!(wire(&[sent]), wire(&[plain]));
-    let wrong = KnownSum { crc: sums[0].crc ^ 1, ..sums[0] };
+    let wrong = KnownChecksum { crc: sums[0].crc ^ 1, ..sums[0] };
     let bytes = wire(&[Frame { parts, sums: vec![wrong], ..Frame::new(1, 2, 3) }]);
     assert!(matches!(read(&mut decoder(), &bytes), Err(FrameError::BodyChecksum { .. })));
 }
@@ -127,15 +128,15 @@ fn every_flipped_bit_is_noticed() {
 }
 
 #[test]
-fn lengths_out_of_bounds_are_refused_before_anything_is_allocated() {
-    for bytes in [u32::MAX, i32::MAX as u32, PIECE_BODY_BYTES_MAX as u32 + 1] {
+fn lengths_out_of_bounds_are_rejected_before_anything_is_allocated() {
+    for bytes in [u32::MAX, i32::MAX as u32, UNFRAGMENTED_BODY_BYTES_MAX as u32 + 1] {
         let mut decoder = decoder();
         let header = forge(|header| {
             header.body_bytes = bytes.into();
             header.part_count = 1.into();
         });
         let error = read(&mut decoder, &header).unwrap_err();
-        assert_eq!(error, FrameError::TooLong { bytes: bytes as usize, max: PIECE_BODY_BYTES_MAX });
+        assert_eq!(error, FrameError::TooLong { bytes: bytes as usize, max: UNFRAGMENTED_BODY_BYTES_MAX });
         assert_eq!(decoder.held_bytes(), 0);
     }
     for (bytes, parts) in [(0, 1), (3, 1), (4, 2), (1, 0), (65_536, PARTS_MAX as u16 + 1)] {
@@ -152,7 +153,7 @@ fn lengths_out_of_bounds_are_refused_before_anything_is_allocated() {
 }
 
 #[test]
-fn part_lengths_that_do_not_make_up_the_body_are_refused() {
+fn part_lengths_that_do_not_make_up_the_body_are_rejected() {
     for lengths in [[1u32, 1], [3, 0], [u32::MAX, 3], [u32::MAX, u32::MAX], [0, 0]] {
         let mut body: Vec<u8> = lengths.iter().flat_map(|length| length.to_le_bytes()).collect();
         body.extend_from_slice(b"xxxx");
@@ -177,7 +178,7 @@ fn versions_kinds_and_reserved_bytes_are_checked() {
     assert!(matches!(read(&mut decoder(), &forge(|h| h.kind = 0)), Err(FrameError::Kind { .. })));
     assert!(matches!(read(&mut decoder(), &forge(|h| h.zero[6] = 1)), Err(FrameError::Kind { .. })));
     let control = forge(|header| {
-        header.kind = KIND_PIECE + 1;
+        header.kind = KIND_FRAGMENT + 1;
         header.version = CONTROL_VERSION.into();
         header.body_bytes = U32::new(CONTROL_BODY_BYTES_MAX as u32 + 1);
         header.part_count = 1.into();
@@ -186,7 +187,7 @@ fn versions_kinds_and_reserved_bytes_are_checked() {
 }
 
 #[test]
-fn other_protocols_are_told_apart_by_their_first_bytes() {
+fn other_protocols_are_detected_by_their_first_bytes() {
     for garbage in [&b"GET / HTTP/1.1\r\n"[..], b"\x16\x03\x01", b"\0\0\0\x17\0\x12", b"C\0"] {
         assert_eq!(read(&mut Decoder::default(), garbage).unwrap_err(), FrameError::Magic);
     }
@@ -196,7 +197,7 @@ fn other_protocols_are_told_apart_by_their_first_bytes() {
 fn memory_grows_only_with_what_arrives() {
     let mut decoder = decoder();
     let header = forge(|header| {
-        header.body_bytes = U32::new(PIECE_BODY_BYTES_MAX as u32);
+        header.body_bytes = U32::new(UNFRAGMENTED_BODY_BYTES_MAX as u32);
         header.part_count = 1.into();
     });
     read(&mut decoder, &header).unwrap();

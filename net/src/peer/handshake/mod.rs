@@ -29,7 +29,7 @@ use uuid::Uuid;
 use zerocopy::byteorder::little_endian::{I32, U16, U64};
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
 
-use super::frame::{CONTROL_BODY_BYTES_MAX, Frame, PIECES_FROM};
+use super::frame::{CONTROL_BODY_BYTES_MAX, FRAGMENTS_FROM, Frame};
 use crate::rt::executor::SHARDS_MAX;
 
 /// Longest cluster id; Kafka's have 22 characters.
@@ -37,11 +37,11 @@ pub const CLUSTER_ID_BYTES_MAX: usize = 32;
 /// Longest `host:port`: a host name has 253 characters at most.
 pub const ADDRESS_BYTES_MAX: usize = 264;
 /// Longest text of a refusal.
-pub const REFUSAL_TEXT_BYTES_MAX: usize = 400;
+pub const REJECTION_TEXT_BYTES_MAX: usize = 400;
 
 pub(super) const KIND_HELLO: u8 = 240;
 pub(super) const KIND_WELCOME: u8 = 241;
-pub(super) const KIND_REFUSAL: u8 = 242;
+pub(super) const KIND_REJECTION: u8 = 242;
 pub(super) const KIND_KEEPALIVE: u8 = 243;
 /// A liveness probe, which the peer echoes unchanged. The group field holds the sender's probe number.
 pub(super) const KIND_PROBE: u8 = 244;
@@ -61,8 +61,8 @@ struct HandshakeBytes {
 }
 
 const _: () = assert!(size_of::<HandshakeBytes>() == 72);
-const _: () = assert!(PIECES_FROM <= VERSION_MAX);
-const _: () = assert!(2 + REFUSAL_TEXT_BYTES_MAX + 4 <= CONTROL_BODY_BYTES_MAX);
+const _: () = assert!(FRAGMENTS_FROM <= VERSION_MAX);
+const _: () = assert!(2 + REJECTION_TEXT_BYTES_MAX + 4 <= CONTROL_BODY_BYTES_MAX);
 const _: () = assert!(size_of::<HandshakeBytes>() + 2 + ADDRESS_BYTES_MAX + 4 <= CONTROL_BODY_BYTES_MAX);
 
 /// The id of a cluster: 1 to 32 printable ASCII characters.
@@ -167,7 +167,7 @@ impl Members {
 /// The reason why a peer connection is refused. The numeric values are part of the protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u16)]
-pub enum RefusalCode {
+pub enum RejectionCode {
     /// The nodes have no protocol version in common.
     Version = 1,
     /// The nodes belong to different clusters.
@@ -196,26 +196,26 @@ pub enum RefusalCode {
 /// A refusal, with a one-line log message that describes the problem and the fix.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{text}")]
-pub struct Refusal {
+pub struct Rejection {
     /// The reason code.
-    pub code: RefusalCode,
+    pub code: RejectionCode,
     /// The log message.
     pub text: String,
 }
 
-impl Refusal {
-    pub(super) fn new(code: RefusalCode, text: String) -> Self {
+impl Rejection {
+    pub(super) fn new(code: RejectionCode, text: String) -> Self {
         Self { code, text }
     }
 
     pub(super) fn to_frame(&self) -> Frame {
         let mut body = (self.code as u16).to_le_bytes().to_vec();
-        let mut end = self.text.len().min(REFUSAL_TEXT_BYTES_MAX);
+        let mut end = self.text.len().min(REJECTION_TEXT_BYTES_MAX);
         while !self.text.is_char_boundary(end) {
             end -= 1;
         }
         body.extend_from_slice(&self.text.as_bytes()[..end]);
-        Frame { parts: vec![body.into()], ..Frame::new(KIND_REFUSAL, 0, 0) }
+        Frame { parts: vec![body.into()], ..Frame::new(KIND_REJECTION, 0, 0) }
     }
 
     /// Decodes a refusal from a frame, sanitising the peer's text for logging.
@@ -224,19 +224,19 @@ impl Refusal {
         let (code, text) = body.split_at(body.len().min(2));
         let number = u16::from_le_bytes(code.try_into().unwrap_or([0xFF; 2]));
         let known = [
-            RefusalCode::Version,
-            RefusalCode::Cluster,
-            RefusalCode::WrongNode,
-            RefusalCode::DuplicateNode,
-            RefusalCode::Itself,
-            RefusalCode::Directory,
-            RefusalCode::Stranger,
-            RefusalCode::Malformed,
-            RefusalCode::Removed,
-            RefusalCode::Untrusted,
+            RejectionCode::Version,
+            RejectionCode::Cluster,
+            RejectionCode::WrongNode,
+            RejectionCode::DuplicateNode,
+            RejectionCode::Itself,
+            RejectionCode::Directory,
+            RejectionCode::Stranger,
+            RejectionCode::Malformed,
+            RejectionCode::Removed,
+            RejectionCode::Untrusted,
         ];
-        let code = known.into_iter().find(|code| *code as u16 == number).unwrap_or(RefusalCode::Unknown);
-        let line = String::from_utf8_lossy(&text[..text.len().min(REFUSAL_TEXT_BYTES_MAX)]);
+        let code = known.into_iter().find(|code| *code as u16 == number).unwrap_or(RejectionCode::Unknown);
+        let line = String::from_utf8_lossy(&text[..text.len().min(REJECTION_TEXT_BYTES_MAX)]);
         Self { code, text: line.chars().map(|c| if c.is_control() { '?' } else { c }).collect() }
     }
 }
@@ -265,9 +265,9 @@ impl HandshakeMessage {
     }
 
     /// Decodes a handshake from a frame, ignoring fields that a newer version appended.
-    pub(super) fn from_frame(frame: &Frame) -> Result<Self, Refusal> {
+    pub(super) fn from_frame(frame: &Frame) -> Result<Self, Rejection> {
         let malformed =
-            |what: &str| Refusal::new(RefusalCode::Malformed, format!("malformed handshake: {what}"));
+            |what: &str| Rejection::new(RejectionCode::Malformed, format!("malformed handshake: {what}"));
         let body = frame.parts.first().map_or(&[][..], |part| part);
         let Ok((bytes, rest)) = HandshakeBytes::ref_from_prefix(body) else {
             return Err(malformed("too short"));
@@ -328,77 +328,77 @@ pub fn is_address(text: &str) -> bool {
 ///
 /// # Errors
 /// The refusal to send and to log.
-pub fn judge(
+pub fn validate_handshake(
     ours: &HandshakeMessage,
     members: &Members,
     dialled: Option<i32>,
     theirs: &HandshakeMessage,
-) -> Result<u16, Refusal> {
-    let reject = |code, text| Err(Refusal::new(code, text));
-    let (us, them) = (ours.node, theirs.node);
+) -> Result<u16, Rejection> {
+    let reject = |code, text| Err(Rejection::new(code, text));
+    let (us, their_node) = (ours.node, theirs.node);
     let version = ours.versions.1.min(theirs.versions.1);
     if version < ours.versions.0.max(theirs.versions.0) {
         let (a, b) = (ours.versions, theirs.versions);
         let text = format!(
-            "node {us} supports protocol versions {} to {}, but node {them} supports {} to {}: upgrade the \
+            "node {us} supports protocol versions {} to {}, but node {their_node} supports {} to {}: upgrade the \
              older one",
             a.0, a.1, b.0, b.1
         );
-        return reject(RefusalCode::Version, text);
+        return reject(RejectionCode::Version, text);
     }
-    if theirs.incarnation == ours.incarnation && them == us {
+    if theirs.incarnation == ours.incarnation && their_node == us {
         let text = format!("node {us} has dialled itself: an address in its peer list is its own");
-        return reject(RefusalCode::Itself, text);
+        return reject(RejectionCode::Itself, text);
     }
-    if them == us {
+    if their_node == us {
         let text = format!("two nodes claim node id {us}: give each its own node_id");
-        return reject(RefusalCode::DuplicateNode, text);
+        return reject(RejectionCode::DuplicateNode, text);
     }
-    let (wanted, is) = dialled.map_or((theirs.dialled_node, us), |dialled| (dialled, them));
+    let (wanted, is) = dialled.map_or((theirs.dialled_node, us), |dialled| (dialled, their_node));
     if wanted != is {
         let text = format!(
             "node {wanted} was dialled, but node {is} responded: correct the address in the peer list"
         );
-        return reject(RefusalCode::WrongNode, text);
+        return reject(RejectionCode::WrongNode, text);
     }
     if let (Some(our_cluster), Some(their_cluster)) = (ours.cluster, theirs.cluster)
         && our_cluster != their_cluster
     {
         let text = format!(
-            "node {us} belongs to cluster {our_cluster}, but node {them} belongs to cluster \
+            "node {us} belongs to cluster {our_cluster}, but node {their_node} belongs to cluster \
              {their_cluster}: correct the peer list, or start one of the nodes on its own data directory"
         );
-        return reject(RefusalCode::Cluster, text);
+        return reject(RejectionCode::Cluster, text);
     }
     if theirs.directory == ours.directory {
         let text = format!(
-            "nodes {us} and {them} have the same data directory id: one runs on a copy of the other's \
+            "nodes {us} and {their_node} have the same data directory id: one runs on a copy of the other's \
              directory"
         );
-        return reject(RefusalCode::Directory, text);
+        return reject(RejectionCode::Directory, text);
     }
     if members.removed.contains(&theirs.directory) {
         let text = format!(
-            "node {them} was removed from the cluster: stop it, or start it on an empty data directory to let it join again"
+            "node {their_node} was removed from the cluster: stop it, or start it on an empty data directory to let it join again"
         );
-        return reject(RefusalCode::Removed, text);
+        return reject(RejectionCode::Removed, text);
     }
-    match members.nodes.get(&them) {
+    match members.nodes.get(&their_node) {
         _ if theirs.cluster.is_none() || members.is_outdated => Ok(version),
         None if !members.admits_strangers => {
             let text = format!(
-                "node {them} is no longer a member of the cluster: start it on an empty data directory to \
+                "node {their_node} is no longer a member of the cluster: start it on an empty data directory to \
                  let it join again"
             );
-            reject(RefusalCode::Stranger, text)
+            reject(RejectionCode::Stranger, text)
         }
         Some(Some(registered)) if *registered != theirs.directory => {
             let text = format!(
-                "node {them} is registered with data directory {registered} but connected with {}: start it \
+                "node {their_node} is registered with data directory {registered} but connected with {}: start it \
                  on the registered directory, or on an empty one to let it join again",
                 theirs.directory
             );
-            reject(RefusalCode::Directory, text)
+            reject(RejectionCode::Directory, text)
         }
         _ => Ok(version),
     }

@@ -23,15 +23,15 @@ fn members() -> Members {
     Members { nodes, removed: BTreeSet::from([Uuid::from_u128(4)]), ..Members::default() }
 }
 
-fn code(dialled: Option<i32>, theirs: &HandshakeMessage) -> Option<RefusalCode> {
-    let rejection = judge(&handshake(1), &members(), dialled, theirs).err()?;
+fn code(dialled: Option<i32>, theirs: &HandshakeMessage) -> Option<RejectionCode> {
+    let rejection = validate_handshake(&handshake(1), &members(), dialled, theirs).err()?;
     assert!(!rejection.text.is_empty() && !rejection.text.contains('\n'));
-    assert!(rejection.text.len() <= REFUSAL_TEXT_BYTES_MAX);
+    assert!(rejection.text.len() <= REJECTION_TEXT_BYTES_MAX);
     Some(rejection.code)
 }
 
 #[test]
-fn each_reason_for_a_refusal() {
+fn each_reason_for_a_rejection() {
     let two = handshake(2);
     assert_eq!(code(None, &two), None);
     assert_eq!(code(Some(2), &two), None);
@@ -40,18 +40,18 @@ fn each_reason_for_a_refusal() {
         change(&mut theirs);
         code(None, &theirs)
     };
-    assert_eq!(other(|theirs| theirs.versions = (2, 3)), Some(RefusalCode::Version));
-    assert_eq!(other(|theirs| theirs.versions = (0, 0)), Some(RefusalCode::Version));
+    assert_eq!(other(|theirs| theirs.versions = (2, 3)), Some(RejectionCode::Version));
+    assert_eq!(other(|theirs| theirs.versions = (0, 0)), Some(RejectionCode::Version));
     assert_eq!(other(|theirs| theirs.versions = (0, 9)), None);
-    assert_eq!(other(|theirs| theirs.cluster = ClusterId::new("other")), Some(RefusalCode::Cluster));
+    assert_eq!(other(|theirs| theirs.cluster = ClusterId::new("other")), Some(RejectionCode::Cluster));
     assert_eq!(other(|theirs| theirs.cluster = None), None, "a fresh node is accepted");
-    assert_eq!(other(|theirs| theirs.dialled_node = 3), Some(RefusalCode::WrongNode));
-    assert_eq!(code(Some(3), &two), Some(RefusalCode::WrongNode));
-    assert_eq!(other(|theirs| theirs.node = 1), Some(RefusalCode::DuplicateNode));
-    assert_eq!(code(Some(2), &handshake(1)), Some(RefusalCode::Itself));
-    assert_eq!(other(|theirs| theirs.directory = Uuid::from_u128(9)), Some(RefusalCode::Directory));
-    assert_eq!(other(|theirs| theirs.directory = Uuid::from_u128(1)), Some(RefusalCode::Directory));
-    assert_eq!(code(None, &handshake(7)), Some(RefusalCode::Stranger));
+    assert_eq!(other(|theirs| theirs.dialled_node = 3), Some(RejectionCode::WrongNode));
+    assert_eq!(code(Some(3), &two), Some(RejectionCode::WrongNode));
+    assert_eq!(other(|theirs| theirs.node = 1), Some(RejectionCode::DuplicateNode));
+    assert_eq!(code(Some(2), &handshake(1)), Some(RejectionCode::Itself));
+    assert_eq!(other(|theirs| theirs.directory = Uuid::from_u128(9)), Some(RejectionCode::Directory));
+    assert_eq!(other(|theirs| theirs.directory = Uuid::from_u128(1)), Some(RejectionCode::Directory));
+    assert_eq!(code(None, &handshake(7)), Some(RejectionCode::Stranger));
     let fresh =
         |node: i32| HandshakeMessage { cluster: None, directory: Uuid::from_u128(50), ..handshake(node) };
     assert_eq!(code(None, &fresh(7)), None, "a new node that wants to join is accepted");
@@ -60,28 +60,28 @@ fn each_reason_for_a_refusal() {
     for theirs in [removed.clone(), HandshakeMessage { cluster: None, ..removed.clone() }] {
         assert_eq!(
             code(None, &theirs),
-            Some(RefusalCode::Removed),
+            Some(RejectionCode::Removed),
             "a removed directory is refused even if its node is listed"
         );
-        assert_eq!(code(Some(4), &theirs), Some(RefusalCode::Removed));
+        assert_eq!(code(Some(4), &theirs), Some(RejectionCode::Removed));
     }
     assert_eq!(code(None, &fresh(4)), None, "a removed node with an empty disk may join again");
     let open = Members { admits_strangers: true, ..members() };
-    assert_eq!(judge(&handshake(1), &open, None, &handshake(7)), Ok(1));
+    assert_eq!(validate_handshake(&handshake(1), &open, None, &handshake(7)), Ok(1));
 }
 
 #[test]
 fn a_node_with_outdated_metadata_accepts_new_nodes_and_new_disks_of_its_cluster() {
     let outdated = Members { is_outdated: true, ..members() };
     let code = |theirs: HandshakeMessage| {
-        judge(&handshake(1), &outdated, None, &theirs).err().map(|rejection| rejection.code)
+        validate_handshake(&handshake(1), &outdated, None, &theirs).err().map(|rejection| rejection.code)
     };
     assert_eq!(code(handshake(7)), None);
     assert_eq!(code(HandshakeMessage { directory: Uuid::from_u128(9), ..handshake(2) }), None);
-    assert_eq!(code(handshake(4)), Some(RefusalCode::Removed));
+    assert_eq!(code(handshake(4)), Some(RejectionCode::Removed));
     assert_eq!(
         code(HandshakeMessage { cluster: ClusterId::new("other"), ..handshake(2) }),
-        Some(RefusalCode::Cluster)
+        Some(RejectionCode::Cluster)
     );
 }
 
@@ -90,7 +90,7 @@ fn the_newest_common_version_is_chosen() {
     let ours = HandshakeMessage { versions: (2, 5), ..handshake(1) };
     for (theirs, agreed) in [((1, 3), Some(3)), ((5, 9), Some(5)), ((1, 1), None), ((6, 9), None)] {
         let theirs = HandshakeMessage { versions: theirs, ..handshake(2) };
-        assert_eq!(judge(&ours, &members(), None, &theirs).ok(), agreed);
+        assert_eq!(validate_handshake(&ours, &members(), None, &theirs).ok(), agreed);
     }
 }
 
@@ -109,26 +109,26 @@ fn golden_handshake() {
 }
 
 #[test]
-fn truncated_or_invalid_handshakes_are_refused_and_extended_ones_accepted() {
+fn truncated_or_invalid_handshakes_are_rejected_and_extended_ones_accepted() {
     let body = handshake(2).to_frame(KIND_HELLO).parts[0].to_vec();
     let parse = |body: &[u8]| {
         let parts = vec![Bytes::copy_from_slice(body)];
         HandshakeMessage::from_frame(&Frame { parts, ..Frame::new(KIND_HELLO, 0, 0) })
     };
     for length in 0..body.len() {
-        assert_eq!(parse(&body[..length]).unwrap_err().code, RefusalCode::Malformed);
+        assert_eq!(parse(&body[..length]).unwrap_err().code, RejectionCode::Malformed);
     }
     assert!(HandshakeMessage::from_frame(&Frame::new(KIND_HELLO, 0, 0)).is_err());
     let mut longer = body.clone();
     longer.extend_from_slice(b"of a later version");
     assert_eq!(parse(&longer), Ok(handshake(2)));
-    let nowhere = HandshakeMessage { address: None, ..handshake(2) };
-    assert_eq!(parse(&nowhere.to_frame(KIND_HELLO).parts[0]), Ok(nowhere));
+    let without_address = HandshakeMessage { address: None, ..handshake(2) };
+    assert_eq!(parse(&without_address.to_frame(KIND_HELLO).parts[0]), Ok(without_address));
     for address in ["no port", "host:", ":5001", "host:70000", "ho st:1", "host\n:1"] {
         let mut body = body[..size_of::<HandshakeBytes>()].to_vec();
         body.extend_from_slice(&(address.len() as u16).to_le_bytes());
         body.extend_from_slice(address.as_bytes());
-        assert_eq!(parse(&body).unwrap_err().code, RefusalCode::Malformed, "{address:?}");
+        assert_eq!(parse(&body).unwrap_err().code, RejectionCode::Malformed, "{address:?}");
     }
     // Cases: zero shards, 257 shards, a source shard beyond the count, a negative node id, a cluster id with
     // a gap, and a cluster id with a control character.
@@ -137,23 +137,23 @@ fn truncated_or_invalid_handshakes_are_refused_and_extended_ones_accepted() {
     {
         let mut body = body.clone();
         body[position..position + bytes.len()].copy_from_slice(bytes);
-        assert_eq!(parse(&body).unwrap_err().code, RefusalCode::Malformed, "at {position}");
+        assert_eq!(parse(&body).unwrap_err().code, RejectionCode::Malformed, "at {position}");
     }
 }
 
 #[test]
-fn refusals_round_trip_and_cannot_inject_log_lines() {
-    let rejection = Refusal::new(RefusalCode::Cluster, "another cluster".to_owned());
-    assert_eq!(Refusal::from_frame(&rejection.to_frame()), rejection);
-    let removed = Refusal::new(RefusalCode::Removed, "it was removed".to_owned());
-    assert_eq!(Refusal::from_frame(&removed.to_frame()), removed);
-    let long = Refusal::new(RefusalCode::Version, "ü".repeat(1_000));
-    assert_eq!(Refusal::from_frame(&long.to_frame()).text, "ü".repeat(REFUSAL_TEXT_BYTES_MAX / 2));
+fn rejections_round_trip_and_cannot_inject_log_lines() {
+    let rejection = Rejection::new(RejectionCode::Cluster, "another cluster".to_owned());
+    assert_eq!(Rejection::from_frame(&rejection.to_frame()), rejection);
+    let removed = Rejection::new(RejectionCode::Removed, "it was removed".to_owned());
+    assert_eq!(Rejection::from_frame(&removed.to_frame()), removed);
+    let long = Rejection::new(RejectionCode::Version, "ü".repeat(1_000));
+    assert_eq!(Rejection::from_frame(&long.to_frame()).text, "ü".repeat(REJECTION_TEXT_BYTES_MAX / 2));
     let hostile =
         Frame { parts: vec![Bytes::from_static(b"\x63\x00a\nERROR\x1b[0m\xFF")], ..Frame::new(242, 0, 0) };
-    let read = Refusal::from_frame(&hostile);
-    assert_eq!((read.code, read.text.as_str()), (RefusalCode::Unknown, "a?ERROR?[0m\u{FFFD}"));
-    assert_eq!(Refusal::from_frame(&Frame::new(242, 0, 0)).code, RefusalCode::Unknown);
+    let read = Rejection::from_frame(&hostile);
+    assert_eq!((read.code, read.text.as_str()), (RejectionCode::Unknown, "a?ERROR?[0m\u{FFFD}"));
+    assert_eq!(Rejection::from_frame(&Frame::new(242, 0, 0)).code, RejectionCode::Unknown);
 }
 
 proptest! {
@@ -161,9 +161,9 @@ proptest! {
     fn any_body_decodes_to_a_handshake_or_a_refusal(body in prop::collection::vec(any::<u8>(), 0..200)) {
         let frame = Frame { parts: vec![body.into()], ..Frame::new(KIND_HELLO, 0, 0) };
         if let Ok(handshake) = HandshakeMessage::from_frame(&frame) {
-            let _ = judge(&handshake, &Members::default(), None, &handshake);
+            let _ = validate_handshake(&handshake, &Members::default(), None, &handshake);
             prop_assert_eq!(HandshakeMessage::from_frame(&handshake.to_frame(KIND_HELLO)), Ok(handshake));
         }
-        let _ = Refusal::from_frame(&frame);
+        let _ = Rejection::from_frame(&frame);
     }
 }

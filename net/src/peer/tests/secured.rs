@@ -41,7 +41,7 @@ fn start_good(authority: &Authority, node: i32, mode: LinkMode) -> Node {
 }
 
 /// Dials, sends a frame, and waits for it.
-fn assert_linked(from: &Node, to: &Node, to_node: i32) {
+fn assert_connects(from: &Node, to: &Node, to_node: i32) {
     let events = from.dial(to_node, &to.address.to_string());
     up(&events);
     assert_passes(from, to);
@@ -60,8 +60,8 @@ fn adjacent_modes_of_a_rolling_migration_are_compatible() {
     let pairs = [(Plain, Plain), (Plain, Accept), (Accept, Accept), (Accept, Dial), (Dial, Dial)];
     for (mode, next) in pairs.into_iter().chain([(Dial, Require), (Require, Require)]) {
         let (one, two) = (start_good(&authority, 1, mode), start_good(&authority, 2, next));
-        assert_linked(&one, &two, 2);
-        assert_linked(&two, &one, 1);
+        assert_connects(&one, &two, 2);
+        assert_connects(&two, &one, 1);
         let plain = |mode| usize::from(mode < Dial);
         assert_eq!((one.stats().plain, two.stats().plain), (plain(next), plain(mode)), "{mode:?}, {next:?}");
     }
@@ -81,7 +81,7 @@ fn skipped_migration_steps_are_reported_and_do_no_harm() {
     let DownReason::RefusedByPeer(rejection) = down(&plain.dial(2, &secured.address.to_string())) else {
         panic!()
     };
-    assert_eq!(rejection.code, RefusalCode::Untrusted);
+    assert_eq!(rejection.code, RejectionCode::Untrusted);
     assert!(rejection.text.contains("accepts only TLS: set links"), "{rejection}");
     let DownReason::Security(reason) = down(&secured.dial(1, &plain.address.to_string())) else { panic!() };
     assert!(reason.contains("if its peer connections use plaintext, set links"), "{reason}");
@@ -90,9 +90,9 @@ fn skipped_migration_steps_are_reported_and_do_no_harm() {
         node.run(|shard| shard.link.take().unwrap().stop());
     }
     let third = start_good(&authority, 3, LinkMode::Dial);
-    assert_linked(&third, &secured, 2);
+    assert_connects(&third, &secured, 2);
     third.run(|shard| shard.link.take().unwrap().stop());
-    assert_linked(&plain, &third, 3);
+    assert_connects(&plain, &third, 3);
 }
 
 #[test]
@@ -104,18 +104,18 @@ fn certificate_authenticates_only_the_node_it_was_issued_for() {
         ("another node's", tls_of(&authority, 3)),
         ("a client's", LinkTls { client: link_tls(&authority, &client).client, ..tls_of(&authority, 2) }),
     ];
-    for (whose, tls) in impostors {
+    for (case_name, tls) in impostors {
         let two = start(2, LinkMode::Require, tls);
         let DownReason::RefusedByPeer(rejection) = down(&two.dial(1, &one.address.to_string())) else {
-            panic!("{whose}")
+            panic!("{case_name}")
         };
-        assert_eq!(rejection.code, RefusalCode::Untrusted, "{whose}");
+        assert_eq!(rejection.code, RejectionCode::Untrusted, "{case_name}");
         assert!(rejection.text.contains("node 2") && rejection.text.contains("two.example"), "{rejection}");
     }
     // The impostor responds at the address of node 2, and its certificate is valid for the dialled name.
     let two = start(2, LinkMode::Require, tls_of(&authority, 3));
     let DownReason::RefusedByUs(rejection) = down(&one.dial(2, &two.address.to_string())) else { panic!() };
-    assert_eq!(rejection.code, RefusalCode::Untrusted);
+    assert_eq!(rejection.code, RejectionCode::Untrusted);
     one.run(|shard| shard.link.take().unwrap().stop());
 
     let other_authority = Authority::new();
@@ -135,7 +135,7 @@ fn certificate_authenticates_only_the_node_it_was_issued_for() {
 
     let mut plain = Fake::dial(one.address);
     let response = plain.exchange_handshakes(handshake(2));
-    assert_eq!(Refusal::from_frame(&response).code, RefusalCode::Untrusted);
+    assert_eq!(Rejection::from_frame(&response).code, RejectionCode::Untrusted);
     assert!(plain.receive().is_none());
     assert_eq!(one.run(|shard| shard.sink.frames.borrow().len()), 0);
 }
@@ -180,11 +180,11 @@ fn half_a_handshake_is_closed_in_time() {
 fn replaced_certificates_apply_only_to_new_connections() {
     let (before, after) = (Authority::new(), Authority::new());
     let (one, two) = (start_good(&before, 1, LinkMode::Require), start_good(&before, 2, LinkMode::Require));
-    assert_linked(&one, &two, 2);
+    assert_connects(&one, &two, 2);
     one.registry.security().replace(tls_of(&after, 1));
     two.registry.security().replace(tls_of(&after, 2));
     assert_passes(&one, &two);
-    assert_linked(&two, &one, 1);
+    assert_connects(&two, &one, 1);
     assert_passes(&one, &two);
     assert_eq!(one.run(|shard| shard.link.as_ref().unwrap().stats().connections), 1);
     for (authority, is_trusted) in [(&before, false), (&after, true)] {
@@ -208,7 +208,7 @@ fn long_frames_pass_in_both_directions_in_order() {
     let authority = Authority::new();
     let nodes = [start_good(&authority, 1, LinkMode::Require), start_good(&authority, 2, LinkMode::Require)];
     let pattern = pattern(20 << 20);
-    let (done, all_there) = mpsc::channel();
+    let (done, all_received) = mpsc::channel();
     for node in &nodes {
         let (done, expected) = (done.clone(), pattern.clone());
         node.run(move |shard| {
@@ -238,7 +238,7 @@ fn long_frames_pass_in_both_directions_in_order() {
         node.run(move |shard| spawn(send_many(shard.link.clone().unwrap(), pattern, COUNT, length)));
     }
     for _ in &nodes {
-        all_there.recv_timeout(TIMEOUT * 2).unwrap();
+        all_received.recv_timeout(TIMEOUT * 2).unwrap();
     }
     assert!(events.iter().all(|events| events.try_recv().is_err()), "a peer connection went down");
 }
@@ -247,10 +247,10 @@ fn long_frames_pass_in_both_directions_in_order() {
 fn certificate_is_checked_against_the_known_then_advertised_then_dialled_host() {
     let authority = Authority::new();
     let security = LinkSecurity::new(LinkMode::Require, tls_of(&authority, 1), is_for_host);
-    let shown = authority.identity(&["two.example", "::1"]).certificate;
+    let peer_certificate = authority.identity(&["two.example", "::1"]).certificate;
     let at = |address: &str| HandshakeMessage { address: Some(address.into()), ..handshake(2) };
     let verify = |theirs: &HandshakeMessage, known, dialled| {
-        security.verify(Some(&shown), theirs, known, dialled).is_ok()
+        security.verify(Some(&peer_certificate), theirs, known, dialled).is_ok()
     };
     assert!(verify(&at("elsewhere:1"), Some("two.example"), None));
     assert!(

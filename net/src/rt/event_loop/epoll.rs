@@ -20,9 +20,9 @@ use rustix::event::{EventfdFlags, Timespec, eventfd};
 use rustix::io::Errno;
 
 use super::kernel::Wait;
-use super::operations::{IoOperation, OF_WRITE};
+use super::operations::{IoOperation, WRITE_RESULT_FLAG};
 use super::ready::Direction;
-use crate::rt::executor::run_anywhere;
+use crate::rt::executor::reset_cpu_affinity;
 use crate::rt::panics::AbortOnPanic;
 
 /// Maximum number of events per call. Further events are returned by the next call.
@@ -30,14 +30,14 @@ const EVENTS: usize = 256;
 
 /// The tasks that wait for a descriptor: one reader and one writer.
 #[derive(Default)]
-struct Waiting {
+struct Waiters {
     reader: Option<usize>,
     writer: Option<usize>,
 }
 
 pub(in crate::rt) struct Epoll {
     epoll: OwnedFd,
-    waiting: HashMap<RawFd, Waiting>,
+    waiting: HashMap<RawFd, Waiters>,
     /// Completions that can be returned without a system call.
     completed: Vec<(u64, i32)>,
     to_disk: Sender<(u64, IoOperation)>,
@@ -51,12 +51,12 @@ impl Epoll {
         let wakeup = Arc::new(eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?);
         epoll::add(&epoll, &wakeup, EventData::new_u64(wakeup.as_raw_fd() as u64), EventFlags::IN)?;
         let ((to_disk, requests), (completions, from_disk)) = (channel(), channel());
-        let rings = wakeup.clone();
+        let disk_wakeup = wakeup.clone();
         thread::Builder::new()
             .name("disk".to_owned())
-            .spawn(move || serve(&requests, &completions, &rings))?;
-        let (waiting, responded) = (HashMap::new(), Vec::new());
-        Ok(Self { epoll, waiting, completed: responded, to_disk, from_disk, eventfd: wakeup })
+            .spawn(move || serve(&requests, &completions, &disk_wakeup))?;
+        let (waiting, completed) = (HashMap::new(), Vec::new());
+        Ok(Self { epoll, waiting, completed: completed, to_disk, from_disk, eventfd: wakeup })
     }
 
     pub(super) fn enqueue(&mut self, number: usize, operation: &IoOperation) -> io::Result<()> {
@@ -93,11 +93,11 @@ impl Epoll {
 
     fn complete(&mut self, descriptor: RawFd, events: EventFlags) {
         let Some(waiting) = self.waiting.get_mut(&descriptor) else { return };
-        let is_over = events.intersects(EventFlags::ERR | EventFlags::HUP);
-        if is_over || events.intersects(EventFlags::IN | EventFlags::RDHUP) {
+        let is_closed = events.intersects(EventFlags::ERR | EventFlags::HUP);
+        if is_closed || events.intersects(EventFlags::IN | EventFlags::RDHUP) {
             self.completed.extend(waiting.reader.take().map(|number| (number as u64, 0)));
         }
-        if is_over || events.contains(EventFlags::OUT) {
+        if is_closed || events.contains(EventFlags::OUT) {
             self.completed.extend(waiting.writer.take().map(|number| (number as u64, 0)));
         }
         if waiting.reader.is_some() || waiting.writer.is_some() {
@@ -111,7 +111,7 @@ impl Epoll {
         }
     }
 
-    pub(super) fn take_back(&mut self, number: usize, descriptor: RawFd) {
+    pub(super) fn cancel_poll(&mut self, number: usize, descriptor: RawFd) {
         if let Some(waiting) = self.waiting.get_mut(&descriptor) {
             waiting.reader.take_if(|reader| *reader == number);
             waiting.writer.take_if(|writer| *writer == number);
@@ -129,13 +129,13 @@ impl Epoll {
     }
 
     pub(super) fn enter(&mut self, wait: Wait, completions: &mut Vec<(u64, i32)>) -> io::Result<()> {
-        let none = Timespec { tv_sec: 0, tv_nsec: 0 };
+        let zero_timeout = Timespec { tv_sec: 0, tv_nsec: 0 };
         let time = match wait {
             Wait::NoSyscall => return Ok(()),
             Wait::AtMost(time) if self.completed.is_empty() => {
-                time.map(|time| Timespec::try_from(time).unwrap_or(none))
+                time.map(|time| Timespec::try_from(time).unwrap_or(zero_timeout))
             }
-            _ => Some(none),
+            _ => Some(zero_timeout),
         };
         let mut events = [Event { flags: EventFlags::empty(), data: EventData::new_u64(0) }; EVENTS];
         let count = match epoll::wait(&self.epoll, &mut events[..], time.as_ref()) {
@@ -162,12 +162,12 @@ impl Epoll {
 /// The disk I/O thread.
 fn serve(requests: &Receiver<(u64, IoOperation)>, completions: &Sender<(u64, i32)>, eventfd: &OwnedFd) {
     let _guard = AbortOnPanic;
-    run_anywhere();
+    reset_cpu_affinity();
     for (number, operation) in requests {
-        let (of_write, result) = execute(&operation);
+        let (is_write_result, result) = execute(&operation);
         let result = result.unwrap_or_else(|error| -error.raw_os_error().unwrap_or(libc::EIO));
         drop(operation);
-        if completions.send((number | if of_write { OF_WRITE } else { 0 }, result)).is_err() {
+        if completions.send((number | if is_write_result { WRITE_RESULT_FLAG } else { 0 }, result)).is_err() {
             return;
         }
         // A write to an eventfd fails only when it is already readable.

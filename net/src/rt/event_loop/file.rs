@@ -40,7 +40,7 @@ pub(in crate::rt) async fn open(path: &Path) -> io::Result<Arc<File>> {
 }
 
 /// A write in flight. It must be awaited to completion.
-pub(in crate::rt) struct Writing {
+pub(in crate::rt) struct PendingWrite {
     file: Arc<File>,
     bytes: Bytes,
     position: u64,
@@ -62,7 +62,12 @@ pub(in crate::rt) enum Durability {
 
 /// Starts writing all of `bytes` at `position`. The address, length and position must be aligned as the file
 /// system requires.
-pub(in crate::rt) fn begin(file: &Arc<File>, bytes: Bytes, position: u64, durability: Durability) -> Writing {
+pub(in crate::rt) fn start_write(
+    file: &Arc<File>,
+    bytes: Bytes,
+    position: u64,
+    durability: Durability,
+) -> PendingWrite {
     let operation = match durability {
         Durability::None => IoOperation::Write(file.clone(), bytes.clone(), position),
         Durability::ThenSync => IoOperation::WriteThenSync(file.clone(), bytes.clone(), position),
@@ -70,17 +75,17 @@ pub(in crate::rt) fn begin(file: &Arc<File>, bytes: Bytes, position: u64, durabi
     };
     // If the write cannot be submitted now, it is submitted when it is awaited.
     let submitted = Submitted::submit(operation).ok();
-    Writing { file: file.clone(), bytes, position, submitted, durability }
+    PendingWrite { file: file.clone(), bytes, position, submitted, durability }
 }
 
-impl Writing {
+impl PendingWrite {
     /// Waits for the write to complete.
     pub(in crate::rt) async fn end(self) -> Result<(), NotDurable> {
         let Self { file, bytes, position, submitted, durability } = self;
         let mut written = 0;
         if let Some(submitted) = submitted {
             let completion = submitted.await;
-            if durability == Durability::ThenSync && !completion.is_of_write {
+            if durability == Durability::ThenSync && !completion.is_write_result {
                 return outcome(completion).map(drop).map_err(NotDurable::Sync);
             }
             written = length_written(outcome(completion), bytes.len()).map_err(NotDurable::Write)?;
@@ -103,14 +108,14 @@ impl Writing {
 }
 
 /// A sync in flight.
-pub(in crate::rt) struct Syncing(io::Result<Submitted>);
+pub(in crate::rt) struct PendingSync(io::Result<Submitted>);
 
 /// Starts a sync that makes the file's completed writes durable.
-pub(in crate::rt) fn sync(file: &Arc<File>) -> Syncing {
-    Syncing(Submitted::submit(IoOperation::Sync(file.clone())))
+pub(in crate::rt) fn sync(file: &Arc<File>) -> PendingSync {
+    PendingSync(Submitted::submit(IoOperation::Sync(file.clone())))
 }
 
-impl Syncing {
+impl PendingSync {
     /// Waits for the sync to complete.
     pub(in crate::rt) async fn end(self) -> Result<(), NotDurable> {
         outcome(self.0.map_err(NotDurable::Sync)?.await).map(drop).map_err(NotDurable::Sync)

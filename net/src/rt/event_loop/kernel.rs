@@ -12,7 +12,7 @@ use super::uring::Uring;
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Wait {
     /// Do not wait, because other work is ready. Pending operations are still submitted.
-    Not,
+    NonBlocking,
     /// Do not wait and make no system call. Only take the completions that are already available.
     NoSyscall,
     /// Wait for a completion, with an optional timeout.
@@ -38,10 +38,10 @@ impl Kernel {
     }
 
     /// Cancels a readiness poll, which then completes immediately.
-    pub(super) fn take_back(&mut self, number: usize, descriptor: RawFd) {
+    pub(super) fn cancel_poll(&mut self, number: usize, descriptor: RawFd) {
         match self {
-            Self::Uring(uring) => uring.take_back(number as u64),
-            Self::Epoll(epoll) => epoll.take_back(number, descriptor),
+            Self::Uring(uring) => uring.cancel_poll(number as u64),
+            Self::Epoll(epoll) => epoll.cancel_poll(number, descriptor),
         }
     }
 

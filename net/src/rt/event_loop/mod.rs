@@ -49,10 +49,10 @@ use uring::Uring;
 const TASKS_PER_ITERATION: usize = 64;
 /// While tasks are ready, the loop may skip its system call. It still makes the call after this many
 /// iterations, to submit non-urgent operations.
-const ITERATIONS_PER_CALL: u32 = 8;
+const ITERATIONS_PER_SYSCALL: u32 = 8;
 /// Maximum time for which a busy loop skips its system call. Until the next call, the loop does not notice
 /// new data on a drained socket, and that data may be the followers' replies to their leader.
-const NS_PER_CALL: u64 = 1_000_000;
+const NS_PER_SYSCALL: u64 = 1_000_000;
 /// Timeout of each wait for outstanding completions when the loop exits, and the maximum number of such
 /// waits.
 const EXIT_WAIT: Duration = Duration::from_millis(100);
@@ -69,8 +69,8 @@ pub(super) struct EventLoop {
     /// Whether a disk operation was queued since the last system call.
     is_urgent: Cell<bool>,
     /// Number of iterations since the last system call, and the time at which that call returned.
-    passes: Cell<u32>,
-    called_ns: Cell<u64>,
+    iterations_since_syscall: Cell<u32>,
+    last_syscall_ns: Cell<u64>,
     worst_late_ns: Cell<u64>,
 }
 
@@ -78,9 +78,9 @@ thread_local! {
     static CURRENT: RefCell<Option<Rc<EventLoop>>> = const { RefCell::new(None) };
 }
 
-/// Runs `act` on the loop of this thread, if there is one.
-fn with_current<R>(act: impl FnOnce(&EventLoop) -> R) -> Option<R> {
-    CURRENT.with_borrow(|current| current.as_deref().map(act))
+/// Runs `action` on the loop of this thread, if there is one.
+fn with_current<R>(action: impl FnOnce(&EventLoop) -> R) -> Option<R> {
+    CURRENT.with_borrow(|current| current.as_deref().map(action))
 }
 
 /// Whether this thread runs an event loop.
@@ -99,19 +99,19 @@ pub(super) fn worst_late_ns() -> Option<u64> {
 }
 
 /// The resources for a thread's loop, created in advance so that a failure can be reported.
-pub(super) struct Prepared(Kernel);
+pub(super) struct PreparedLoop(Kernel);
 
 /// Creates an io_uring with `depth` submission queue entries.
-pub(super) fn prepare_uring(depth: usize) -> io::Result<Prepared> {
-    Ok(Prepared(Kernel::Uring(Uring::new(depth)?)))
+pub(super) fn prepare_uring(depth: usize) -> io::Result<PreparedLoop> {
+    Ok(PreparedLoop(Kernel::Uring(Uring::new(depth)?)))
 }
 
 /// Creates an epoll instance and a thread for disk I/O.
-pub(super) fn prepare_epoll() -> io::Result<Prepared> {
-    Ok(Prepared(Kernel::Epoll(Epoll::new()?)))
+pub(super) fn prepare_epoll() -> io::Result<PreparedLoop> {
+    Ok(PreparedLoop(Kernel::Epoll(Epoll::new()?)))
 }
 
-impl Prepared {
+impl PreparedLoop {
     /// Runs the future that `body` returns, along with any tasks that are spawned, until that future
     /// completes. The remaining tasks are then dropped.
     pub(super) fn run<F: Future<Output = ()> + 'static>(self, body: impl FnOnce() -> F) {
@@ -122,8 +122,8 @@ impl Prepared {
             kernel: RefCell::new(self.0),
             completed: Cell::default(),
             is_urgent: Cell::new(false),
-            passes: Cell::new(0),
-            called_ns: Cell::new(0),
+            iterations_since_syscall: Cell::new(0),
+            last_syscall_ns: Cell::new(0),
             worst_late_ns: Cell::new(0),
         });
         CURRENT.set(Some(event_loop.clone()));
@@ -166,11 +166,12 @@ impl EventLoop {
     fn poll_events(&self) {
         let now_ns = clock::monotonic_ns();
         let until_next = self.wake_due(now_ns);
-        self.passes.set(self.passes.get() + 1);
-        let is_due = self.passes.get() >= ITERATIONS_PER_CALL || now_ns - self.called_ns.get() >= NS_PER_CALL;
+        self.iterations_since_syscall.set(self.iterations_since_syscall.get() + 1);
+        let is_due = self.iterations_since_syscall.get() >= ITERATIONS_PER_SYSCALL
+            || now_ns - self.last_syscall_ns.get() >= NS_PER_SYSCALL;
         let wait = match self.tasks.is_idle() {
             true => Wait::AtMost(until_next),
-            false if self.is_urgent.get() || is_due => Wait::Not,
+            false if self.is_urgent.get() || is_due => Wait::NonBlocking,
             false => Wait::NoSyscall,
         };
         self.enter(wait);
@@ -198,8 +199,8 @@ impl EventLoop {
         entered.expect("the shard's io_uring or epoll call failed");
         if !matches!(wait, Wait::NoSyscall) {
             self.is_urgent.set(false);
-            self.passes.set(0);
-            self.called_ns.set(clock::monotonic_ns());
+            self.iterations_since_syscall.set(0);
+            self.last_syscall_ns.set(clock::monotonic_ns());
         }
         for (number, result) in completed.drain(..) {
             let waker = self.operations.borrow_mut().complete(number, result);
@@ -271,8 +272,8 @@ impl Drop for Submitted {
         }
         with_current(|event_loop| {
             let abandoned = event_loop.operations.borrow_mut().abandon(self.number);
-            if let Abandoned::Waits(descriptor) = abandoned {
-                event_loop.kernel.borrow_mut().take_back(self.number, descriptor);
+            if let Abandoned::Polling(descriptor) = abandoned {
+                event_loop.kernel.borrow_mut().cancel_poll(self.number, descriptor);
             }
         });
     }
@@ -295,10 +296,10 @@ impl Future for Sleep {
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
         let at_ns = self.at_ns;
-        let waits = with_current(|event_loop| {
+        let is_pending = with_current(|event_loop| {
             let mut timers = event_loop.timers.borrow_mut();
             match self.number {
-                Some(number) => timers.renew(at_ns, number, context.waker()),
+                Some(number) => timers.update_waker(at_ns, number, context.waker()),
                 None if at_ns <= clock::monotonic_ns() => false,
                 None => {
                     self.number = Some(timers.set(at_ns, context.waker().clone()));
@@ -306,7 +307,7 @@ impl Future for Sleep {
                 }
             }
         });
-        if waits.expect("sleep must be called on a shard") {
+        if is_pending.expect("sleep must be called on a shard") {
             return Poll::Pending;
         }
         self.number = None;
@@ -317,7 +318,7 @@ impl Future for Sleep {
 impl Drop for Sleep {
     fn drop(&mut self) {
         if let Some(number) = self.number {
-            with_current(|event_loop| event_loop.timers.borrow_mut().unset(self.at_ns, number));
+            with_current(|event_loop| event_loop.timers.borrow_mut().cancel(self.at_ns, number));
         }
     }
 }

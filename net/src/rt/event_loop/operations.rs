@@ -47,13 +47,13 @@ enum State {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::rt) struct Completion {
     /// Whether the write failed or was short, so that the linked sync was not started.
-    pub(super) is_of_write: bool,
+    pub(super) is_write_result: bool,
     /// The result, or a negated errno.
     pub(super) result: i32,
 }
 
 /// Flag added to an operation number when the completion belongs only to the write of a write-then-sync.
-pub(super) const OF_WRITE: u64 = 1 << 62;
+pub(super) const WRITE_RESULT_FLAG: u64 = 1 << 62;
 
 /// The state of an operation at the time it was abandoned.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -62,9 +62,9 @@ pub(super) enum Abandoned {
     Completed,
     /// The operation is a poll of this descriptor. It may never complete and it keeps the descriptor open, so
     /// it must be cancelled.
-    Waits(RawFd),
+    Polling(RawFd),
     /// It runs to completion.
-    Runs,
+    Running,
 }
 
 #[derive(Debug, Default)]
@@ -100,9 +100,12 @@ impl Operations {
     /// Records a completion and returns the waker of the task to wake. Unknown numbers belong to cancellation
     /// requests.
     pub(super) fn complete(&mut self, number: u64, result: i32) -> Option<Waker> {
-        let (is_of_write, slot) = (number & OF_WRITE != 0, number & !OF_WRITE);
+        let (is_of_write, slot) = (number & WRITE_RESULT_FLAG != 0, number & !WRITE_RESULT_FLAG);
         let slot = usize::try_from(slot).ok().filter(|slot| self.open.contains(*slot))?;
-        match std::mem::replace(&mut self.open[slot], State::Completed(Completion { is_of_write, result })) {
+        match std::mem::replace(
+            &mut self.open[slot],
+            State::Completed(Completion { is_write_result: is_of_write, result }),
+        ) {
             State::Submitted { waker, .. } => waker,
             State::Abandoned { .. } | State::Completed(_) => {
                 self.open.remove(slot);
@@ -133,15 +136,15 @@ impl Operations {
 
     /// Marks an operation as abandoned, because its task no longer waits for the result.
     pub(super) fn abandon(&mut self, number: usize) -> Abandoned {
-        let nothing = State::Completed(Completion { is_of_write: false, result: 0 });
-        match std::mem::replace(&mut self.open[number], nothing) {
+        let placeholder = State::Completed(Completion { is_write_result: false, result: 0 });
+        match std::mem::replace(&mut self.open[number], placeholder) {
             State::Submitted { question: operation, .. } => {
-                let how = match operation {
-                    IoOperation::Ready(descriptor, _) => Abandoned::Waits(descriptor),
-                    _ => Abandoned::Runs,
+                let abandoned_state = match operation {
+                    IoOperation::Ready(descriptor, _) => Abandoned::Polling(descriptor),
+                    _ => Abandoned::Running,
                 };
                 self.open[number] = State::Abandoned { _question: operation };
-                how
+                abandoned_state
             }
             State::Completed(_) | State::Abandoned { .. } => {
                 self.open.remove(number);
@@ -169,37 +172,38 @@ mod tests {
         assert!(operations.complete(first as u64, 7).is_some());
         assert_eq!(
             operations.poll(first, &context),
-            Poll::Ready(Completion { is_of_write: false, result: 7 })
+            Poll::Ready(Completion { is_write_result: false, result: 7 })
         );
         assert!(operations.is_empty());
 
         let bytes = Bytes::from(vec![1, 2, 3]);
         let path = CString::new("x").unwrap();
         let file = Arc::new(File::open("/proc/self/exe").unwrap());
-        let writes = operations.open(IoOperation::Write(file.clone(), bytes.clone(), 0));
-        let (waits, responded) = (
+        let write_op = operations.open(IoOperation::Write(file.clone(), bytes.clone(), 0));
+        let (waiting_op, completed_op) = (
             operations.open(IoOperation::Ready(0, Direction::Read)),
             operations.open(IoOperation::Open(path)),
         );
-        assert!(operations.complete(responded as u64, 1).is_none());
-        assert_eq!(operations.abandon(writes), Abandoned::Runs);
-        assert_eq!(operations.abandon(waits), Abandoned::Waits(0));
-        assert_eq!(operations.abandon(responded), Abandoned::Completed);
+        assert!(operations.complete(completed_op as u64, 1).is_none());
+        assert_eq!(operations.abandon(write_op), Abandoned::Running);
+        assert_eq!(operations.abandon(waiting_op), Abandoned::Polling(0));
+        assert_eq!(operations.abandon(completed_op), Abandoned::Completed);
         assert!(
             !bytes.is_unique() && Arc::strong_count(&file) == 2,
             "the buffer and file must stay alive while the kernel may use them"
         );
         assert!(
-            operations.complete(writes as u64, 3).is_none() && operations.complete(waits as u64, 0).is_none()
+            operations.complete(write_op as u64, 3).is_none()
+                && operations.complete(waiting_op as u64, 0).is_none()
         );
         assert!(bytes.is_unique() && Arc::strong_count(&file) == 1 && operations.is_empty());
         assert!(operations.complete(u64::MAX, 0).is_none());
 
         let linked = operations.open(IoOperation::Ready(0, Direction::Read));
-        operations.complete(linked as u64 | OF_WRITE, -5);
+        operations.complete(linked as u64 | WRITE_RESULT_FLAG, -5);
         assert_eq!(
             operations.poll(linked, &context),
-            Poll::Ready(Completion { is_of_write: true, result: -5 })
+            Poll::Ready(Completion { is_write_result: true, result: -5 })
         );
     }
 }

@@ -55,11 +55,11 @@ impl Readiness {
     /// checks the descriptor's current state when it is submitted, so earlier events are not missed. The
     /// descriptor may no longer be ready on return, so use non-blocking I/O.
     pub(in crate::rt) fn poll(&self, descriptor: BorrowedFd<'_>, context: &mut Context<'_>) -> Poll<()> {
-        let mut asked = self.submitted.borrow_mut();
-        let submitted = match &mut *asked {
+        let mut pending_poll = self.submitted.borrow_mut();
+        let submitted = match &mut *pending_poll {
             Some(submitted) => submitted,
             None => match Submitted::submit(IoOperation::Ready(descriptor.as_raw_fd(), self.direction)) {
-                Ok(submitted) => asked.insert(submitted),
+                Ok(submitted) => pending_poll.insert(submitted),
                 // The error surfaces when the descriptor is used.
                 Err(_) => return Poll::Ready(()),
             },
@@ -68,7 +68,7 @@ impl Readiness {
             return Poll::Pending;
         }
         // A poll error is an error of the descriptor, and surfaces when the descriptor is used.
-        *asked = None;
+        *pending_poll = None;
         Poll::Ready(())
     }
 }

@@ -45,10 +45,10 @@ impl Tasks {
         self.ready.borrow().is_empty()
     }
 
-    /// Runs up to `most` of the tasks that are currently ready. A task that yields runs again in a later
+    /// Runs up to `max_tasks` of the tasks that are currently ready. A task that yields runs again in a later
     /// iteration.
-    pub(super) fn run(&self, most: usize) {
-        let count = self.ready.borrow().len().min(most);
+    pub(super) fn run(&self, max_tasks: usize) {
+        let count = self.ready.borrow().len().min(max_tasks);
         for _ in 0..count {
             let next = self.ready.borrow_mut().pop_front();
             let Some(runnable) = next else { return };

@@ -130,7 +130,8 @@ fn opens_writes_and_syncs_files_and_reports_errors() {
     let body = async |written: std::path::PathBuf| {
         let block = bytes::Bytes::from_owner(Block(Box::new(Aligned([7; 8192]))));
         let direct = file::open(&written).await.unwrap();
-        let write = |bytes, position| file::begin(&direct, bytes, position, file::Durability::ThenSync).end();
+        let write =
+            |bytes, position| file::start_write(&direct, bytes, position, file::Durability::ThenSync).end();
         write(block.clone(), 4096).await.unwrap();
         // A write that is dropped in flight still completes, and its buffer stays alive.
         assert!(poll_once(write(block.slice(..4096), 0)).await.is_none());
@@ -163,8 +164,8 @@ fn loop_exit_drops_every_task_including_those_spawned_on_drop() {
             self.0.set(self.0.get() + 1);
         }
     }
-    struct StartsAnother(Rc<Cell<u32>>);
-    impl Drop for StartsAnother {
+    struct SpawnOnDrop(Rc<Cell<u32>>);
+    impl Drop for SpawnOnDrop {
         fn drop(&mut self) {
             let reported = DropCounter(self.0.clone());
             spawn(async move {
@@ -177,7 +178,7 @@ fn loop_exit_drops_every_task_including_those_spawned_on_drop() {
     let dropped = Rc::new(Cell::new(0));
     let body = async |count: Rc<Cell<u32>>| {
         for _ in 0..10 {
-            let (reported, starts) = (DropCounter(count.clone()), StartsAnother(count.clone()));
+            let (reported, starts) = (DropCounter(count.clone()), SpawnOnDrop(count.clone()));
             spawn(async move {
                 let _held = (reported, starts);
                 sleep(Duration::from_secs(3_600)).await;

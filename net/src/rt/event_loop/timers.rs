@@ -24,16 +24,16 @@ impl Timers {
     }
 
     /// Replaces a timer's waker. Returns false if the timer has already fired.
-    pub(super) fn renew(&mut self, at_ns: u64, number: u64, waker: &Waker) -> bool {
-        let Some(waits) = self.waiting.get_mut(&(at_ns, number)) else {
+    pub(super) fn update_waker(&mut self, at_ns: u64, number: u64, waker: &Waker) -> bool {
+        let Some(stored_waker) = self.waiting.get_mut(&(at_ns, number)) else {
             return false;
         };
-        waits.clone_from(waker);
+        stored_waker.clone_from(waker);
         true
     }
 
     /// Cancels a timer if it has not fired.
-    pub(super) fn unset(&mut self, at_ns: u64, number: u64) {
+    pub(super) fn cancel(&mut self, at_ns: u64, number: u64) {
         self.waiting.remove(&(at_ns, number));
     }
 
@@ -62,17 +62,17 @@ mod tests {
             (timers.set(30, waker.clone()), timers.set(10, waker.clone()), timers.set(10, waker.clone()));
         assert_eq!(timers.next_ns(), Some(10));
         assert!(timers.take_due(9).is_none());
-        assert!(timers.renew(10, same, waker) && !timers.renew(11, same, waker));
+        assert!(timers.update_waker(10, same, waker) && !timers.update_waker(11, same, waker));
         assert_eq!(timers.take_due(20).map(|(at_ns, _)| at_ns), Some(10));
         assert!(
-            !timers.renew(10, early, waker),
+            !timers.update_waker(10, early, waker),
             "of two timers with the same deadline, the one set first fires first"
         );
-        timers.unset(10, same);
-        timers.unset(10, early);
+        timers.cancel(10, same);
+        timers.cancel(10, early);
         assert!(timers.take_due(20).is_none());
         assert!(!timers.is_empty());
         assert_eq!(timers.take_due(30).map(|(at_ns, _)| at_ns), Some(30));
-        assert!(timers.is_empty() && !timers.renew(30, late, waker));
+        assert!(timers.is_empty() && !timers.update_waker(30, late, waker));
     }
 }

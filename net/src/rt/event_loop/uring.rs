@@ -15,7 +15,7 @@ use io_uring::squeue::Flags;
 use io_uring::{IoUring, opcode, squeue, types};
 
 use super::kernel::Wait;
-use super::operations::{IoOperation, OF_WRITE};
+use super::operations::{IoOperation, WRITE_RESULT_FLAG};
 
 /// Size of the completion queue as a multiple of the submission queue size. It is larger because a shard
 /// waits for thousands of sockets at once. If it overflows, the kernel buffers the extra completions.
@@ -26,7 +26,7 @@ const CANCELLATION_NUMBER: u64 = u64::MAX;
 pub(super) struct Uring {
     ring: IoUring,
     /// Entries that did not fit in the submission queue, in order.
-    behind: VecDeque<squeue::Entry>,
+    overflow: VecDeque<squeue::Entry>,
     /// Whether two linked entries are queued, which must be submitted together.
     has_pair: bool,
 }
@@ -40,7 +40,7 @@ impl Uring {
         if !ring.params().is_feature_ext_arg() || !ring.params().is_feature_nodrop() {
             return Err(io::Error::new(io::ErrorKind::Unsupported, "this kernel's io_uring is too old"));
         }
-        Ok(Self { ring, behind: VecDeque::new(), has_pair: false })
+        Ok(Self { ring, overflow: VecDeque::new(), has_pair: false })
     }
 
     /// Queues an operation for the next [`Self::enter`]. The caller must keep the operation alive until it
@@ -59,7 +59,7 @@ impl Uring {
             IoOperation::WriteDsync(file, bytes, position) => write(file, bytes, *position, libc::RWF_DSYNC)?,
             IoOperation::Sync(file) => sync(file),
             IoOperation::WriteThenSync(file, bytes, position) => {
-                let first = write(file, bytes, *position, 0)?.user_data(number | OF_WRITE);
+                let first = write(file, bytes, *position, 0)?.user_data(number | WRITE_RESULT_FLAG);
                 return self.push_linked(first, sync(file).user_data(number));
             }
         };
@@ -68,21 +68,21 @@ impl Uring {
     }
 
     fn push(&mut self, entry: squeue::Entry) {
-        if self.behind.is_empty() && self.offer(&entry) {
+        if self.overflow.is_empty() && self.try_push(&entry) {
             return;
         }
-        self.behind.push_back(entry);
+        self.overflow.push_back(entry);
         // The queue is full, so submit its entries. If the kernel is short of memory, the next call retries.
         if !self.has_pair {
             let _ = self.ring.submit();
-            self.fill();
+            self.drain_overflow();
         }
     }
 
     /// Queues two linked entries. The second starts only if the first succeeds, in which case only the second
     /// produces a completion. Fails if the queue has no space for both entries, or if the kernel is too old.
     fn push_linked(&mut self, first: squeue::Entry, second: squeue::Entry) -> io::Result<()> {
-        let has_capacity = self.ring.params().is_feature_skip_cqe_on_success() && self.behind.is_empty();
+        let has_capacity = self.ring.params().is_feature_skip_cqe_on_success() && self.overflow.is_empty();
         let pair = [first.flags(Flags::IO_LINK | Flags::SKIP_SUCCESS), second];
         // SAFETY: the caller of `enqueue` keeps the memory that the entries point to alive, at stable addresses.
         if !has_capacity || unsafe { self.ring.submission().push_multiple(&pair) }.is_err() {
@@ -92,47 +92,47 @@ impl Uring {
         Ok(())
     }
 
-    fn offer(&mut self, entry: &squeue::Entry) -> bool {
+    fn try_push(&mut self, entry: &squeue::Entry) -> bool {
         // SAFETY: the caller of `enqueue` keeps the memory that the entry points to alive, at a stable address.
         unsafe { self.ring.submission().push(entry) }.is_ok()
     }
 
     /// Moves overflow entries into the submission queue.
-    fn fill(&mut self) {
-        while let Some(entry) = self.behind.pop_front() {
-            if !self.offer(&entry) {
-                return self.behind.push_front(entry);
+    fn drain_overflow(&mut self) {
+        while let Some(entry) = self.overflow.pop_front() {
+            if !self.try_push(&entry) {
+                return self.overflow.push_front(entry);
             }
         }
     }
 
     /// Cancels a readiness poll, which then completes immediately.
-    pub(super) fn take_back(&mut self, number: u64) {
+    pub(super) fn cancel_poll(&mut self, number: u64) {
         self.push(opcode::PollRemove::new(number).build().user_data(CANCELLATION_NUMBER));
     }
 
     /// Submits the queued entries and appends the available completions to `completed`.
     pub(super) fn enter(&mut self, wait: Wait, completed: &mut Vec<(u64, i32)>) -> io::Result<()> {
-        self.fill();
-        let (offered, overflown) = {
+        self.drain_overflow();
+        let (offered, has_cq_overflow) = {
             let queue = self.ring.submission();
             (queue.len(), queue.cq_overflow())
         };
         let unsent = offered > 0;
-        let responded = !self.ring.completion().is_empty();
+        let has_completions = !self.ring.completion().is_empty();
         let entered = match wait {
-            Wait::AtMost(_) if responded => self.submit(unsent || overflown),
+            Wait::AtMost(_) if has_completions => self.submit(unsent || has_cq_overflow),
             Wait::AtMost(None) => self.ring.submit_and_wait(1),
             Wait::AtMost(Some(time)) => {
                 let time = types::Timespec::from(time);
                 self.ring.submitter().submit_with_args(1, &types::SubmitArgs::new().timespec(&time))
             }
-            Wait::Not => self.submit(unsent || overflown),
+            Wait::NonBlocking => self.submit(unsent || has_cq_overflow),
             Wait::NoSyscall => Ok(0),
         };
         // Transient errors: timeout, signal or temporary lack of memory. Entries that were not consumed are
         // submitted by the next call.
-        let passes = [libc::ETIME, libc::EINTR, libc::EAGAIN, libc::EBUSY];
+        let transient_errors = [libc::ETIME, libc::EINTR, libc::EAGAIN, libc::EBUSY];
         if let Ok(taken @ 1..) = entered {
             if self.has_pair && taken < offered {
                 // The sync may have started without its write, so a WAL write could wrongly be reported as
@@ -144,7 +144,9 @@ impl Uring {
             self.has_pair = false;
         }
         match entered {
-            Err(error) if !error.raw_os_error().is_some_and(|number| passes.contains(&number)) => Err(error),
+            Err(error) if !error.raw_os_error().is_some_and(|number| transient_errors.contains(&number)) => {
+                Err(error)
+            }
             _ => {
                 completed.extend(self.ring.completion().map(|entry| (entry.user_data(), entry.result())));
                 Ok(())

@@ -54,7 +54,7 @@ impl Runtime {
     }
 
     /// The default runtime of shards. The tests of this crate run on every runtime.
-    fn usual() -> Self {
+    fn default_for_shards() -> Self {
         let wanted = if cfg!(test) { std::env::var(TEST_RUNTIME).ok() } else { None };
         let same = |runtime: &Runtime| wanted.as_deref() == Some(runtime.name());
         Self::ALL.into_iter().find(same).unwrap_or_default()
@@ -94,7 +94,7 @@ impl ShardsConfig {
     #[must_use]
     pub fn new(count: usize) -> Self {
         Self {
-            runtime: Runtime::usual(),
+            runtime: Runtime::default_for_shards(),
             count,
             cpus: Vec::new(),
             ring_depth: RING_DEPTH,
@@ -191,27 +191,31 @@ static ALL_CPUS: OnceLock<Vec<usize>> = OnceLock::new();
 
 /// Lets the calling thread run on every core. A thread that a shard starts would otherwise inherit the
 /// shard's core.
-pub(super) fn run_anywhere() {
+pub(super) fn reset_cpu_affinity() {
     if let Some(cpus) = ALL_CPUS.get() {
-        keep_on(cpus);
+        set_cpu_affinity(cpus);
     }
 }
 
 /// Restricts the calling thread to these cores. Errors are ignored, because a core that has become
 /// unavailable only costs performance.
-fn keep_on(cpus: &[usize]) {
+fn set_cpu_affinity(cpus: &[usize]) {
     let mut set = rustix::thread::CpuSet::new();
     cpus.iter().for_each(|cpu| set.set(*cpu));
     let _ = rustix::thread::sched_setaffinity(None, &set);
 }
 
-/// Starts the shards. Each shard receives one element of `seeds` (its mailboxes and any other state created
+/// Starts the shards. Each shard receives one element of `shard_params` (its mailboxes and any other state created
 /// in advance) and runs `body` to completion. No body runs until the rings of all shards have been created.
 ///
 /// # Errors
 /// If the shard count or seed count is invalid, a thread cannot be started, or a ring cannot be created. No
 /// shard is left running in that case.
-pub fn run_shards<S, F, Fut>(config: &ShardsConfig, seeds: Vec<S>, body: F) -> Result<Shards, ShardsError>
+pub fn run_shards<S, F, Fut>(
+    config: &ShardsConfig,
+    shard_params: Vec<S>,
+    body: F,
+) -> Result<Shards, ShardsError>
 where
     S: Send + 'static,
     F: Fn(ShardContext, S) -> Fut + Clone + Send + 'static,
@@ -220,8 +224,8 @@ where
     if config.count == 0 || config.count > SHARDS_MAX {
         return Err(ShardsError::Count { count: config.count });
     }
-    if seeds.len() != config.count {
-        return Err(ShardsError::Seeds { seeds: seeds.len(), count: config.count });
+    if shard_params.len() != config.count {
+        return Err(ShardsError::Seeds { seeds: shard_params.len(), count: config.count });
     }
     let all = ALL_CPUS.get_or_init(available_cpus);
     let cpus = if config.cpus.is_empty() { all.clone() } else { config.cpus.clone() };
@@ -236,7 +240,7 @@ where
     let mut threads = Vec::with_capacity(config.count);
     let mut starts = Vec::with_capacity(config.count);
     let (ready, all_ready) = mpsc::channel();
-    for (shard, seed) in seeds.into_iter().enumerate() {
+    for (shard, seed) in shard_params.into_iter().enumerate() {
         let cpu = pinned.then(|| cpus[shard]);
         let context = ShardContext { shard, shard_count: config.count, cpu };
         let config = config.clone();
@@ -296,7 +300,7 @@ fn run_shard<Fut>(
 
 /// A shard's executor, created but not yet running.
 enum Executor {
-    EventLoop(event_loop::Prepared),
+    EventLoop(event_loop::PreparedLoop),
     Glommio(LocalExecutor),
 }
 
@@ -305,7 +309,7 @@ impl Executor {
     fn create(config: &ShardsConfig, context: ShardContext) -> Result<Self, String> {
         if config.runtime != Runtime::Glommio {
             if let Some(cpu) = context.cpu {
-                keep_on(&[cpu]);
+                set_cpu_affinity(&[cpu]);
             }
             let prepared = match config.runtime {
                 Runtime::Epoll => event_loop::prepare_epoll(),
@@ -401,16 +405,16 @@ pub async fn yield_now() {
 /// the reactor runs, so that the reactor does not park. If the thread is so slow that the timer has already
 /// expired at its first poll, retries with a longer timer.
 async fn until_reactor_has_run() {
-    let (mut ahead, mut has_waited) = (Duration::from_micros(10), false);
+    let (mut timer_delay, mut has_waited) = (Duration::from_micros(10), false);
     while !has_waited {
-        let mut timer = std::pin::pin!(glommio::timer::Timer::new(ahead));
+        let mut timer = std::pin::pin!(glommio::timer::Timer::new(timer_delay));
         std::future::poll_fn(|context| {
             let polled = timer.as_mut().poll(context);
             has_waited |= polled.is_pending();
             polled
         })
         .await;
-        ahead *= 2;
+        timer_delay *= 2;
     }
 }
 

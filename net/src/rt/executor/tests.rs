@@ -8,8 +8,8 @@ use std::sync::{Arc, Mutex};
 fn shards_run_under_their_names_and_are_joined() {
     let seen = Arc::new(Mutex::new(Vec::new()));
     let config = ShardsConfig::new(3);
-    let seeds = vec![seen.clone(), seen.clone(), seen.clone()];
-    let shards = run_shards(&config, seeds, |context, seen| async move {
+    let shard_params = vec![seen.clone(), seen.clone(), seen.clone()];
+    let shards = run_shards(&config, shard_params, |context, seen| async move {
         let name = thread::current().name().map(str::to_owned);
         yield_now().await;
         seen.lock().unwrap().push((context.shard, context.shard_count, name));
@@ -28,13 +28,13 @@ fn yielding_task_lets_its_shard_receive_mailbox_messages() {
         let (sender, inbox) = mailbox::<()>(1).unwrap();
         let mut inbox = inbox.bind().unwrap();
         let received = std::rc::Rc::new(std::cell::Cell::new(false));
-        let hears = received.clone();
+        let received_in_task = received.clone();
         spawn(async move {
             inbox.recv().await;
-            hears.set(true);
+            received_in_task.set(true);
         });
         yield_now().await;
-        let teller = thread::spawn(move || sender.try_send(()).unwrap());
+        let sender_thread = thread::spawn(move || sender.try_send(()).unwrap());
         // The message needs far fewer yields than this to arrive. The loop uses all of them only if yielding
         // keeps the shard too busy to receive it.
         for _ in 0..100_000 {
@@ -44,7 +44,7 @@ fn yielding_task_lets_its_shard_receive_mailbox_messages() {
             yield_now().await;
         }
         assert!(received.get(), "the message must arrive while the task keeps yielding");
-        teller.join().unwrap();
+        sender_thread.join().unwrap();
     });
     shards.unwrap().join();
 }
@@ -56,24 +56,24 @@ fn yield_lets_timers_fire_even_if_the_task_is_woken_repeatedly() {
     const PAUSE: Duration = Duration::from_millis(1);
     let shards = run_shards(&ShardsConfig::new(1), vec![()], |_, ()| async move {
         for _ in 0..5 {
-            let has_rung = std::rc::Rc::new(std::cell::Cell::new(false));
-            let rings = has_rung.clone();
+            let has_fired = std::rc::Rc::new(std::cell::Cell::new(false));
+            let fired_flag = has_fired.clone();
             spawn(async move {
                 sleep(PAUSE).await;
-                rings.set(true);
+                fired_flag.set(true);
             });
             thread::sleep(2 * PAUSE);
-            let restless = std::future::poll_fn(|context| {
+            let self_waking = std::future::poll_fn(|context| {
                 context.waker().wake_by_ref();
                 std::task::Poll::Pending
             });
             // Yield twice, because the task whose timer is due may be behind this one in the queue.
-            let giving_way = async {
+            let yielding = async {
                 yield_now().await;
                 yield_now().await;
             };
-            futures_lite::future::or(giving_way, restless).await;
-            assert!(has_rung.get(), "the timer that was due must have fired");
+            futures_lite::future::or(yielding, self_waking).await;
+            assert!(has_fired.get(), "the timer that was due must have fired");
         }
     });
     shards.unwrap().join();
@@ -103,7 +103,7 @@ fn shards_are_pinned_only_to_chosen_cores_or_to_all() {
 }
 
 #[test]
-fn wrong_counts_are_refused() {
+fn wrong_counts_are_rejected() {
     let none = run_shards(&ShardsConfig::new(0), Vec::<()>::new(), |_, ()| async {});
     assert!(matches!(none, Err(ShardsError::Count { count: 0 })));
     let short = run_shards(&ShardsConfig::new(2), vec![()], |_, ()| async {});

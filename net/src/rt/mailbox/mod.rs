@@ -235,7 +235,7 @@ enum Wakeup {
 
 impl Wakeup {
     /// Completes when the eventfd has been signalled, and resets its counter.
-    async fn rung(&mut self, descriptor: BorrowedFd<'_>) {
+    async fn signalled(&mut self, descriptor: BorrowedFd<'_>) {
         match self {
             Self::Plain(readable) => {
                 poll_fn(|context| readable.poll(descriptor, context)).await;
@@ -293,7 +293,7 @@ impl<T: Send> Receiver<T> {
             self.inbox.shared.asleep.store(false, Ordering::Relaxed);
             return;
         }
-        self.eventfd.rung(self.inbox.shared.eventfd.as_fd()).await;
+        self.eventfd.signalled(self.inbox.shared.eventfd.as_fd()).await;
         self.inbox.shared.asleep.store(false, Ordering::Relaxed);
         self.note_wake(asleep_ns);
     }

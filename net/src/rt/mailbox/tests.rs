@@ -79,8 +79,8 @@ fn stress_many_senders_never_lose_a_wake_up() {
     const SENDERS: u64 = 4;
     const MESSAGES: u64 = 20_000;
     let (sender, unbound) = mailbox::<(u64, u64)>(16).unwrap();
-    let seeds = vec![unbound];
-    let shards = run_shards(&ShardsConfig::new(1), seeds, |_, unbound| async move {
+    let shard_params = vec![unbound];
+    let shards = run_shards(&ShardsConfig::new(1), shard_params, |_, unbound| async move {
         let mut receiver = unbound.bind().unwrap();
         let mut next = [0u64; SENDERS as usize];
         for _ in 0..SENDERS * MESSAGES {
@@ -98,9 +98,9 @@ fn stress_many_senders_never_lose_a_wake_up() {
             thread::spawn(move || {
                 for number in 0..MESSAGES {
                     let mut message = (from, number);
-                    while let Err(Full(back)) = sender.try_send(message) {
+                    while let Err(Full(returned)) = sender.try_send(message) {
                         assert!(Instant::now() < deadline, "the receiver hangs with a full mailbox");
-                        message = back;
+                        message = returned;
                         thread::yield_now();
                     }
                     // Different pauses let the receiver sleep at every point of the exchange.

@@ -71,22 +71,22 @@ impl Authority {
     pub(crate) fn server(
         &self,
         identity: &Identity,
-        asks_client: bool,
+        requests_client_certificate: bool,
         versions: &[&'static SupportedProtocolVersion],
     ) -> Arc<ServerConfig> {
-        self.server_with(provider(), identity, asks_client, versions)
+        self.server_with(provider(), identity, requests_client_certificate, versions)
     }
 
     pub(crate) fn server_with(
         &self,
         provider: Arc<CryptoProvider>,
         identity: &Identity,
-        asks_client: bool,
+        requests_client_certificate: bool,
         versions: &[&'static SupportedProtocolVersion],
     ) -> Arc<ServerConfig> {
         let builder =
             ServerConfig::builder_with_provider(provider.clone()).with_protocol_versions(versions).unwrap();
-        let builder = if asks_client {
+        let builder = if requests_client_certificate {
             let verifier = WebPkiClientVerifier::builder_with_provider(self.roots.clone(), provider);
             builder.with_client_cert_verifier(verifier.build().unwrap())
         } else {

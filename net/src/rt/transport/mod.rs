@@ -21,7 +21,7 @@ use rustls::{ClientConfig, ServerConfig};
 
 use super::socket::Socket;
 use super::writev::{OutQueue, send_up_to};
-use tls::{HANDSHAKE_BYTES_MAX, RECORD_BYTES, Sealed};
+use tls::{CiphertextBuffer, HANDSHAKE_BYTES_MAX, RECORD_BYTES};
 
 pub(crate) use tls::HANDSHAKE_RECORD;
 pub use tls::{Tls, TlsFailure, describe};
@@ -49,7 +49,7 @@ const EMPTY_READS_MAX: usize = 16;
 thread_local! {
     /// Per-shard buffers for incoming and outgoing ciphertext, so that no connection owns a buffer.
     static INCOMING: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
-    static OUTGOING: Cell<Sealed> = Cell::default();
+    static OUTGOING: Cell<CiphertextBuffer> = Cell::default();
 }
 
 /// The outcome of [`Transport::send`].
@@ -86,7 +86,11 @@ impl Transport {
 
     /// Switches the server side of a plaintext transport to TLS. `received` holds the bytes that were already
     /// read.
-    pub(crate) fn secure(&mut self, config: Arc<ServerConfig>, received: &[u8]) -> Result<(), TlsFailure> {
+    pub(crate) fn upgrade_to_tls(
+        &mut self,
+        config: Arc<ServerConfig>,
+        received: &[u8],
+    ) -> Result<(), TlsFailure> {
         let mut tls = Tls::server(config)?;
         tls.tail = received.to_vec();
         self.tls = Some(RefCell::new(Box::new(tls)));
@@ -104,8 +108,8 @@ impl Transport {
     }
 
     /// Recreates the transport of a connection that arrived from another shard.
-    pub(crate) fn resume(socket: Socket, parcel: MovedTls) -> Self {
-        Self { socket, tls: parcel.0.map(RefCell::new) }
+    pub(crate) fn resume(socket: Socket, moved_tls: MovedTls) -> Self {
+        Self { socket, tls: moved_tls.0.map(RefCell::new) }
     }
 
     /// Whether the connection uses TLS.
@@ -116,20 +120,20 @@ impl Transport {
     /// Returns the number of bytes that were received but cannot be decrypted yet. Unsent bytes are not
     /// included. Callers check this value only after a receive, so those bytes would stay counted long after
     /// they were sent.
-    pub(crate) fn held_bytes(&self) -> usize {
+    pub(crate) fn buffered_bytes(&self) -> usize {
         self.tls.as_ref().map_or(0, |tls| tls.borrow().tail.len())
     }
 
     /// Returns the peer's certificate chain, starting with the peer's own certificate. The outer `Option` is
     /// `Some` exactly once, after the handshake has completed.
-    pub(crate) fn take_peer(&self) -> Option<Option<Vec<CertificateDer<'static>>>> {
+    pub(crate) fn take_peer_certificates(&self) -> Option<Option<Vec<CertificateDer<'static>>>> {
         let mut tls = self.tls.as_ref()?.borrow_mut();
         tls.take_handshake_completed().then(|| tls.certificates())
     }
 
     /// On the client side, waits until the handshake has completed and data can be sent. The server side does
     /// not need this, because it reads before it sends.
-    pub(crate) fn poll_open(&self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+    pub(crate) fn poll_handshake(&self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         let Some(tls) = &self.tls else { return Poll::Ready(Ok(())) };
         loop {
             let _ = self.push(context);
@@ -181,26 +185,26 @@ impl Transport {
         context: &mut Context<'_>,
         plain: &mut [u8],
     ) -> Poll<io::Result<Option<usize>>> {
-        with(&INCOMING, |cipher: &mut Vec<u8>| {
+        with(&INCOMING, |ciphertext: &mut Vec<u8>| {
             let mut tls = tls.borrow_mut();
             if tls.is_ended {
                 // The peer may leave the socket open to receive this side's close_notify.
                 return Poll::Ready(Ok(None));
             }
             // Limit the read so that the decrypted data fits in `plain`.
-            cipher.resize(plain.len().max(2 * HANDSHAKE_BYTES_MAX), 0);
+            ciphertext.resize(plain.len().max(2 * HANDSHAKE_BYTES_MAX), 0);
             let held = tls.tail.len();
-            cipher[..held].copy_from_slice(&tls.tail);
-            let count = ready!(self.socket.poll_read(context, &mut cipher[held..]))?;
+            ciphertext[..held].copy_from_slice(&tls.tail);
+            let count = ready!(self.socket.poll_read(context, &mut ciphertext[held..]))?;
             if count == 0 {
                 return Poll::Ready(Ok(None));
             }
-            match tls.receive(&mut cipher[..held + count], plain) {
+            match tls.receive(&mut ciphertext[..held + count], plain) {
                 Ok(0) if tls.is_ended => Poll::Ready(Ok(None)),
                 Ok(count) => Poll::Ready(Ok(Some(count))),
                 Err(failure) => {
                     // Send the alert on a best-effort basis.
-                    let _ = self.offer(tls.unsent());
+                    let _ = self.try_write(tls.unsent());
                     tls.forget_unsent();
                     Poll::Ready(Err(io::Error::new(io::ErrorKind::InvalidData, failure)))
                 }
@@ -215,7 +219,7 @@ impl Transport {
         let mut tls = tls.borrow_mut();
         while !tls.unsent().is_empty() {
             match self.socket.poll_write(context, tls.unsent()) {
-                Poll::Ready(sent) => tls.forget_sent(sent?),
+                Poll::Ready(sent) => tls.advance_sent(sent?),
                 Poll::Pending => break,
             }
         }
@@ -223,7 +227,7 @@ impl Transport {
     }
 
     /// Sends `bytes` without blocking. Returns how many the socket accepted.
-    fn offer(&self, bytes: &[u8]) -> io::Result<usize> {
+    fn try_write(&self, bytes: &[u8]) -> io::Result<usize> {
         loop {
             let flags = SendFlags::DONTWAIT | SendFlags::NOSIGNAL;
             match self.socket.with_descriptor(|descriptor| send(descriptor, bytes, flags)) {
@@ -253,8 +257,8 @@ impl Transport {
         let mut taken = 0;
         loop {
             if !tls.unsent().is_empty() {
-                let sent = self.offer(tls.unsent())?;
-                tls.forget_sent(sent);
+                let sent = self.try_write(tls.unsent())?;
+                tls.advance_sent(sent);
             }
             if !tls.unsent().is_empty() {
                 return Ok((taken, Sent::Full));
@@ -276,7 +280,7 @@ impl Transport {
 
     /// Encrypts the next part of the queue and sends it. Ciphertext that the socket does not accept is kept.
     fn encrypt_and_send(&self, tls: &mut Tls, queue: &mut OutQueue) -> io::Result<usize> {
-        with(&OUTGOING, |sealed: &mut Sealed| {
+        with(&OUTGOING, |sealed: &mut CiphertextBuffer| {
             sealed.clear();
             let mut taken = 0;
             while taken < ENCRYPT_BYTES_PER_CALL && !queue.is_empty() {
@@ -287,8 +291,8 @@ impl Transport {
                 queue.advance(count);
                 taken += count;
             }
-            let sent = self.offer(sealed.bytes())?;
-            tls.keep_unsent(&sealed.bytes()[sent..]);
+            let sent = self.try_write(sealed.bytes())?;
+            tls.append_unsent(&sealed.bytes()[sent..]);
             Ok(taken)
         })
     }
@@ -321,13 +325,13 @@ impl Transport {
     }
 
     /// Takes the TLS state, to move it together with the duplicated descriptor.
-    pub(crate) fn take_security(&mut self) -> MovedTls {
+    pub(crate) fn take_tls_state(&mut self) -> MovedTls {
         MovedTls(self.tls.take().map(RefCell::into_inner))
     }
 
     /// Restores the TLS state if the other shard did not accept the connection.
-    pub(crate) fn keep_security(&mut self, parcel: MovedTls) {
-        self.tls = parcel.0.map(RefCell::new);
+    pub(crate) fn restore_tls_state(&mut self, moved_tls: MovedTls) {
+        self.tls = moved_tls.0.map(RefCell::new);
     }
 
     /// Closes gracefully, so that sent data arrives and a TLS peer receives close_notify.
@@ -335,11 +339,11 @@ impl Transport {
         if let Some(tls) = &self.tls {
             let mut tls = tls.borrow_mut();
             if tls.is_open() && tls.unsent().is_empty() {
-                with(&OUTGOING, |sealed: &mut Sealed| {
+                with(&OUTGOING, |sealed: &mut CiphertextBuffer| {
                     sealed.clear();
                     // A failed connection cannot send close_notify, and does not need to.
                     if tls.encrypt_close_notify(sealed).is_ok() {
-                        let _ = self.offer(sealed.bytes());
+                        let _ = self.try_write(sealed.bytes());
                     }
                 });
             }
@@ -348,10 +352,13 @@ impl Transport {
     }
 }
 
-/// Runs `act` on the shard's buffer.
-fn with<T: Default, R>(buffer: &'static std::thread::LocalKey<Cell<T>>, act: impl FnOnce(&mut T) -> R) -> R {
+/// Runs `action` on the shard's buffer.
+fn with<T: Default, R>(
+    buffer: &'static std::thread::LocalKey<Cell<T>>,
+    action: impl FnOnce(&mut T) -> R,
+) -> R {
     let mut taken = buffer.take();
-    let result = act(&mut taken);
+    let result = action(&mut taken);
     buffer.set(taken);
     result
 }

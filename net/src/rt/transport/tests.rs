@@ -26,55 +26,55 @@ struct Pair {
     ours: Tls,
     theirs: Connection,
     /// The plaintext that the peer has received.
-    theirs_got: Vec<u8>,
-    piece_bytes: usize,
+    peer_received: Vec<u8>,
+    chunk_bytes: usize,
 }
 
 impl Pair {
     /// Delivers our unsent ciphertext to the peer.
     fn send(&mut self) {
         let sent = self.ours.unsent().to_vec();
-        self.ours.forget_sent(sent.len());
+        self.ours.advance_sent(sent.len());
         self.take(&sent);
     }
 
-    fn take(&mut self, cipher: &[u8]) {
-        for mut piece in cipher.chunks(self.piece_bytes) {
+    fn take(&mut self, ciphertext: &[u8]) {
+        for mut piece in ciphertext.chunks(self.chunk_bytes) {
             while !piece.is_empty() {
                 self.theirs.read_tls(&mut piece).unwrap();
                 let waiting = self.theirs.process_new_packets().unwrap().plaintext_bytes_to_read();
                 let mut got = vec![0; waiting];
                 self.theirs.reader().read_exact(&mut got).unwrap();
-                self.theirs_got.append(&mut got);
+                self.peer_received.append(&mut got);
             }
         }
     }
 
     /// Like [`Self::send`], but ignores errors from the peer.
-    fn send_to_careless_peer(&mut self) {
+    fn send_ignoring_peer_errors(&mut self) {
         let sent = self.ours.unsent().to_vec();
-        self.ours.forget_sent(sent.len());
+        self.ours.advance_sent(sent.len());
         let _ = self.theirs.read_tls(&mut &sent[..]);
         let _ = self.theirs.process_new_packets();
     }
 
     /// Delivers the peer's ciphertext to our side and returns the plaintext.
     fn receive(&mut self) -> Result<Vec<u8>, TlsFailure> {
-        let cipher = self.cipher();
-        self.feed(&cipher)
+        let ciphertext = self.peer_ciphertext();
+        self.feed(&ciphertext)
     }
 
-    fn cipher(&mut self) -> Vec<u8> {
-        let mut cipher = Vec::new();
+    fn peer_ciphertext(&mut self) -> Vec<u8> {
+        let mut ciphertext = Vec::new();
         while self.theirs.wants_write() {
-            self.theirs.write_tls(&mut cipher).unwrap();
+            self.theirs.write_tls(&mut ciphertext).unwrap();
         }
-        cipher
+        ciphertext
     }
 
-    fn feed(&mut self, cipher: &[u8]) -> Result<Vec<u8>, TlsFailure> {
+    fn feed(&mut self, ciphertext: &[u8]) -> Result<Vec<u8>, TlsFailure> {
         let mut got = Vec::new();
-        for piece in cipher.chunks(self.piece_bytes) {
+        for piece in ciphertext.chunks(self.chunk_bytes) {
             let mut input = [&self.ours.tail, piece].concat();
             let mut plain = vec![0; input.len()];
             let count = self.ours.receive(&mut input, &mut plain)?;
@@ -83,7 +83,7 @@ impl Pair {
         Ok(got)
     }
 
-    fn shake_hands(&mut self) {
+    fn handshake(&mut self) {
         while !self.ours.is_open() || self.theirs.is_handshaking() {
             self.send();
             assert!(self.receive().unwrap().is_empty());
@@ -92,16 +92,16 @@ impl Pair {
     }
 
     fn seal(&mut self, payload: &[u8]) {
-        let mut sealed = Sealed::default();
+        let mut sealed = CiphertextBuffer::default();
         self.ours.seal(payload, &mut sealed).unwrap();
-        self.ours.keep_unsent(sealed.bytes());
+        self.ours.append_unsent(sealed.bytes());
     }
 
     /// Sends `payload` and asserts that the peer receives it.
     fn send_and_check(&mut self, payload: &[u8]) {
         self.seal(payload);
         self.send();
-        assert!(std::mem::take(&mut self.theirs_got) == payload);
+        assert!(std::mem::take(&mut self.peer_received) == payload);
     }
 }
 
@@ -126,15 +126,15 @@ fn pairs_with(piece_bytes: usize, record_bytes: Option<usize>) -> Vec<Pair> {
         pairs.push(Pair {
             ours: Tls::server(server.clone()).unwrap(),
             theirs,
-            theirs_got: Vec::new(),
-            piece_bytes,
+            peer_received: Vec::new(),
+            chunk_bytes: piece_bytes,
         });
         let theirs = ServerConnection::new(server).unwrap().into();
         pairs.push(Pair {
             ours: Tls::client(client, name()).unwrap(),
             theirs,
-            theirs_got: Vec::new(),
-            piece_bytes,
+            peer_received: Vec::new(),
+            chunk_bytes: piece_bytes,
         });
     }
     pairs
@@ -150,7 +150,7 @@ fn records_may_be_cut_anywhere() {
     let payload = pattern(33_000);
     for piece_bytes in [1, 2, 3, 5, 1_000, 16_401, 60_000] {
         for mut pair in pairs(piece_bytes).into_iter().chain(pairs_with(piece_bytes, Some(100))) {
-            pair.shake_hands();
+            pair.handshake();
             assert_eq!(pair.ours.certificates().map(|chain| chain.len()), Some(1));
             for _ in 0..2 {
                 pair.theirs.writer().write_all(&payload).unwrap();
@@ -166,7 +166,7 @@ fn records_may_be_cut_anywhere() {
 fn keys_change_in_mid_stream() {
     let payload = pattern(20_000);
     for mut pair in pairs(777) {
-        pair.shake_hands();
+        pair.handshake();
         if pair.theirs.protocol_version() != Some(rustls::ProtocolVersion::TLSv1_3) {
             continue;
         }
@@ -184,19 +184,19 @@ fn keys_change_in_mid_stream() {
 #[test]
 fn close_notify_ends_receiving_but_not_sending() {
     for mut pair in pairs(50_000) {
-        pair.shake_hands();
+        pair.handshake();
         pair.theirs.writer().write_all(b"the last").unwrap();
         pair.theirs.send_close_notify();
         assert_eq!(pair.receive().unwrap(), b"the last");
         assert!(pair.ours.is_ended);
         // Bytes that a peer sends after close_notify are neither delivered nor buffered.
-        let mut behind = vec![0x17; 50_000];
-        assert_eq!(pair.ours.receive(&mut behind, &mut [0; 50_000]), Ok(0));
+        let mut trailing = vec![0x17; 50_000];
+        assert_eq!(pair.ours.receive(&mut trailing, &mut [0; 50_000]), Ok(0));
         assert!(pair.ours.tail.is_empty());
         pair.send_and_check(b"an answer");
-        let mut sealed = Sealed::default();
+        let mut sealed = CiphertextBuffer::default();
         pair.ours.encrypt_close_notify(&mut sealed).unwrap();
-        pair.ours.keep_unsent(sealed.bytes());
+        pair.ours.append_unsent(sealed.bytes());
         pair.send();
         // An orderly close, not a truncation.
         assert_eq!(pair.theirs.reader().read(&mut [0]).unwrap(), 0);
@@ -223,7 +223,7 @@ fn non_tls_input_and_oversized_handshakes_are_rejected() {
             held.extend_from_slice(&record);
             let outcome = pair.ours.receive(&mut held, &mut [0; 100_000]);
             held.clone_from(&pair.ours.tail);
-            assert!(pair.ours.held_bytes() <= HANDSHAKE_BYTES_MAX);
+            assert!(pair.ours.buffered_bytes() <= HANDSHAKE_BYTES_MAX);
             outcome.err()
         });
         assert!(failure.is_some());
@@ -242,8 +242,8 @@ proptest! {
         for mut pair in pairs_with(piece_bytes, record_bytes) {
             let mut passed = 0;
             for round in 0..20 {
-                pair.send_to_careless_peer();
-                let mut cipher = pair.cipher();
+                pair.send_ignoring_peer_errors();
+                let mut cipher = pair.peer_ciphertext();
                 if round > 3 && cipher.is_empty() {
                     cipher.clone_from(&damage);
                 }
@@ -294,7 +294,7 @@ fn a_slow_reader_of_50_mib_costs_little_memory() {
     let identity = authority.identity(&["localhost"]);
     for (provider, version) in [(provider(), &TLS12), (provider(), &TLS13), (short_lived_keys(), &TLS13)] {
         let server = authority.server_with(provider, &identity, false, &[version]);
-        let (report, most_held) = mpsc::channel();
+        let (report, peak_receiver) = mpsc::channel();
         let (stream, shards) = on_shard(move |socket| {
             let (server, report) = (server.clone(), report.clone());
             async move {
@@ -306,10 +306,10 @@ fn a_slow_reader_of_50_mib_costs_little_memory() {
                 for at in (0..BYTES).step_by(SLICE_BYTES) {
                     queue.push(slice.slice(..SLICE_BYTES.min(BYTES - at)));
                 }
-                let mut most = 0;
+                let mut peak_bytes = 0;
                 while !queue.is_empty() || transport.has_unsent() {
                     let (_, outcome) = transport.send(&mut queue).unwrap();
-                    most = most.max(transport.tls.as_ref().unwrap().borrow().held_bytes());
+                    peak_bytes = peak_bytes.max(transport.tls.as_ref().unwrap().borrow().buffered_bytes());
                     match outcome {
                         Sent::All => {}
                         Sent::Yield => yield_now().await,
@@ -319,7 +319,7 @@ fn a_slow_reader_of_50_mib_costs_little_memory() {
                     }
                 }
                 transport.finish();
-                report.send(most).unwrap();
+                report.send(peak_bytes).unwrap();
             }
         });
         let name = ServerName::try_from("localhost").unwrap();
@@ -334,8 +334,11 @@ fn a_slow_reader_of_50_mib_costs_little_memory() {
             std::thread::sleep(Duration::from_millis(1));
         }
         assert_eq!(client.read(&mut buffer).unwrap(), 0, "the client must receive close_notify");
-        let most = most_held.recv_timeout(TIMEOUT).unwrap();
-        assert!(most > 0 && most <= ENCRYPT_BYTES_PER_CALL + (32 << 10), "{most} bytes were held");
+        let peak_bytes = peak_receiver.recv_timeout(TIMEOUT).unwrap();
+        assert!(
+            peak_bytes > 0 && peak_bytes <= ENCRYPT_BYTES_PER_CALL + (32 << 10),
+            "{peak_bytes} bytes were held"
+        );
         shards.join();
     }
 }

@@ -84,7 +84,7 @@ macro_rules! with_engine {
 
 impl std::fmt::Debug for Tls {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "Tls({} bytes held)", self.held_bytes())
+        write!(f, "Tls({} bytes held)", self.buffered_bytes())
     }
 }
 
@@ -115,7 +115,7 @@ impl Tls {
     }
 
     /// Returns the bytes held in addition to rustls's own state.
-    pub(super) fn held_bytes(&self) -> usize {
+    pub(super) fn buffered_bytes(&self) -> usize {
         self.tail.len() + self.sealed.len()
     }
 
@@ -125,7 +125,7 @@ impl Tls {
     }
 
     /// Records that the socket accepted `count` bytes of the unsent ciphertext.
-    pub(super) fn forget_sent(&mut self, count: usize) {
+    pub(super) fn advance_sent(&mut self, count: usize) {
         self.sent += count;
         if self.sent == self.sealed.len() {
             self.forget_unsent();
@@ -138,7 +138,7 @@ impl Tls {
     }
 
     /// Appends to the unsent ciphertext.
-    pub(super) fn keep_unsent(&mut self, bytes: &[u8]) {
+    pub(super) fn append_unsent(&mut self, bytes: &[u8]) {
         self.sealed.extend_from_slice(bytes);
     }
 
@@ -154,8 +154,8 @@ impl Tls {
 
     /// Returns the peer's certificate chain, starting with its own certificate.
     pub(super) fn certificates(&self) -> Option<Vec<CertificateDer<'static>>> {
-        let shown = with_engine!(&self.side, engine => engine.peer_certificates());
-        shown.map(|chain| chain.iter().map(|certificate| certificate.clone().into_owned()).collect())
+        let peer_chain = with_engine!(&self.side, engine => engine.peer_certificates());
+        peer_chain.map(|chain| chain.iter().map(|certificate| certificate.clone().into_owned()).collect())
     }
 
     /// Decrypts `input`, which holds the contents of `tail` followed by the newly received bytes. Writes the
@@ -204,7 +204,7 @@ impl Tls {
     ///
     /// # Errors
     /// If the connection accepts no more data.
-    pub(super) fn seal(&mut self, payload: &[u8], out: &mut Sealed) -> Result<(), TlsFailure> {
+    pub(super) fn seal(&mut self, payload: &[u8], out: &mut CiphertextBuffer) -> Result<(), TlsFailure> {
         let records = payload.len().div_ceil(RECORD_BYTES);
         out.reserve(payload.len() + records * RECORD_OVERHEAD_BYTES);
         with_engine!(&mut self.side, engine => {
@@ -216,7 +216,7 @@ impl Tls {
     ///
     /// # Errors
     /// See [`Self::seal`].
-    pub(super) fn encrypt_close_notify(&mut self, out: &mut Sealed) -> Result<(), TlsFailure> {
+    pub(super) fn encrypt_close_notify(&mut self, out: &mut CiphertextBuffer) -> Result<(), TlsFailure> {
         with_engine!(&mut self.side, engine => {
             encrypt(&mut **engine, &mut self.tail, out, |traffic, space| traffic.queue_close_notify(space))
         })
@@ -313,17 +313,17 @@ impl<'a> Step<'a> {
 
 fn encode<Data>(data: &mut EncodeTlsData<'_, Data>, sealed: &mut Vec<u8>) -> Result<(), TlsFailure> {
     let at = sealed.len();
-    let Err(EncodeError::InsufficientSize(needs)) = data.encode(&mut []) else {
+    let Err(EncodeError::InsufficientSize(insufficient)) = data.encode(&mut []) else {
         return Err(TlsFailure::Unexpected);
     };
-    sealed.resize(at + needs.required_size, 0);
+    sealed.resize(at + insufficient.required_size, 0);
     data.encode(&mut sealed[at..]).map(|_| ()).map_err(|_| TlsFailure::Unexpected)
 }
 
 fn encrypt<E: Engine>(
     engine: &mut E,
     tail: &mut [u8],
-    out: &mut Sealed,
+    out: &mut CiphertextBuffer,
     write: impl Fn(&mut WriteTraffic<'_, E::Data>, &mut [u8]) -> Result<usize, EncryptError>,
 ) -> Result<(), TlsFailure> {
     // `tail` holds no complete record, so this call decrypts nothing.
@@ -336,7 +336,7 @@ fn encrypt<E: Engine>(
                 out.used += count;
                 return Ok(());
             }
-            Err(EncryptError::InsufficientSize(needs)) => out.reserve(needs.required_size),
+            Err(EncryptError::InsufficientSize(insufficient)) => out.reserve(insufficient.required_size),
             Err(EncryptError::EncryptExhausted) => return Err(TlsFailure::Unexpected),
         }
     }
@@ -344,12 +344,12 @@ fn encrypt<E: Engine>(
 
 /// Buffer for outgoing ciphertext. It is reused, so that it is zeroed only once.
 #[derive(Default)]
-pub(super) struct Sealed {
+pub(super) struct CiphertextBuffer {
     buffer: Vec<u8>,
     used: usize,
 }
 
-impl Sealed {
+impl CiphertextBuffer {
     pub(super) fn bytes(&self) -> &[u8] {
         &self.buffer[..self.used]
     }

@@ -58,7 +58,7 @@ fn becomes_quiescent(capacities: [usize; 3], reports_inbox: bool) -> bool {
         }
         nodes
             .iter()
-            .all(|node| node.replica.driver.resting_count() as u64 == GROUP_COUNT && node.inbox.is_empty())
+            .all(|node| node.replica.driver.quiescent_count() as u64 == GROUP_COUNT && node.inbox.is_empty())
     })
 }
 

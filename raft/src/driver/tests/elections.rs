@@ -196,7 +196,7 @@ fn transfer_to_an_unreachable_peer_is_aborted() {
 
 /// Ticks once, and makes peer 3 vote for this replica in every group that started an election. Returns the
 /// number of these groups.
-fn stand_and_win(replica: &mut Replica, now_ms: u64) -> u64 {
+fn campaign_and_win(replica: &mut Replica, now_ms: u64) -> u64 {
     replica.driver.tick(now_ms);
     replica.run();
     let sent = replica.out.messages.drain(..).filter(|outgoing| outgoing.to == PeerId(3));
@@ -243,9 +243,9 @@ fn a_storm_of_elections_is_bounded() {
     let mut started_count = 0;
     let mut now_ms = 1000;
     while started_count < GROUPS {
-        let stand = stand_and_win(&mut replica, now_ms);
-        assert!((1..=256).contains(&stand), "{stand} elections started in one tick");
-        started_count += stand;
+        let campaigns = campaign_and_win(&mut replica, now_ms);
+        assert!((1..=256).contains(&campaigns), "{campaigns} elections started in one tick");
+        started_count += campaigns;
         now_ms += 5;
     }
     assert!(
@@ -261,7 +261,7 @@ fn a_storm_of_elections_is_bounded() {
 
 /// Vote requests that get no response must not cause an ever-growing number of further requests.
 #[test]
-fn unanswered_elections_are_throttled() {
+fn elections_without_responses_are_throttled() {
     let mut replica = Replica::new();
     let voters = vec![PeerId(1), PeerId(2), PeerId(3)];
     for id in 2..=1000 {

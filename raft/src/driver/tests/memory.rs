@@ -9,9 +9,9 @@ use super::super::*;
 use crate::test_replica::{GROUP, Replica, append, entry, message};
 use crate::test_support::batch_bytes;
 
-const NONE: Room = Room { bytes: 0, takes_one: false };
+const NONE: MemoryCapacity = MemoryCapacity { bytes: 0, takes_one: false };
 
-fn follow(replica: &mut Replica, message: Message, capacity: Room) {
+fn follow(replica: &mut Replica, message: Message, capacity: MemoryCapacity) {
     replica.driver.step_within(PeerId(message.from), GROUP, message, capacity).unwrap();
 }
 
@@ -43,15 +43,15 @@ fn follower_accepts_the_entries_that_fit_and_signals_backpressure() {
     let mut replica = Replica::follower();
     let three = || append(2, 3, vec![entry(3, 3, 2), entry(4, 3, 3), entry(5, 3, 4)]);
     let before = replica.driver.tail_bytes();
-    follow(&mut replica, three(), Room { bytes: 2 * entry_bytes() + 1, takes_one: false });
+    follow(&mut replica, three(), MemoryCapacity { bytes: 2 * entry_bytes() + 1, takes_one: false });
     assert_eq!(last(&replica), 4);
     assert_eq!(replica.driver.taken_bytes() as u64, 2 * entry_bytes());
-    assert!(replica.driver.awaits_turn() && replica.driver.is_short());
+    assert!(replica.driver.awaits_wal_write() && replica.driver.has_backpressure());
     let accepted = responses(&mut replica, 2).remove(0);
     assert_eq!((accepted.index, accepted.reject, accepted.commit_term), (4, false, BACKPRESSURE));
     assert_eq!(replica.driver.taken_bytes(), 0);
     assert_eq!((replica.driver.tail_bytes() - before) as u64, 2 * entry_bytes());
-    assert!(!replica.driver.awaits_turn());
+    assert!(!replica.driver.awaits_wal_write());
 
     // No entry fits, but the message's commit index still takes effect.
     let mut rest = append(4, 3, vec![entry(5, 3, 4)]);
@@ -63,10 +63,10 @@ fn follower_accepts_the_entries_that_fit_and_signals_backpressure() {
     follow(&mut replica, message(MessageType::MsgHeartbeat, 3), NONE);
     assert_eq!(responses(&mut replica, 2).remove(0).commit_term, BACKPRESSURE);
 
-    replica.driver.room_again();
+    replica.driver.clear_backpressure();
     follow(&mut replica, message(MessageType::MsgHeartbeat, 3), NONE);
     assert_eq!(responses(&mut replica, 2).remove(0).commit_term, 0);
-    follow(&mut replica, rest, Room { bytes: 0, takes_one: true });
+    follow(&mut replica, rest, MemoryCapacity { bytes: 0, takes_one: true });
     assert_eq!(last(&replica), 5, "one entry is accepted regardless of its size");
     assert_eq!(responses(&mut replica, 2).remove(0).commit_term, 0);
     assert_eq!(replica.driver.counters().appends_cut, 2);
@@ -81,7 +81,7 @@ fn entries_already_in_the_log_need_no_memory() {
     // Entries that replace existing ones do need memory.
     let mut other = append(1, 3, vec![entry(2, 4, 1), entry(3, 4, 2)]);
     other.term = 4;
-    follow(&mut replica, other, Room { bytes: entry_bytes(), takes_one: false });
+    follow(&mut replica, other, MemoryCapacity { bytes: entry_bytes(), takes_one: false });
     assert_eq!(responses(&mut replica, 2).remove(0).index, 2);
     assert_eq!(replica.driver.term(GROUP, RaftIndex(2)), Some(Term(4)));
 }
@@ -94,7 +94,7 @@ fn truncated_append_does_not_retain_the_whole_buffer() {
     let mut entries = vec![entry(3, 3, 2), entry(4, 3, 3), entry(5, 3, 4)];
     entries[0].data = whole.slice(..size);
     entries[1].data = whole.slice(size..2 * size);
-    follow(&mut replica, append(2, 3, entries), Room { bytes: entry_bytes(), takes_one: false });
+    follow(&mut replica, append(2, 3, entries), MemoryCapacity { bytes: entry_bytes(), takes_one: false });
     replica.run_step();
     assert!(whole.is_unique(), "no entry refers to the buffer any more");
     assert_eq!(last(&replica), 3);
@@ -119,11 +119,11 @@ fn removing_a_group_releases_its_memory_accounting() {
     follow(
         &mut replica,
         append(2, 3, vec![entry(3, 3, 2), entry(4, 3, 3)]),
-        Room { bytes: entry_bytes(), takes_one: false },
+        MemoryCapacity { bytes: entry_bytes(), takes_one: false },
     );
     assert!(replica.driver.remove_group(GROUP, &mut replica.sink));
     assert_eq!((replica.driver.tail_bytes(), replica.driver.taken_bytes()), (0, 0));
-    assert!(!replica.driver.is_short());
+    assert!(!replica.driver.has_backpressure());
 }
 
 /// Returns the number of messages with entries that the replica sends to this peer.

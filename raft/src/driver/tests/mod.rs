@@ -203,7 +203,7 @@ fn committed_entries_survive_a_crash_at_every_stage() {
     for seed in 0..200u64 {
         let mut random = SmallRng::seed_from_u64(seed);
         let mut shard = Shard::with_group();
-        let mut truth: Vec<LogEntry> = Vec::new();
+        let mut history: Vec<LogEntry> = Vec::new();
         let mut files = 0;
         for _ in 0..12 {
             for _ in 0..random.random_range(0..4) {
@@ -226,24 +226,24 @@ fn committed_entries_survive_a_crash_at_every_stage() {
             if stage >= 4 {
                 shard.run_until_idle();
             }
-            merge(&mut truth, &shard.committed, seed);
+            merge(&mut history, &shard.committed, seed);
             if random.random_bool(0.5) {
-                files = random.random_range(files..=truth.len());
-                if let Some(last) = truth[..files].last() {
+                files = random.random_range(files..=history.len());
+                if let Some(last) = history[..files].last() {
                     shard.driver.release(GROUP, last.index);
                 }
             }
             if random.random_bool(0.6) {
-                shard = restart(shard, random.random_bool(0.5), &truth[..files]);
+                shard = restart(shard, random.random_bool(0.5), &history[..files]);
                 shard.run();
                 shard.run_until_idle();
-                merge(&mut truth, &shard.committed, seed);
+                merge(&mut history, &shard.committed, seed);
             }
         }
         let offsets: Vec<_> =
-            truth.windows(2).map(|pair| (pair[0].next_offset(), pair[1].base_offset)).collect();
+            history.windows(2).map(|pair| (pair[0].next_offset(), pair[1].base_offset)).collect();
         assert!(offsets.iter().all(|(end, base)| end == base), "seed {seed}: offsets have no gaps");
-        committed_count += truth.len();
+        committed_count += history.len();
     }
     assert!(committed_count > 200 * 12, "too few entries were committed: {committed_count}");
 }
@@ -259,16 +259,16 @@ fn restart(mut shard: Shard, is_write_kept: bool, files: &[LogEntry]) -> Shard {
     next
 }
 
-/// Adds the entries that a shard has committed since it started to `truth`, and checks that both agree where
+/// Adds the entries that a shard has committed since it started to `history`, and checks that both agree where
 /// they overlap.
-fn merge(truth: &mut Vec<LogEntry>, committed: &[LogEntry], seed: u64) {
+fn merge(history: &mut Vec<LogEntry>, committed: &[LogEntry], seed: u64) {
     for entry in committed {
         let at = usize::try_from(entry.index.0).unwrap() - 1;
-        match truth.get(at) {
+        match history.get(at) {
             Some(known) => assert_eq!(known, entry, "seed {seed}: a committed entry has changed"),
             None => {
-                assert_eq!(at, truth.len(), "seed {seed}: committed entries come without a gap");
-                truth.push(entry.clone());
+                assert_eq!(at, history.len(), "seed {seed}: committed entries come without a gap");
+                history.push(entry.clone());
             }
         }
     }
@@ -294,7 +294,7 @@ fn after_a_restart_committed_entries_come_before_leadership() {
 }
 
 #[test]
-fn the_log_start_moves_when_asked_and_survives_a_restart() {
+fn the_log_start_moves_on_request_and_survives_a_restart() {
     let mut shard = Shard::with_group();
     for _ in 0..4 {
         shard.propose(5).unwrap();
@@ -387,8 +387,8 @@ fn broken_recovered_state_is_an_error_that_names_the_group() {
     assert_eq!(load(|init| init.state.peer = PeerId(0)), Err(LoadError::NoPeer(GROUP)));
     let garbage = load(|init| init.state.configuration = Bytes::from_static(b"\xff\xff"));
     assert_eq!(garbage, Err(LoadError::Configuration(GROUP, "it cannot be decoded")));
-    let nobody = load(|init| init.state.configuration = Bytes::new());
-    assert_eq!(nobody, Err(LoadError::Configuration(GROUP, "it has no voters")));
+    let no_members = load(|init| init.state.configuration = Bytes::new());
+    assert_eq!(no_members, Err(LoadError::Configuration(GROUP, "it has no voters")));
     let gap = load(|init| drop(init.entries.remove(1)));
     assert_eq!(gap, Err(LoadError::Gap { group: GROUP, after: RaftIndex(1), found: RaftIndex(3) }));
     let back = load(|init| init.entries[3].base_offset = KafkaOffset(1));

@@ -27,9 +27,9 @@ fn response_message(kind: MessageType, from: u64) -> Message {
 }
 
 fn quiesce_message(from: u64, round: u64) -> Message {
-    let mut rests = response_message(MessageType::MsgHeartbeatResponse, from);
-    (rests.reject, rests.index) = (true, round);
-    rests
+    let mut quiesce_response = response_message(MessageType::MsgHeartbeatResponse, from);
+    (quiesce_response.reject, quiesce_response.index) = (true, round);
+    quiesce_response
 }
 
 /// Ticks until the leader offers to quiesce, and returns the round number.
@@ -57,9 +57,9 @@ fn quiescent_leader(now_ms: &mut u64) -> Replica {
     let mut replica = leader();
     let round = offer(&mut replica, now_ms);
     replica.step(quiesce_message(2, round)).unwrap();
-    assert!(!replica.driver.is_resting(GROUP), "one follower is still awake");
+    assert!(!replica.driver.is_quiescent(GROUP), "one follower is still awake");
     replica.step(quiesce_message(3, round)).unwrap();
-    assert!(replica.driver.is_resting(GROUP));
+    assert!(replica.driver.is_quiescent(GROUP));
     replica.run_step();
     replica
 }
@@ -88,9 +88,9 @@ fn responses_to_an_earlier_offer_are_ignored() {
     assert_ne!(first, second);
     replica.step(quiesce_message(2, first)).unwrap();
     replica.step(quiesce_message(3, second)).unwrap();
-    assert!(!replica.driver.is_resting(GROUP), "peer 2 accepted only the first offer");
+    assert!(!replica.driver.is_quiescent(GROUP), "peer 2 accepted only the first offer");
     replica.step(quiesce_message(2, second)).unwrap();
-    assert!(replica.driver.is_resting(GROUP));
+    assert!(replica.driver.is_quiescent(GROUP));
 }
 
 #[test]
@@ -118,7 +118,7 @@ fn quiescence_needs_a_quorum_but_not_unreachable_followers() {
     let mut now_ms = 0;
     let mut replica = quiescent_leader(&mut now_ms);
     replica.driver.peer_lost(GROUP, PeerId(3), 0, true);
-    assert!(replica.driver.is_resting(GROUP), "the other two are a quorum");
+    assert!(replica.driver.is_quiescent(GROUP), "the other two are a quorum");
     replica.driver.peer_found(GROUP, PeerId(3));
     replica.out.heartbeats.clear();
     for _ in 0..4 {
@@ -134,7 +134,7 @@ fn quiescence_needs_a_quorum_but_not_unreachable_followers() {
     replica.driver.peer_lost(GROUP, PeerId(2), 0, true);
     let round = offer(&mut replica, &mut now_ms);
     replica.step(quiesce_message(2, round + 1)).unwrap();
-    assert!(!replica.driver.is_resting(GROUP), "the leader alone is not a quorum");
+    assert!(!replica.driver.is_quiescent(GROUP), "the leader alone is not a quorum");
 }
 
 #[test]
@@ -150,13 +150,13 @@ fn quiescent_leader_is_woken_by_requests_and_member_messages() {
             replica.step(message(MessageType::MsgRequestPreVote, 2)).unwrap();
         }),
         ("answer", |replica| replica.step(response_message(MessageType::MsgHeartbeatResponse, 2)).unwrap()),
-        ("question", |replica| assert!(replica.driver.ask_quorum(GROUP))),
+        ("question", |replica| assert!(replica.driver.request_quorum_check(GROUP))),
     ];
     for (name, event) in events {
         let mut now_ms = 0;
         let mut replica = quiescent_leader(&mut now_ms);
         event(&mut replica);
-        assert!(!replica.driver.is_resting(GROUP), "{name}");
+        assert!(!replica.driver.is_quiescent(GROUP), "{name}");
         // Time spent quiescent does not count towards the quorum check, so the replica keeps leading.
         replica.driver.tick(now_ms + 60_000);
         replica.run_step();
@@ -167,7 +167,7 @@ fn quiescent_leader_is_woken_by_requests_and_member_messages() {
     let mut from_non_member = message(MessageType::MsgRequestPreVote, 2);
     from_non_member.from = 9;
     replica.step(from_non_member).unwrap();
-    assert!(replica.driver.is_resting(GROUP), "a non-member does not wake the group");
+    assert!(replica.driver.is_quiescent(GROUP), "a non-member does not wake the group");
 }
 
 #[test]
@@ -176,7 +176,7 @@ fn deposed_quiescent_leader_becomes_a_follower() {
     let mut heartbeat = message(MessageType::MsgHeartbeat, 2);
     heartbeat.from = 3;
     replica.step(heartbeat).unwrap();
-    assert!(!replica.driver.is_resting(GROUP));
+    assert!(!replica.driver.is_quiescent(GROUP));
     let follower = Leadership::Follower { leader: PeerId(3), term: Term(2) };
     assert_eq!(replica.driver.leadership(GROUP), Some(follower));
 }
@@ -202,7 +202,7 @@ fn offered(commit: u64, round: u64) -> Message {
 fn follower_accepts_an_offer_to_quiesce() {
     let mut replica = follower();
     replica.step(offered(2, 7)).unwrap();
-    assert!(replica.driver.is_resting(GROUP));
+    assert!(replica.driver.is_quiescent(GROUP));
     replica.run();
     let sent: Vec<Message> = replica.out.heartbeats.drain(..).map(|outgoing| outgoing.message).collect();
     assert!(sent.len() == 1 && sent[0].reject && sent[0].index == 7, "{sent:?}");
@@ -213,7 +213,7 @@ fn follower_accepts_an_offer_to_quiesce() {
     // A repeated offer is accepted again.
     replica.step(offered(2, 8)).unwrap();
     replica.run();
-    assert!(replica.driver.is_resting(GROUP) && replica.out.heartbeats[0].message.index == 8);
+    assert!(replica.driver.is_quiescent(GROUP) && replica.out.heartbeats[0].message.index == 8);
 }
 
 #[test]
@@ -223,7 +223,7 @@ fn follower_whose_log_differs_does_not_become_quiescent() {
     replica.step(append(2, 3, vec![entry(3, 3, 2)])).unwrap();
     replica.run_step();
     replica.step(offered(2, 1)).unwrap();
-    assert!(!replica.driver.is_resting(GROUP));
+    assert!(!replica.driver.is_quiescent(GROUP));
     replica.run();
     assert!(
         replica.out.heartbeats.iter().all(|outgoing| !outgoing.message.reject),
@@ -232,16 +232,16 @@ fn follower_whose_log_differs_does_not_become_quiescent() {
     // The offer itself commits an entry, which is not applied yet.
     let mut replica = Replica::follower();
     replica.step(offered(2, 1)).unwrap();
-    assert!(!replica.driver.is_resting(GROUP));
+    assert!(!replica.driver.is_quiescent(GROUP));
     replica.run_step();
     replica.step(offered(2, 1)).unwrap();
-    assert!(replica.driver.is_resting(GROUP), "the offer is accepted once the entry is applied");
+    assert!(replica.driver.is_quiescent(GROUP), "the offer is accepted once the entry is applied");
     // An offer of an old term.
     let mut replica = follower();
     let mut old = offered(2, 1);
     old.term = 2;
     replica.step(old).unwrap();
-    assert!(!replica.driver.is_resting(GROUP));
+    assert!(!replica.driver.is_quiescent(GROUP));
 }
 
 #[test]
@@ -254,11 +254,11 @@ fn quiescent_follower_grants_no_vote_while_its_leader_is_reachable() {
     replica.step(candidate.clone()).unwrap();
     replica.run();
     assert!(replica.out.messages.is_empty(), "the follower must not grant the pre-vote");
-    assert!(replica.driver.is_resting(GROUP));
+    assert!(replica.driver.is_quiescent(GROUP));
     replica.driver.peer_lost(GROUP, PeerId(3), 0, true);
-    assert!(replica.driver.is_resting(GROUP), "losing another follower does not wake a follower");
+    assert!(replica.driver.is_quiescent(GROUP), "losing another follower does not wake a follower");
     replica.driver.peer_lost(GROUP, PeerId(2), 1, true);
-    assert!(!replica.driver.is_resting(GROUP));
+    assert!(!replica.driver.is_quiescent(GROUP));
     replica.step(candidate).unwrap();
     replica.run();
     assert_eq!(replica.out.messages[0].message.get_msg_type(), MessageType::MsgRequestPreVoteResponse);
@@ -275,7 +275,7 @@ fn quiescent_follower_is_woken_when_its_leader_requests_votes() {
     (candidate.index, candidate.log_term) = (2, 3);
     assert_eq!(candidate.from, 2, "the request must come from the leader");
     replica.step(candidate.clone()).unwrap();
-    assert!(!replica.driver.is_resting(GROUP));
+    assert!(!replica.driver.is_quiescent(GROUP));
     let grants = |now_ms: u64| {
         replica.driver.tick(now_ms);
         replica.step(candidate.clone()).unwrap();
@@ -297,7 +297,7 @@ fn quiescent_follower_is_woken_by_messages_from_its_leader() {
         replica.step(offered(2, 1)).unwrap();
         replica.run_step();
         replica.step(wakes).unwrap();
-        assert!(!replica.driver.is_resting(GROUP));
+        assert!(!replica.driver.is_quiescent(GROUP));
         // An hour spent quiescent does not count towards the election timeout.
         replica.driver.tick(3_600_000);
         replica.driver.tick(3_600_030);
@@ -317,11 +317,11 @@ fn quorum_contact_requires_recent_responses() {
     now_ms += 10_000;
     assert!(!replica.driver.has_quorum_contact(GROUP, now_ms), "quiescence does not count as contact");
     replica.driver.tick(now_ms);
-    replica.driver.ask_quorum(GROUP);
+    replica.driver.request_quorum_check(GROUP);
     replica.run();
     let requests = std::mem::take(&mut replica.out.messages);
     assert_eq!(requests.len(), 2, "heartbeats are sent immediately");
-    assert!(!replica.driver.ask_quorum(GROUP), "only one confirmation is pending at a time");
+    assert!(!replica.driver.request_quorum_check(GROUP), "only one confirmation is pending at a time");
     // Responses that were already in transit, perhaps while this process was paused, do not confirm
     // leadership.
     for kind in [MessageType::MsgHeartbeatResponse, MessageType::MsgAppendResponse] {
@@ -338,13 +338,13 @@ fn quorum_contact_requires_recent_responses() {
     assert!(replica.driver.has_quorum_contact(GROUP, now_ms + 299));
     assert!(!replica.driver.has_quorum_contact(GROUP, now_ms + 300));
     replica.out.contacts.clear();
-    assert!(replica.driver.ask_quorum(GROUP), "a new confirmation starts");
+    assert!(replica.driver.request_quorum_check(GROUP), "a new confirmation starts");
     replica.step(responded).unwrap();
     replica.run();
     assert!(replica.out.contacts.is_empty(), "the response belongs to the previous confirmation");
     let mut sole = Replica::sole_voter();
     assert!(sole.driver.has_quorum_contact(GROUP, 5_000), "a sole voter is its own quorum");
-    sole.driver.ask_quorum(GROUP);
+    sole.driver.request_quorum_check(GROUP);
     sole.run();
     assert_eq!(sole.out.contacts, [GROUP]);
     assert!(!Replica::follower().driver.has_quorum_contact(GROUP, 0));
@@ -370,9 +370,9 @@ fn thousands_of_quiescent_groups_cost_nothing() {
         replica.driver.campaign(RaftGroupId(id));
     }
     let mut now_ms = 0;
-    while replica.driver.resting_count() < usize::try_from(GROUPS).unwrap() {
+    while replica.driver.quiescent_count() < usize::try_from(GROUPS).unwrap() {
         now_ms += 30;
-        assert!(now_ms < 3000, "only {} groups are quiescent", replica.driver.resting_count());
+        assert!(now_ms < 3000, "only {} groups are quiescent", replica.driver.quiescent_count());
         replica.driver.tick(now_ms);
         replica.run();
         replica.sink.submit();

@@ -58,19 +58,19 @@ fn leader() -> Replica {
 }
 
 #[test]
-fn paced_member_gets_one_append_per_call_to_feed() {
+fn paced_member_gets_one_append_per_call() {
     let mut leader = leader();
-    assert!(!leader.driver.is_hungry(GROUP, PACED), "the member lacks no entries");
+    assert!(!leader.driver.needs_paced_append(GROUP, PACED), "the member lacks no entries");
     (0..4).for_each(|_| propose(&mut leader));
     assert_eq!(sent(&mut leader, 3), none());
     assert_eq!(sent(&mut leader, 2), none(), "peer 2's entries were all sent in the previous step");
     leader.step(response_message(MessageType::MsgHeartbeatResponse, 0, 0)).unwrap();
     assert_eq!(sent(&mut leader, 3), none());
     for index in 2..=5 {
-        assert!(leader.driver.is_hungry(GROUP, PACED));
-        leader.driver.feed(GROUP, PACED);
+        assert!(leader.driver.needs_paced_append(GROUP, PACED));
+        leader.driver.send_paced_append(GROUP, PACED);
         assert_eq!(sent(&mut leader, 3), [[index]]);
-        assert!(!leader.driver.is_hungry(GROUP, PACED), "the member has not responded yet");
+        assert!(!leader.driver.needs_paced_append(GROUP, PACED), "the member has not responded yet");
         leader.step(response_message(MessageType::MsgAppendResponse, index, 0)).unwrap();
         assert_eq!(sent(&mut leader, 3), none());
     }
@@ -79,7 +79,7 @@ fn paced_member_gets_one_append_per_call_to_feed() {
         5,
         "the paced member's entries count towards the quorum"
     );
-    assert!(!leader.driver.is_hungry(GROUP, PACED));
+    assert!(!leader.driver.needs_paced_append(GROUP, PACED));
 }
 
 #[test]
@@ -94,29 +94,29 @@ fn member_gets_the_remaining_entries_when_pacing_ends() {
 }
 
 #[test]
-fn lost_appends_are_repeated_and_backpressure_suspends_feeding() {
+fn lost_appends_are_repeated_and_backpressure_suspends_paced_appends() {
     let mut leader = leader();
     propose(&mut leader);
-    leader.driver.feed(GROUP, PACED);
+    leader.driver.send_paced_append(GROUP, PACED);
     assert_eq!(sent(&mut leader, 3), [[2]]);
     let heartbeats = (0..100).take_while(|_| {
         leader.step(response_message(MessageType::MsgHeartbeatResponse, 0, 0)).unwrap();
-        !leader.driver.is_hungry(GROUP, PACED)
+        !leader.driver.needs_paced_append(GROUP, PACED)
     });
     assert!(
         (10..30).contains(&heartbeats.count()),
         "an append may be in flight for longer than a heartbeat interval"
     );
     leader.step(response_message(MessageType::MsgHeartbeatResponse, 0, BACKPRESSURE)).unwrap();
-    assert!(!leader.driver.is_hungry(GROUP, PACED));
+    assert!(!leader.driver.needs_paced_append(GROUP, PACED));
     leader.step(response_message(MessageType::MsgHeartbeatResponse, 0, 0)).unwrap();
-    assert!(leader.driver.is_hungry(GROUP, PACED));
+    assert!(leader.driver.needs_paced_append(GROUP, PACED));
 }
 
 #[test]
 fn follower_holds_back_its_leader_and_signals_resumption_at_once() {
     let mut replica = Replica::follower();
-    replica.driver.hold_leader(GROUP, true);
+    replica.driver.throttle_leader(GROUP, true);
     let responses = |replica: &mut Replica| {
         replica.run();
         let sent = replica.out.heartbeats.drain(..).map(|outgoing| (outgoing.to, outgoing.message));
@@ -124,9 +124,9 @@ fn follower_holds_back_its_leader_and_signals_resumption_at_once() {
     };
     replica.step(message(MessageType::MsgHeartbeat, 3)).unwrap();
     assert_eq!(responses(&mut replica), [(2, 3, BACKPRESSURE)]);
-    assert!(!replica.driver.is_short(), "the cause is not a lack of memory");
-    replica.driver.hold_leader(GROUP, false);
+    assert!(!replica.driver.has_backpressure(), "the cause is not a lack of memory");
+    replica.driver.throttle_leader(GROUP, false);
     assert_eq!(responses(&mut replica), [(2, 3, 0)]);
-    replica.driver.hold_leader(GROUP, false);
+    replica.driver.throttle_leader(GROUP, false);
     assert!(responses(&mut replica).is_empty());
 }

@@ -12,7 +12,7 @@ use super::secured::Security;
 use super::side::{Kind, Side};
 use super::table::{Table, number};
 use super::warm_up::WarmUp;
-use super::{Figure, Pairing, Plan, Target, record};
+use super::{Metric, Pairing, Plan, Target, record};
 use crate::topics;
 use crate::wire::Connection;
 
@@ -91,12 +91,12 @@ pub(super) fn compare(
     scenarios: &[Scenario],
     plan: &Plan,
     table: &mut Table,
-    say: &mut impl FnMut(&str),
+    log_progress: &mut impl FnMut(&str),
 ) {
     let mut sides = plan.start_sides(1, security);
     let mut clients = Clients::start();
     for side in &mut sides {
-        if !warm_up(&mut clients, side, plan, say) {
+        if !warm_up(&mut clients, side, plan, log_progress) {
             table.note(format!("{} was still getting faster at the end of its warm-up.", side.kind()));
         }
     }
@@ -110,11 +110,11 @@ pub(super) fn compare(
         sides.iter_mut().for_each(|side| scenario.create(side, plan));
         for round in 1..=plan.rounds {
             for side in &mut sides {
-                let figures = match scenario.variant {
-                    Variant::Search => vec![scenario.search(&mut clients, side, plan, table, say)],
-                    _ => scenario.figures(&scenario.run(&mut clients, side, plan), plan),
+                let metrics = match scenario.variant {
+                    Variant::Search => vec![scenario.search(&mut clients, side, plan, table, log_progress)],
+                    _ => scenario.metrics(&scenario.run(&mut clients, side, plan), plan),
                 };
-                record(table, round, (Pairing::Defaults, side.kind()), figures, say);
+                record(table, round, (Pairing::Defaults, side.kind()), metrics, log_progress);
             }
         }
         sides.iter_mut().for_each(|side| scenario.delete(side));
@@ -122,7 +122,7 @@ pub(super) fn compare(
 }
 
 /// Runs a load until the CPU time of the broker and the clients has stopped falling. Returns whether it has.
-fn warm_up(clients: &mut Clients, side: &mut Side, plan: &Plan, say: &mut impl FnMut(&str)) -> bool {
+fn warm_up(clients: &mut Clients, side: &mut Side, plan: &Plan, log_progress: &mut impl FnMut(&str)) -> bool {
     WARM_UP.create(side, plan);
     let (rule, kind, mut speeds) = (WarmUp::Short, side.kind(), Vec::new());
     // chronik is the second side, so the clients are warm, and only its WAL has to grow.
@@ -131,7 +131,7 @@ fn warm_up(clients: &mut Clients, side: &mut Side, plan: &Plan, say: &mut impl F
     while speeds.len() < rule.runs_max() && !is_warm(&speeds) {
         let measurement = WARM_UP.run(clients, side, plan);
         let cpu_seconds = measurement.broker_cpu_seconds + measurement.client_cpu_seconds;
-        say(&format!("{kind}: warming up: {} s of CPU time", number(cpu_seconds)));
+        log_progress(&format!("{kind}: warming up: {} s of CPU time", number(cpu_seconds)));
         speeds.push(cpu_seconds.recip());
     }
     WARM_UP.delete(side);
@@ -166,7 +166,7 @@ impl Scenario {
             let records = plan.restart_bytes / 1024;
             side.bench(BACKLOG_TOPIC, &format!("--client native -c 4000 -s 1024 -w 0s -d 600s -n {records}"));
         }
-        settle(side);
+        wait_for_background_work(side);
     }
 
     fn delete(&self, side: &mut Side) {
@@ -175,7 +175,7 @@ impl Scenario {
         if self.variant == Variant::Backlog {
             topics::delete(&mut connection, BACKLOG_TOPIC);
         }
-        settle(side);
+        wait_for_background_work(side);
     }
 
     fn run(&self, clients: &mut Clients, side: &mut Side, plan: &Plan) -> Measurement {
@@ -188,7 +188,7 @@ impl Scenario {
         ];
         settings.extend((self.variant == Variant::Backlog).then(|| format!("backlog={BACKLOG_TOPIC}")));
         let measurement = clients.run(side, &settings);
-        settle(side);
+        wait_for_background_work(side);
         measurement
     }
 
@@ -198,13 +198,13 @@ impl Scenario {
         side: &mut Side,
         plan: &Plan,
         table: &mut Table,
-        say: &mut impl FnMut(&str),
-    ) -> Figure {
+        log_progress: &mut impl FnMut(&str),
+    ) -> Metric {
         let mut is_saturated = false;
         let rate = search::highest_rate(|rate| {
             let measurement = Self { rate, ..*self }.run(clients, side, plan);
             let p99_ms = at(&measurement.report, END_TO_END_P99);
-            say(&format!("{}: {rate} records/s: end-to-end p99 {} ms", side.kind(), number(p99_ms)));
+            log_progress(&format!("{}: {rate} records/s: end-to-end p99 {} ms", side.kind(), number(p99_ms)));
             table.chart.add(side.kind(), rate, p99_ms);
             is_saturated = measurement.machine.is_saturated();
             p99_ms < P99_LIMIT_MS
@@ -213,16 +213,16 @@ impl Scenario {
         self.delete(side);
         self.create(side, plan);
         let measure = "highest rate with an end-to-end p99 below 25 ms";
-        Figure { is_saturated, ..Figure::new(self.title, measure, "records/s", rate.into()) }
+        Metric { is_saturated, ..Metric::new(self.title, measure, "records/s", rate.into()) }
             .targets(Target::AtLeast(2.0))
     }
 
-    fn figures(&self, measurement: &Measurement, plan: &Plan) -> Vec<Figure> {
+    fn metrics(&self, measurement: &Measurement, plan: &Plan) -> Vec<Metric> {
         let Measurement { report, broker_cpu_seconds, client_cpu_seconds, machine } = measurement;
-        let figure = |measure, unit, value| Figure::new(self.title, measure, unit, value);
-        let latency = |measure, path| Figure {
+        let metric = |measure, unit, value| Metric::new(self.title, measure, unit, value);
+        let latency = |measure, path| Metric {
             is_saturated: machine.is_saturated(),
-            ..figure(measure, "ms", at(report, path))
+            ..metric(measure, "ms", at(report, path))
         };
         let million_records = f64::from(self.rate) * plan.load.as_secs_f64() / 1e6;
         let mut figures = vec![
@@ -230,19 +230,19 @@ impl Scenario {
             latency("end-to-end p99", END_TO_END_P99),
             latency("end-to-end p99.9", "/delivered/2"),
             latency("produce p99", "/acknowledged/1"),
-            figure("broker CPU per record", "µs", broker_cpu_seconds / million_records),
-            figure("client CPU per record", "µs", client_cpu_seconds / million_records),
-            figure("steal time", "%", machine.steal),
+            metric("broker CPU per record", "µs", broker_cpu_seconds / million_records),
+            metric("client CPU per record", "µs", client_cpu_seconds / million_records),
+            metric("steal time", "%", machine.steal),
         ];
         if self.variant == Variant::Backlog {
-            figures.push(figure("backlog read rate", "MB/s", at(report, "/backlog_megabytes_per_second")));
+            figures.push(metric("backlog read rate", "MB/s", at(report, "/backlog_megabytes_per_second")));
         }
         figures
     }
 }
 
 /// Waits for a side's background work, so that it does not disturb the next run.
-fn settle(side: &mut Side) {
+fn wait_for_background_work(side: &mut Side) {
     side.wait_until_idle();
     super::host::sync_disks();
 }

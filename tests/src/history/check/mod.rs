@@ -61,10 +61,10 @@ impl Findings {
         }
     }
 
-    /// Fails the test if there is any anomaly, or if fewer than `least` records were acknowledged or read.
-    pub fn assert_clean(&self, least: usize) {
+    /// Fails the test if there is any anomaly, or if fewer than `min_count` records were acknowledged or read.
+    pub fn assert_clean(&self, min_count: usize) {
         assert!(self.anomalies.is_empty(), "{self:#?}");
-        let enough = self.acknowledged >= least && self.read >= least;
+        let enough = self.acknowledged >= min_count && self.read >= min_count;
         assert!(enough, "too few records were acknowledged or read for the check to be meaningful: {self:?}");
     }
 }
@@ -84,9 +84,9 @@ pub fn check(history: &History) -> Findings {
             history.sends.iter().filter(|send| send.topic_partition == *topic_partition).collect();
         let polls: Vec<&Poll> =
             history.polls.iter().filter(|poll| poll.topic_partition == *topic_partition).collect();
-        Partition { topic_partition, sends, polls, last }.check(&mut findings);
+        Partition { topic_partition, sends, polls, final_read: last }.check(&mut findings);
     }
-    positions(history, &mut findings);
+    check_positions(history, &mut findings);
     findings
 }
 
@@ -95,23 +95,23 @@ struct Partition<'a> {
     topic_partition: &'a TopicPartition,
     sends: Vec<&'a Send>,
     polls: Vec<&'a Poll>,
-    last: &'a [(i64, u64)],
+    final_read: &'a [(i64, u64)],
 }
 
 impl Partition<'_> {
     fn check(&self, findings: &mut Findings) {
-        let log: BTreeMap<i64, u64> = self.last.iter().copied().collect();
+        let log: BTreeMap<i64, u64> = self.final_read.iter().copied().collect();
         let by_value: BTreeMap<u64, &Send> = self.sends.iter().map(|send| (send.value, *send)).collect();
         assert_eq!(by_value.len(), self.sends.len(), "values are unique");
-        self.acknowledgements(&log, findings);
-        self.reads(&log, &by_value, findings);
-        self.copies(&by_value, findings);
+        self.check_acknowledgements(&log, findings);
+        self.check_reads(&log, &by_value, findings);
+        self.check_duplicates(&by_value, findings);
         let offset_of = log.iter().rev().map(|(offset, value)| (*value, *offset)).collect();
-        self.order_of_producers(&offset_of, findings);
-        self.order_in_time(&offset_of, findings);
+        self.check_producer_order(&offset_of, findings);
+        self.check_real_time_order(&offset_of, findings);
     }
 
-    fn acknowledgements(&self, log: &BTreeMap<i64, u64>, findings: &mut Findings) {
+    fn check_acknowledgements(&self, log: &BTreeMap<i64, u64>, findings: &mut Findings) {
         let present: BTreeSet<u64> = log.values().copied().collect();
         for send in &self.sends {
             match send.outcome {
@@ -122,9 +122,10 @@ impl Partition<'_> {
                     } else if let Some(offset) = offset
                         && log.get(&offset) != Some(&send.value)
                     {
-                        let there = log.get(&offset);
-                        findings
-                            .add(Kind::Inconsistent, || format!("{send:?}, but that offset holds {there:?}"));
+                        let stored = log.get(&offset);
+                        findings.add(Kind::Inconsistent, || {
+                            format!("{send:?}, but that offset holds {stored:?}")
+                        });
                     }
                 }
                 Outcome::Rejected if present.contains(&send.value) => {
@@ -140,15 +141,20 @@ impl Partition<'_> {
     }
 
     /// Compares every poll with the final read.
-    fn reads(&self, log: &BTreeMap<i64, u64>, by_value: &BTreeMap<u64, &Send>, findings: &mut Findings) {
+    fn check_reads(
+        &self,
+        log: &BTreeMap<i64, u64>,
+        by_value: &BTreeMap<u64, &Send>,
+        findings: &mut Findings,
+    ) {
         let topic_partition = self.topic_partition;
         for poll in &self.polls {
             for (offset, value) in &poll.records {
                 match log.get(offset) {
-                    Some(there) if there == value => {}
-                    Some(there) => findings.add(Kind::Inconsistent, || {
+                    Some(stored) if stored == value => {}
+                    Some(stored) => findings.add(Kind::Inconsistent, || {
                         format!(
-                            "{topic_partition:?} at {offset}: consumer {} got {value}, the final read has {there}",
+                            "{topic_partition:?} at {offset}: consumer {} got {value}, the final read has {stored}",
                             poll.consumer
                         )
                     }),
@@ -175,9 +181,9 @@ impl Partition<'_> {
     }
 
     /// Checks the final read for duplicate values and for values that no producer sent.
-    fn copies(&self, by_value: &BTreeMap<u64, &Send>, findings: &mut Findings) {
+    fn check_duplicates(&self, by_value: &BTreeMap<u64, &Send>, findings: &mut Findings) {
         let mut first_at: BTreeMap<u64, i64> = BTreeMap::new();
-        for (offset, value) in self.last {
+        for (offset, value) in self.final_read {
             if let Some(first) = first_at.insert(*value, *offset) {
                 findings.add(Kind::Duplicate, || {
                     format!("{:?}: {value} at {first} and {offset}", self.topic_partition)
@@ -187,7 +193,7 @@ impl Partition<'_> {
                 findings.add(Kind::Invented, || format!("{:?} at {offset}: {value}", self.topic_partition));
             }
         }
-        for (index, (offset, _)) in self.last.iter().enumerate() {
+        for (index, (offset, _)) in self.final_read.iter().enumerate() {
             if i64::try_from(index).ok() != Some(*offset) {
                 findings.add(Kind::Skipped, || {
                     format!(
@@ -201,7 +207,7 @@ impl Partition<'_> {
     }
 
     /// Checks that each producer's records appear in the partition log in the order in which they were sent.
-    fn order_of_producers(&self, offset_of: &BTreeMap<u64, i64>, findings: &mut Findings) {
+    fn check_producer_order(&self, offset_of: &BTreeMap<u64, i64>, findings: &mut Findings) {
         let mut last_of: BTreeMap<u32, (i64, u64)> = BTreeMap::new();
         for send in &self.sends {
             let Some(offset) = offset_of.get(&send.value) else { continue };
@@ -220,7 +226,7 @@ impl Partition<'_> {
 
     /// Checks real-time order: a record that was sent after another record was acknowledged must have the
     /// higher offset. Walks the records from the highest offset down.
-    fn order_in_time(&self, offset_of: &BTreeMap<u64, i64>, findings: &mut Findings) {
+    fn check_real_time_order(&self, offset_of: &BTreeMap<u64, i64>, findings: &mut Findings) {
         let acknowledged = self.sends.iter().filter_map(|send| match send.outcome {
             Outcome::Acknowledged(_) => Some((*offset_of.get(&send.value)?, *send)),
             _ => None,
@@ -241,7 +247,7 @@ impl Partition<'_> {
 }
 
 /// Checks that each consumer reads consecutive offsets within an assignment.
-fn positions(history: &History, findings: &mut Findings) {
+fn check_positions(history: &History, findings: &mut Findings) {
     let mut next: BTreeMap<(u32, &TopicPartition), (u64, i64)> = BTreeMap::new();
     for poll in &history.polls {
         let key = (poll.consumer, &poll.topic_partition);

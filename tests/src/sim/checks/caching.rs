@@ -16,7 +16,7 @@ use chronik_wal::types::{KafkaOffset, RaftGroupId, RaftIndex, Term};
 use rand::Rng;
 
 use crate::sim::clients::records::TopicPartition;
-use crate::sim::clients::{InRequest, PendingRequest, Target};
+use crate::sim::clients::{PendingRequest, RequestBatch, Target};
 use crate::sim::setup::{node_id, node_number};
 use crate::sim::world::{Phase, World, WorldEvent};
 
@@ -24,7 +24,7 @@ use crate::sim::world::{Phase, World, WorldEvent};
 pub(crate) const WINDOW_MS: u64 = 40;
 
 /// Maximum number of faults per run that are injected right after an early acknowledgement.
-const STRIKES_MAX: u32 = 6;
+const TARGETED_CRASHES_MAX: u32 = 6;
 
 /// The way a run uses `write.caching`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -61,15 +61,15 @@ struct Unsynced {
 
 /// The early acknowledgements and the power cuts of a run.
 #[derive(Debug, Default)]
-pub struct Ledger {
-    promises: Vec<EarlyAck>,
+pub struct CachingHistory {
+    early_acks: Vec<EarlyAck>,
     /// For each node that is down, the entries that its last process left in its write caches.
-    left: BTreeMap<usize, Vec<Unsynced>>,
+    unsynced_by_node: BTreeMap<usize, Vec<Unsynced>>,
     /// Entries lost to power cuts, as (node, time, entries).
     outages: Vec<(usize, u64, Unsynced)>,
     /// Time at which each node's process last exited.
     ended_us: BTreeMap<usize, u64>,
-    strikes: u32,
+    targeted_crashes: u32,
     /// For each follower and Raft group, the cache report with the highest index. A cache report tells the
     /// leader which entries are in the follower's write cache.
     old_reports: BTreeMap<(usize, RaftGroupId), CacheReport>,
@@ -87,7 +87,11 @@ impl World {
 
     fn produce_burst_to(&mut self, topic_partition: TopicPartition, target: Target) {
         for _ in 0..self.rng.random_range(1..6) {
-            let item = InRequest { sent: self.new_batch(topic_partition, None), producer: None, again: None };
+            let item = RequestBatch {
+                sent: self.new_batch(topic_partition, None),
+                producer: None,
+                duplicate_of: None,
+            };
             self.produce(7, target, vec![(target.group, item)]);
         }
     }
@@ -100,18 +104,18 @@ impl World {
         let is_waited_for = !matches!(pending.request, PendingRequest::ProduceUntracked(_, Acks::Leader));
         let early = (outcome.error == ErrorCode::None && is_waited_for)
             .then(|| self.early_ack_of(node, *group, outcome.base_offset, pending.requested_us));
-        let Some(promise) = early.flatten() else { return Ok(()) };
+        let Some(early_ack) = early.flatten() else { return Ok(()) };
         if self.plan.caching.is_none() || matches!(pending.request, PendingRequest::TxnProducer(_)) {
-            return Err(format!("acknowledged before its commit: {promise:?}, {:?}", pending.request));
+            return Err(format!("acknowledged before its commit: {early_ack:?}, {:?}", pending.request));
         }
         self.count("early acknowledgements");
-        self.check_early_ack(&promise)?;
-        self.plan_strike(&promise);
-        self.ledger.promises.push(promise);
+        self.check_early_ack(&early_ack)?;
+        self.plan_targeted_crash(&early_ack);
+        self.caching_history.early_acks.push(early_ack);
         Ok(())
     }
 
-    fn shard_with(&self, node: usize, group: RaftGroupId) -> Option<&Shard> {
+    fn shard_hosting(&self, node: usize, group: RaftGroupId) -> Option<&Shard> {
         self.nodes[node].hosts.iter().map(|host| &host.shard).find(|shard| shard.driver().contains(group))
     }
 
@@ -124,7 +128,7 @@ impl World {
         offset: KafkaOffset,
         requested_us: u64,
     ) -> Option<EarlyAck> {
-        let shard = self.shard_with(node, group)?;
+        let shard = self.shard_hosting(node, group)?;
         let partition =
             shard.partitions().get(&group).filter(|partition| partition.high_watermark <= offset)?;
         let (driver, tail) = (shard.driver(), shard.driver().tail(group)?);
@@ -151,30 +155,30 @@ impl World {
     /// - Every voter has received the entry.
     /// - Every voter has synced an entry after the last membership change.
     /// - No older early acknowledgement has waited longer than `flush.ms` for its commit.
-    fn check_early_ack(&self, promise: &EarlyAck) -> Result<(), String> {
-        let EarlyAck { group, index, term, .. } = *promise;
+    fn check_early_ack(&self, early_ack: &EarlyAck) -> Result<(), String> {
+        let EarlyAck { group, index, term, .. } = *early_ack;
         let lacks = |node: &&usize| {
-            let Some(driver) = self.shard_with(**node, group).map(Shard::driver) else { return false };
-            self.ledger.ended_us.get(node).is_none_or(|ended_us| *ended_us < promise.requested_us)
+            let Some(driver) = self.shard_hosting(**node, group).map(Shard::driver) else { return false };
+            self.caching_history.ended_us.get(node).is_none_or(|ended_us| *ended_us < early_ack.requested_us)
                 && driver.leadership(group).is_some_and(|leadership| leadership.term() <= term)
                 && (driver.last_index(group) < Some(index)
-                    || driver.persisted(group) <= Some(promise.changed_at))
+                    || driver.persisted(group) <= Some(early_ack.changed_at))
         };
-        if let Some(node) = promise.voters.iter().find(lacks) {
+        if let Some(node) = early_ack.voters.iter().find(lacks) {
             return Err(format!(
                 "acknowledged early although node {node} lacks the entry or has not synced past the \
-                 membership change: {promise:?}"
+                 membership change: {early_ack:?}"
             ));
         }
         // Nodes count whole milliseconds.
         let is_overdue = |older: &&EarlyAck| {
             (older.group, older.term) == (group, term)
-                && older.index.0 > self.watch.committed(group)
-                && older.acknowledged_us + (WINDOW_MS + 1) * 1_000 < promise.acknowledged_us
+                && older.index.0 > self.observer.committed(group)
+                && older.acknowledged_us + (WINDOW_MS + 1) * 1_000 < early_ack.acknowledged_us
         };
-        match self.ledger.promises.iter().find(is_overdue) {
+        match self.caching_history.early_acks.iter().find(is_overdue) {
             Some(older) => {
-                Err(format!("{promise:?} is acknowledged early although {older:?} is not committed"))
+                Err(format!("{early_ack:?} is acknowledged early although {older:?} is not committed"))
             }
             None => Ok(()),
         }
@@ -183,27 +187,29 @@ impl World {
     /// Resolves the early acknowledgements whose index is committed. With `is_final`, nothing more will be
     /// committed, so all are resolved.
     pub(crate) fn resolve_early_acks(&mut self, is_final: bool) -> Result<(), String> {
-        let is_decided =
-            |promise: &mut EarlyAck| is_final || self.watch.committed(promise.group) >= promise.index.0;
-        let decided: Vec<EarlyAck> = self.ledger.promises.extract_if(.., is_decided).collect();
-        for promise in decided {
-            let is_deleted = (0..self.plan.nodes).all(|node| self.shard_with(node, promise.group).is_none());
-            let is_committed = self.watch.committed(promise.group) >= promise.index.0;
-            let term = self.watch.committed_term(promise.group, promise.index);
-            if if is_committed { term.is_none_or(|term| term == promise.term) } else { is_deleted } {
+        let is_decided = |early_ack: &mut EarlyAck| {
+            is_final || self.observer.committed(early_ack.group) >= early_ack.index.0
+        };
+        let decided: Vec<EarlyAck> = self.caching_history.early_acks.extract_if(.., is_decided).collect();
+        for early_ack in decided {
+            let is_deleted =
+                (0..self.plan.nodes).all(|node| self.shard_hosting(node, early_ack.group).is_none());
+            let is_committed = self.observer.committed(early_ack.group) >= early_ack.index.0;
+            let term = self.observer.committed_term(early_ack.group, early_ack.index);
+            if if is_committed { term.is_none_or(|term| term == early_ack.term) } else { is_deleted } {
                 continue;
             }
-            let took_it = |(node, at_us, lost): &&(usize, u64, Unsynced)| {
-                promise.voters.contains(node)
-                    && *at_us >= promise.requested_us
-                    && lost.group == promise.group
-                    && (lost.synced.next()..=lost.last).contains(&promise.index)
+            let lost_the_batch = |(node, at_us, lost): &&(usize, u64, Unsynced)| {
+                early_ack.voters.contains(node)
+                    && *at_us >= early_ack.requested_us
+                    && lost.group == early_ack.group
+                    && (lost.synced.next()..=lost.last).contains(&early_ack.index)
             };
             let lost_by: BTreeSet<usize> =
-                self.ledger.outages.iter().filter(took_it).map(|outage| outage.0).collect();
-            if lost_by.len() * 2 <= promise.voters.len() {
+                self.caching_history.outages.iter().filter(lost_the_batch).map(|outage| outage.0).collect();
+            if lost_by.len() * 2 <= early_ack.voters.len() {
                 return Err(format!(
-                    "{promise:?} was lost, although only the nodes {lost_by:?} lost power before syncing it"
+                    "{early_ack:?} was lost, although only the nodes {lost_by:?} lost power before syncing it"
                 ));
             }
             self.count("excused losses");
@@ -214,7 +220,7 @@ impl World {
     /// Returns the entries that the node would lose in a power cut now.
     fn unsynced(&self, node: usize) -> Vec<Unsynced> {
         if !self.nodes[node].is_up() {
-            return self.ledger.left.get(&node).cloned().unwrap_or_default();
+            return self.caching_history.unsynced_by_node.get(&node).cloned().unwrap_or_default();
         }
         let mut all = Vec::new();
         for shard in self.nodes[node].hosts.iter().map(|host| &host.shard) {
@@ -234,42 +240,43 @@ impl World {
     pub(crate) fn may_lose_power(&self, node: usize) -> bool {
         let is_harmless = |own: &Unsynced| {
             let overlaps = |(other, _, lost): &(usize, u64, Unsynced)| {
-                *other != node && lost.group == own.group && self.watch.committed(own.group) < lost.last.0
+                *other != node && lost.group == own.group && self.observer.committed(own.group) < lost.last.0
             };
-            !own.is_sole_voter && !self.ledger.outages.iter().any(overlaps)
+            !own.is_sole_voter && !self.caching_history.outages.iter().any(overlaps)
         };
         self.plan.caching != Some(Caching::Lossless) || self.unsynced(node).iter().all(is_harmless)
     }
 
-    /// Records that the node's process has exited. With `machine_off`, its write caches are lost too.
-    pub(crate) fn note_end(&mut self, node: usize, machine_off: bool) {
+    /// Records that the node's process has exited. With `is_power_cut`, its write caches are lost too.
+    pub(crate) fn note_process_exit(&mut self, node: usize, is_power_cut: bool) {
         let (mut unsynced, now_us) = (self.unsynced(node), self.now_us());
-        if machine_off {
-            self.ledger.outages.extend(unsynced.drain(..).map(|lost| (node, now_us, lost)));
+        if is_power_cut {
+            self.caching_history.outages.extend(unsynced.drain(..).map(|lost| (node, now_us, lost)));
         }
-        self.ledger.left.insert(node, unsynced);
-        self.ledger.ended_us.insert(node, now_us);
+        self.caching_history.unsynced_by_node.insert(node, unsynced);
+        self.caching_history.ended_us.insert(node, now_us);
     }
 
     /// Randomly schedules a fault for the time in which the batch is acknowledged but not yet synced. A fault
     /// is more likely after a membership change.
-    fn plan_strike(&mut self, promise: &EarlyAck) {
-        let is_after_change = promise.changed_at.0 > 0 && promise.index.0 <= promise.changed_at.0 + 6;
-        let may_strike =
-            self.phase == Phase::Work && self.plan.crashes > 0 && self.ledger.strikes < STRIKES_MAX;
-        if !may_strike || !self.rng.random_bool(if is_after_change { 0.3 } else { 0.02 }) {
+    fn plan_targeted_crash(&mut self, early_ack: &EarlyAck) {
+        let is_after_change = early_ack.changed_at.0 > 0 && early_ack.index.0 <= early_ack.changed_at.0 + 6;
+        let may_crash = self.phase == Phase::Work
+            && self.plan.crashes > 0
+            && self.caching_history.targeted_crashes < TARGETED_CRASHES_MAX;
+        if !may_crash || !self.rng.random_bool(if is_after_change { 0.3 } else { 0.02 }) {
             return;
         }
-        self.ledger.strikes += 1;
+        self.caching_history.targeted_crashes += 1;
         let mut after_us = self.rng.random_range(0..800);
         if self.rng.random_bool(0.4) {
             self.count("disks stalled");
             let stall_us = self.rng.random_range(10_000..400_000);
             let until_us = self.now_us() + stall_us;
-            promise.voters.iter().for_each(|node| self.nodes[*node].stalled_until_us = until_us);
+            early_ack.voters.iter().for_each(|node| self.nodes[*node].stalled_until_us = until_us);
             after_us = self.rng.random_range(0..stall_us * 2);
         }
-        self.queue.after(after_us, WorldEvent::Strike(promise.voters.clone()));
+        self.queue.schedule_after(after_us, WorldEvent::CrashNodes(early_ack.voters.clone()));
     }
 
     /// When a follower sends a cache report, also redelivers its report from an older term, if that one has a
@@ -287,7 +294,7 @@ impl World {
                     &mut self.rng,
                 );
             }
-            let old = self.ledger.old_reports.entry((from, report.group)).or_insert(*report);
+            let old = self.caching_history.old_reports.entry((from, report.group)).or_insert(*report);
             if old.index <= report.index {
                 *old = *report;
             } else if old.term < report.term {
@@ -314,7 +321,7 @@ impl World {
             let index =
                 shard.driver().state(*group).map(|state| state.configuration_index).unwrap_or_default();
             if matches!(shard.driver().leadership(*group), Some(Leadership::Leader { .. }))
-                && self.ledger.changed_at.insert(*group, index).is_some_and(|known| known < index)
+                && self.caching_history.changed_at.insert(*group, index).is_some_and(|known| known < index)
                 && self.model.partition(topic_partition).is_some()
             {
                 changed.extend(self.target(node, *group).map(|target| (topic_partition, target)));

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use chronik_wal::entry::{EntryKind, LogEntry};
 
 use super::model::Model;
-use crate::sim::clients::records::{Seen, TopicPartition, is_tombstone, key_of, read};
+use crate::sim::clients::records::{FetchedRecord, TopicPartition, is_tombstone, key_of, read};
 use crate::sim::world::World;
 
 impl World {
@@ -45,7 +45,7 @@ impl Model {
         &self,
         topic_partition: TopicPartition,
         end: i64,
-        left: &[Seen],
+        left: &[FetchedRecord],
     ) -> Result<(), String> {
         let Some(partition) =
             self.topics.get(&topic_partition.0).and_then(|topic| topic.partitions.get(&topic_partition.1))
@@ -56,7 +56,8 @@ impl Model {
         for seen in partition.log.range(..end).map(|(_, seen)| seen) {
             newest.insert(key_of(seen.record), *seen);
         }
-        let last: BTreeMap<u8, &Seen> = left.iter().map(|seen| (key_of(seen.record), seen)).collect();
+        let last: BTreeMap<u8, &FetchedRecord> =
+            left.iter().map(|seen| (key_of(seen.record), seen)).collect();
         for (key, known) in newest {
             let is_deleted = is_tombstone(known.record);
             match last.get(&key) {
@@ -81,6 +82,6 @@ impl Model {
 
     fn may_be_deleted(&self, topic_partition: TopicPartition, key: u8) -> bool {
         let sent = self.tombstones.get(&(topic_partition, key));
-        sent.is_some_and(|sent| sent.iter().any(|record| !self.found.contains_key(record)))
+        sent.is_some_and(|sent| sent.iter().any(|record| !self.record_locations.contains_key(record)))
     }
 }

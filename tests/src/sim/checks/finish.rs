@@ -15,19 +15,19 @@ use chronik_wal::partition::{FileDone, FilesError};
 use chronik_wal::types::RaftGroupId;
 
 use super::model::Bounds;
-use crate::sim::clients::records::{Seen, TopicPartition, end_of, read};
+use crate::sim::clients::records::{FetchedRecord, TopicPartition, end_of, read};
 use crate::sim::clients::requests::{fetch_item, offset_query};
-use crate::sim::clients::{InRequest, PendingRequest};
-use crate::sim::faults::WALL_OFF_MS_MAX;
+use crate::sim::clients::{PendingRequest, RequestBatch};
+use crate::sim::faults::CLOCK_SKEW_MS_MAX;
 use crate::sim::node::Host;
 use crate::sim::setup::{WALL_START_MS, node_number};
 use crate::sim::world::{Phase, World};
 
 /// Virtual time within which the cluster must settle once faults have stopped.
-const SETTLE_US_MAX: u64 = 120_000_000;
+const CONVERGENCE_US_MAX: u64 = 120_000_000;
 
 /// Virtual time within which every partition must accept records once faults have stopped.
-const LIVE_US_MAX: u64 = 10_000_000;
+const AVAILABILITY_US_MAX: u64 = 10_000_000;
 
 /// Bytes of a replica's files that are compared at a time.
 const COMPARE_BYTES: usize = 1 << 20;
@@ -36,21 +36,21 @@ const COMPARE_BYTES: usize = 1 << 20;
 const IDLE_US: u64 = 3_000_000;
 
 /// Length of the period after `IDLE_US` in which no Raft group may send a message.
-const QUIET_US: u64 = 3_000_000;
+const QUIESCENCE_US: u64 = 3_000_000;
 
 /// Progress of the final read.
 #[derive(Debug, Default)]
-pub struct Reading {
+pub struct FinalRead {
     since_us: u64,
     /// Remaining tasks. The first is in progress.
     tasks: VecDeque<PendingRequest>,
     in_progress: bool,
     planned: bool,
-    sent_by_raft: u64,
+    raft_messages_sent: u64,
     /// Time at which a Raft log last grew, and the sum of the last indexes of all Raft logs.
-    still: (u64, u64),
+    last_log_growth: (u64, u64),
     /// The bounds and records read from each partition.
-    read: BTreeMap<TopicPartition, (Bounds, Vec<Seen>)>,
+    read: BTreeMap<TopicPartition, (Bounds, Vec<FetchedRecord>)>,
 }
 
 /// Maximum number of probe batches that a node may reject because its disk was recently full. A probe tests
@@ -60,54 +60,54 @@ const PROBES_REJECTED_MAX: u64 = 100_000;
 impl World {
     /// Runs one step of the final phases.
     pub(crate) fn finish_step(&mut self) -> Result<(), String> {
-        if self.clients.reading.since_us == 0 {
-            self.clients.reading.since_us = self.now_us();
+        if self.clients.final_read.since_us == 0 {
+            self.clients.final_read.since_us = self.now_us();
         }
-        if self.now_us() > self.clients.reading.since_us + SETTLE_US_MAX {
+        if self.now_us() > self.clients.final_read.since_us + CONVERGENCE_US_MAX {
             let waiting: Vec<_> = self.pending.values().take(3).collect();
-            self.lists_all = true;
-            let unsettled = self.unsettled();
+            self.lists_all_replicas = true;
+            let unconverged_reason = self.unconverged_reason();
             return Err(format!(
-                "the cluster did not settle: {unsettled:?}, {} requests in flight: {waiting:?}",
+                "the cluster did not settle: {unconverged_reason:?}, {} requests in flight: {waiting:?}",
                 self.pending.len()
             ));
         }
         match self.phase {
-            Phase::Settle => self.settle(),
+            Phase::Converge => self.step_convergence(),
             Phase::Probe | Phase::Read(_) => self.next_task(),
-            Phase::Quiet => self.keep_quiet(),
+            Phase::Quiesce => self.check_quiescence(),
             Phase::Work | Phase::Done => Ok(()),
         }
     }
 
     /// Checks that quiescent Raft groups send no messages (core/docs/safety.md, rule 16).
-    fn keep_quiet(&mut self) -> Result<(), String> {
+    fn check_quiescence(&mut self) -> Result<(), String> {
         // No client writes, but retention may still advance a log start offset.
         let shards = self.nodes.iter().flat_map(|node| &node.hosts).map(|host| &host.shard);
         let ends = shards.flat_map(|shard| {
             shard.partitions().keys().filter_map(|group| shard.driver().last_index(*group)).map(|end| end.0)
         });
         let ends = ends.sum();
-        if self.clients.reading.still.1 != ends || self.is_unbalanced() {
-            self.clients.reading.still = (self.now_us(), ends);
+        if self.clients.final_read.last_log_growth.1 != ends || self.is_unbalanced() {
+            self.clients.final_read.last_log_growth = (self.now_us(), ends);
         }
-        let quiet_us = self.now_us() - self.clients.reading.still.0;
-        let sent = self.network.sent_by_raft;
+        let quiet_us = self.now_us() - self.clients.final_read.last_log_growth.0;
+        let sent = self.network.raft_messages_sent;
         if quiet_us < IDLE_US {
-            self.clients.reading.sent_by_raft = sent;
-        } else if quiet_us > IDLE_US + QUIET_US {
+            self.clients.final_read.raft_messages_sent = sent;
+        } else if quiet_us > IDLE_US + QUIESCENCE_US {
             if self.permissions_are_known()? {
                 self.phase = Phase::Done;
             }
-        } else if sent > self.clients.reading.sent_by_raft {
-            let awake = self.nodes.iter().flat_map(|node| &node.hosts).flat_map(|host| {
-                let awake = |group: &&RaftGroupId| !host.shard.driver().is_resting(**group);
-                host.shard.partitions().keys().filter(awake)
+        } else if sent > self.clients.final_read.raft_messages_sent {
+            let non_quiescent = self.nodes.iter().flat_map(|node| &node.hosts).flat_map(|host| {
+                let non_quiescent = |group: &&RaftGroupId| !host.shard.driver().is_quiescent(**group);
+                host.shard.partitions().keys().filter(non_quiescent)
             });
-            let awake: BTreeSet<RaftGroupId> = awake.copied().collect();
-            self.lists_all = true;
+            let non_quiescent: BTreeSet<RaftGroupId> = non_quiescent.copied().collect();
+            self.lists_all_replicas = true;
             let reported: Vec<String> =
-                awake.into_iter().take(2).map(|group| self.replicas_of(group)).collect();
+                non_quiescent.into_iter().take(2).map(|group| self.describe_replicas(group)).collect();
             return Err(format!("Raft sends messages although the cluster is idle: {reported:?}"));
         }
         Ok(())
@@ -122,58 +122,59 @@ impl World {
         views.any(|view| view.leader.map(|leader| leader.node) != Some(view.replicas[0].node))
     }
 
-    fn settle(&mut self) -> Result<(), String> {
-        let mut waiting = !self.pending.is_empty() || self.unsettled().is_some();
+    fn step_convergence(&mut self) -> Result<(), String> {
+        let mut waiting = !self.pending.is_empty() || self.unconverged_reason().is_some();
         waiting |= !self.txn_producers_are_done();
         if self.plan.groups {
-            if self.unsettled().is_some() {
-                self.consumers.troubled_us = self.now_us();
+            if self.unconverged_reason().is_some() {
+                self.consumers.last_disruption_us = self.now_us();
             }
             waiting |= !(self.consumers_are_stable()? && self.share_consumers_are_done());
         }
         for (topic_partition, target) in self.topic_partitions() {
             for number in 0..self.clients.producers.len() {
-                let lane = self.clients.producers[number].lanes.get(&topic_partition);
-                if lane.is_some_and(|lane| lane.wants_resend()) {
+                let partition_state = self.clients.producers[number].partitions.get(&topic_partition);
+                if partition_state.is_some_and(|partition_state| partition_state.wants_resend()) {
                     self.resend(number, topic_partition, target);
                     waiting = true;
                 }
             }
         }
         if waiting
-            || !self.moved_is_checked()?
+            || !self.txn_records_are_checked()?
             || !self.permissions_are_known()?
             || !self.mirrors_are_checked()?
             || !self.dead_letters_are_checked()?
         {
             return Ok(());
         }
-        self.model.settled();
+        self.model.note_converged();
         if let Some(snapshot) = self.newest_snapshot() {
             self.check_metadata(&snapshot)?;
         }
         for producer in &self.clients.producers {
-            for (topic_partition, lane) in &producer.lanes {
-                let gone = self.model.topics.get(&topic_partition.0).is_some_and(|topic| topic.deleted);
-                if !lane.dead && !gone && !lane.unacknowledged.is_empty() {
+            for (topic_partition, partition_state) in &producer.partitions {
+                let is_deleted = self.model.topics.get(&topic_partition.0).is_some_and(|topic| topic.deleted);
+                if !partition_state.is_abandoned && !is_deleted && !partition_state.unacknowledged.is_empty()
+                {
                     return Err(format!(
                         "{topic_partition:?}: never acknowledged: {:?}",
-                        lane.unacknowledged
+                        partition_state.unacknowledged
                     ));
                 }
             }
         }
-        self.enter(Phase::Probe);
+        self.enter_phase(Phase::Probe);
         Ok(())
     }
 
     fn is_late(&self) -> bool {
-        self.now_us() > self.clients.reading.since_us + LIVE_US_MAX
+        self.now_us() > self.clients.final_read.since_us + AVAILABILITY_US_MAX
     }
 
     /// Returns the reason why the cluster has not settled, if any. In a settled cluster, every node is
     /// running and its metadata names the actual Raft leaders.
-    fn unsettled(&self) -> Option<String> {
+    fn unconverged_reason(&self) -> Option<String> {
         if let Some(node) = self.nodes.iter().find(|node| !node.is_up()) {
             return Some(format!("node {} is down", node.number));
         }
@@ -184,27 +185,27 @@ impl World {
                 topics.flat_map(|topic| topic.partitions.iter().map(move |view| (topic, view)));
             let wrong = partitions.find(|(_, view)| !self.has_reported_leader(view));
             if let Some((topic, view)) = wrong {
-                let leads = self.watch.leader(view.group);
+                let leads = self.observer.leader(view.group);
                 return Some(format!(
                     "node {} has a wrong leader for {}: {:?}, the actual leader is {leads:?}: {}",
                     node.number,
                     topic.name,
                     view.leader,
-                    self.replicas_of(view.group)
+                    self.describe_replicas(view.group)
                 ));
             }
-            let lags = |host: &Host| self.watch.lags(node.number, &host.shard);
+            let lags = |host: &Host| self.observer.lagging_replica(node.number, &host.shard);
             if let Some((group, reason)) = node.hosts.iter().find_map(lags) {
-                return Some(format!("{reason}: {}", self.replicas_of(group)));
+                return Some(format!("{reason}: {}", self.describe_replicas(group)));
             }
         }
         self.incomplete_membership()
     }
 
     /// Describes every replica of a Raft group, for the message of a failed run.
-    pub(crate) fn replicas_of(&self, group: RaftGroupId) -> String {
+    pub(crate) fn describe_replicas(&self, group: RaftGroupId) -> String {
         let mut text = String::new();
-        if !self.lists_all {
+        if !self.lists_all_replicas {
             return text;
         }
         for node in &self.nodes {
@@ -218,7 +219,7 @@ impl World {
                      {configuration:?}, {members:?}, progress {:?}; ",
                     node.number,
                     driver.leadership(group),
-                    driver.is_resting(group),
+                    driver.is_quiescent(group),
                     driver.progress(group)
                 );
             }
@@ -227,7 +228,7 @@ impl World {
     }
 
     fn has_reported_leader(&self, view: &PartitionView) -> bool {
-        let (Some(reported), Some(leads)) = (view.leader, self.watch.leader(view.group)) else {
+        let (Some(reported), Some(leads)) = (view.leader, self.observer.leader(view.group)) else {
             return false;
         };
         let same = node_number(reported.node) == leads.node && reported.epoch == leads.term.leader_epoch();
@@ -237,21 +238,21 @@ impl World {
         same && serves
     }
 
-    fn enter(&mut self, phase: Phase) {
+    fn enter_phase(&mut self, phase: Phase) {
         self.phase = phase;
-        self.clients.reading = Reading { since_us: self.now_us(), ..Reading::default() };
+        self.clients.final_read = FinalRead { since_us: self.now_us(), ..FinalRead::default() };
     }
 
     /// Starts the next task of the phase, or the next phase.
     fn next_task(&mut self) -> Result<(), String> {
-        if self.clients.reading.in_progress || self.unsettled().is_some() {
+        if self.clients.final_read.in_progress || self.unconverged_reason().is_some() {
             return Ok(());
         }
-        if !std::mem::replace(&mut self.clients.reading.planned, true) {
+        if !std::mem::replace(&mut self.clients.final_read.planned, true) {
             return self.plan_tasks();
         }
-        let Some(task) = self.clients.reading.tasks.front().cloned() else { return self.phase_done() };
-        self.clients.reading.in_progress = true;
+        let Some(task) = self.clients.final_read.tasks.front().cloned() else { return self.finish_phase() };
+        self.clients.final_read.in_progress = true;
         self.start_task(task)
     }
 
@@ -262,7 +263,7 @@ impl World {
         for topic_partition in topic_partitions {
             match self.phase {
                 Phase::Probe => tasks.push_back(PendingRequest::Probe(self.new_batch(topic_partition, None))),
-                _ => tasks.push_back(PendingRequest::Ends(topic_partition)),
+                _ => tasks.push_back(PendingRequest::LogBounds(topic_partition)),
             }
         }
         // Committed offsets are deleted with their topics.
@@ -272,26 +273,28 @@ impl World {
         let commits = self.model.commits.keys().filter(|(_, topic_partition)| stays(topic_partition));
         let commits: Vec<(String, TopicPartition)> = commits.cloned().collect();
         if self.phase != Phase::Probe {
-            self.repeat_newest();
+            self.resend_last_batches();
             tasks.extend(
-                commits
-                    .into_iter()
-                    .map(|(group, topic_partition)| PendingRequest::Committed(group, topic_partition, None)),
+                commits.into_iter().map(|(group, topic_partition)| {
+                    PendingRequest::OffsetFetch(group, topic_partition, None)
+                }),
             );
         }
-        self.clients.reading.tasks = tasks;
+        self.clients.final_read.tasks = tasks;
         Ok(())
     }
 
     /// Resends each producer's last batch. The broker must return the original offset as long as the batch is
     /// in the partition log. As in Kafka, a restart may make the broker forget a batch that has been deleted.
-    fn repeat_newest(&mut self) {
+    fn resend_last_batches(&mut self) {
         for (topic_partition, target) in self.topic_partitions() {
             for number in 0..self.clients.producers.len() {
-                let lane = self.clients.producers[number].lanes.get(&topic_partition);
-                if let Some((sent, base)) = lane.filter(|lane| !lane.dead).and_then(|lane| lane.last.clone())
+                let partition_state = self.clients.producers[number].partitions.get(&topic_partition);
+                if let Some((sent, base)) = partition_state
+                    .filter(|partition_state| !partition_state.is_abandoned)
+                    .and_then(|partition_state| partition_state.last.clone())
                 {
-                    let item = InRequest { sent, producer: Some(number), again: Some(base) };
+                    let item = RequestBatch { sent, producer: Some(number), duplicate_of: Some(base) };
                     self.produce(number as u64, target, vec![(target.group, item)]);
                 }
             }
@@ -301,12 +304,12 @@ impl World {
     fn start_task(&mut self, task: PendingRequest) -> Result<(), String> {
         let topic_partition = match &task {
             PendingRequest::Probe(sent) => sent.topic_partition,
-            PendingRequest::Ends(topic_partition)
+            PendingRequest::LogBounds(topic_partition)
             | PendingRequest::Read(topic_partition, _)
-            | PendingRequest::Time(topic_partition, _) => *topic_partition,
-            PendingRequest::Committed(group, topic_partition, _) => {
-                self.clients.reading.tasks.pop_front();
-                self.clients.reading.in_progress = false;
+            | PendingRequest::TimestampLookup(topic_partition, _) => *topic_partition,
+            PendingRequest::OffsetFetch(group, topic_partition, _) => {
+                self.clients.final_read.tasks.pop_front();
+                self.clients.final_read.in_progress = false;
                 return self.read_offset(group.clone(), *topic_partition);
             }
             task => return Err(format!("{task:?} is not a task of the final phases")),
@@ -326,15 +329,15 @@ impl World {
                 }];
                 (30_000, Request::Produce(ProduceSlice { acks: Acks::All, timeout_ms: 30_000, items }))
             }
-            PendingRequest::Ends(_) => {
+            PendingRequest::LogBounds(_) => {
                 let queries = vec![offset_query(target.group, -2), offset_query(target.group, -1)];
                 (1_000, Request::ListOffsets(queries))
             }
-            PendingRequest::Time(_, timestamp) => {
+            PendingRequest::TimestampLookup(_, timestamp) => {
                 (1_000, Request::ListOffsets(vec![offset_query(target.group, *timestamp)]))
             }
             PendingRequest::Read(_, offset) => {
-                (1_000, Request::Fetch(whole(fetch_item(target.group, *offset))))
+                (1_000, Request::Fetch(full_fetch(fetch_item(target.group, *offset))))
             }
             task => return Err(format!("{task:?} is not a task of the final phases")),
         };
@@ -345,17 +348,17 @@ impl World {
     fn read_offset(&mut self, group: String, topic_partition: TopicPartition) -> Result<(), String> {
         let Some(snapshot) = self.random_snapshot() else { return Ok(()) };
         match self.coordinator(&group, &snapshot) {
-            Some(target) => self.read_committed(group, topic_partition, target),
-            None => self.read_offset_again(&group, topic_partition),
+            Some(target) => self.fetch_committed_offset(group, topic_partition, target),
+            None => self.retry_offset_fetch(&group, topic_partition),
         }
         Ok(())
     }
 
     /// Retries an offset fetch during the final read, in which every committed offset must eventually be
     /// returned.
-    pub(crate) fn read_offset_again(&mut self, group: &str, topic_partition: TopicPartition) {
+    pub(crate) fn retry_offset_fetch(&mut self, group: &str, topic_partition: TopicPartition) {
         if let Phase::Read(_) = self.phase {
-            self.clients.reading.tasks.push_back(PendingRequest::Committed(
+            self.clients.final_read.tasks.push_back(PendingRequest::OffsetFetch(
                 group.to_owned(),
                 topic_partition,
                 None,
@@ -364,8 +367,8 @@ impl World {
     }
 
     /// Handles a task that got no response because the node went down.
-    pub(crate) fn reading_failed(&mut self) {
-        self.clients.reading.in_progress = false;
+    pub(crate) fn on_final_read_failed(&mut self) {
+        self.clients.final_read.in_progress = false;
     }
 
     /// Checks the response to a request of the final phases.
@@ -374,7 +377,7 @@ impl World {
         pending_request: PendingRequest,
         reply: Reply,
     ) -> Result<(), String> {
-        self.clients.reading.in_progress = false;
+        self.clients.final_read.in_progress = false;
         match (pending_request, reply) {
             (PendingRequest::Probe(sent), Reply::Produce(outcomes)) => {
                 let code = outcomes[0].error;
@@ -401,10 +404,10 @@ impl World {
                     return Err(format!("{:?} rejects records: {:?}", sent.topic_partition, outcomes[0]));
                 }
                 self.model.acknowledged(&sent, outcomes[0].base_offset.0)?;
-                self.clients.reading.tasks.pop_front();
+                self.clients.final_read.tasks.pop_front();
                 Ok(())
             }
-            (PendingRequest::Ends(topic_partition), Reply::Offsets(responses)) => {
+            (PendingRequest::LogBounds(topic_partition), Reply::Offsets(responses)) => {
                 if responses.iter().any(|response| response.error == ErrorCode::NotLeaderOrFollower)
                     && !self.is_late()
                 {
@@ -412,38 +415,38 @@ impl World {
                 }
                 let (log_start, high_watermark) = (responses[0].offset.0, responses[1].offset.0);
                 let reported = Bounds { log_start, high_watermark, ..Bounds::default() };
-                let floor = self.model.floor(topic_partition);
-                self.model.bounds(topic_partition, floor, reported)?;
-                self.clients.reading.read.insert(topic_partition, (reported, Vec::new()));
-                self.clients.reading.tasks.pop_front();
+                let floor = self.model.known_bounds(topic_partition);
+                self.model.note_bounds(topic_partition, floor, reported)?;
+                self.clients.final_read.read.insert(topic_partition, (reported, Vec::new()));
+                self.clients.final_read.tasks.pop_front();
                 if reported.log_start < reported.high_watermark {
                     self.clients
-                        .reading
+                        .final_read
                         .tasks
                         .push_front(PendingRequest::Read(topic_partition, reported.log_start));
                 }
                 Ok(())
             }
             (PendingRequest::Read(topic_partition, offset), Reply::Fetch(outcomes)) => {
-                self.read_on(topic_partition, offset, outcomes)
+                self.continue_read(topic_partition, offset, outcomes)
             }
-            (PendingRequest::Time(topic_partition, timestamp), Reply::Offsets(responses)) => {
+            (PendingRequest::TimestampLookup(topic_partition, timestamp), Reply::Offsets(responses)) => {
                 // Leadership may be returning to the preferred replica.
                 if responses[0].error == ErrorCode::NotLeaderOrFollower && self.plan.balances {
                     return Ok(());
                 }
                 // A request that failed just before the store's faults ended is remembered briefly.
                 if responses[0].error != ErrorCode::None && self.plan.tiers {
-                    return self.may_fail(topic_partition, responses[0].error);
+                    return self.check_expected_error(topic_partition, responses[0].error);
                 }
-                self.clients.reading.tasks.pop_front();
-                self.check_time(topic_partition, timestamp, responses[0].offset.0)
+                self.clients.final_read.tasks.pop_front();
+                self.check_timestamp_lookup(topic_partition, timestamp, responses[0].offset.0)
             }
             (pending_request, reply) => Err(format!("unexpected response to {pending_request:?}: {reply:?}")),
         }
     }
 
-    fn read_on(
+    fn continue_read(
         &mut self,
         topic_partition: TopicPartition,
         offset: i64,
@@ -453,24 +456,29 @@ impl World {
         let log_start = outcome.log_start_offset.0;
         if outcome.error == ErrorCode::OffsetOutOfRange && log_start > offset {
             // Retention keeps running during the read.
-            self.clients.reading.tasks[0] = PendingRequest::Ends(topic_partition);
+            self.clients.final_read.tasks[0] = PendingRequest::LogBounds(topic_partition);
             return Ok(());
         }
         let seen = read(&outcome.records, topic_partition, self.is_compacted(topic_partition))
             .map_err(|reason| format!("{topic_partition:?} from {offset}: {reason}"))?;
         let end = end_of(&outcome.records).filter(|_| self.is_compacted(topic_partition));
-        let floor = self.model.floor(topic_partition);
-        self.fetched(topic_partition, offset, floor, outcome, true)?;
-        let Some((bounds, read)) = self.clients.reading.read.get_mut(&topic_partition) else { return Ok(()) };
+        let floor = self.model.known_bounds(topic_partition);
+        self.check_fetch(topic_partition, offset, floor, outcome, true)?;
+        let Some((bounds, read)) = self.clients.final_read.read.get_mut(&topic_partition) else {
+            return Ok(());
+        };
         let next = end.unwrap_or_else(|| seen.last().map_or(offset, |seen| seen.offset + 1));
         read.extend(seen.into_iter().filter(|seen| seen.offset >= offset));
-        self.clients.reading.tasks.pop_front();
+        self.clients.final_read.tasks.pop_front();
         if next < bounds.high_watermark {
-            self.clients.reading.tasks.push_front(PendingRequest::Read(topic_partition, next));
+            self.clients.final_read.tasks.push_front(PendingRequest::Read(topic_partition, next));
         } else {
             let timestamps: Vec<i64> = read.iter().step_by(7).map(|seen| seen.timestamp).collect();
             for timestamp in timestamps {
-                self.clients.reading.tasks.push_front(PendingRequest::Time(topic_partition, timestamp));
+                self.clients
+                    .final_read
+                    .tasks
+                    .push_front(PendingRequest::TimestampLookup(topic_partition, timestamp));
             }
         }
         Ok(())
@@ -478,7 +486,7 @@ impl World {
 
     /// Checks that a lookup by timestamp returned the first record at or after `timestamp`. A record below
     /// the current log start offset may have been the correct result a moment ago.
-    fn check_time(
+    fn check_timestamp_lookup(
         &mut self,
         topic_partition: TopicPartition,
         timestamp: i64,
@@ -488,16 +496,16 @@ impl World {
             // The records that were read may have been compacted away since.
             return Ok(());
         }
-        let Some((_, read)) = self.clients.reading.read.get(&topic_partition) else { return Ok(()) };
-        let log_start = self.model.floor(topic_partition).log_start;
-        let mut fitting = read.iter().filter(|seen| seen.timestamp >= timestamp);
-        if fitting.any(|seen| seen.offset == offset && seen.offset >= log_start) {
+        let Some((_, read)) = self.clients.final_read.read.get(&topic_partition) else { return Ok(()) };
+        let log_start = self.model.known_bounds(topic_partition).log_start;
+        let mut matching = read.iter().filter(|seen| seen.timestamp >= timestamp);
+        if matching.any(|seen| seen.offset == offset && seen.offset >= log_start) {
             let earlier = read.iter().find(|seen| seen.offset < offset && seen.timestamp >= timestamp);
             return match earlier {
                 Some(earlier) if earlier.offset >= log_start => {
                     // The log start offset may have advanced since, so the result is certain only for a
                     // partition without retention.
-                    self.retained(topic_partition, format!("the lookup of timestamp {timestamp} returned offset {offset}, but {earlier:?} is \
+                    self.fail_unless_retention(topic_partition, format!("the lookup of timestamp {timestamp} returned offset {offset}, but {earlier:?} is \
                          an earlier match"))
                 }
                 _ => Ok(()),
@@ -508,11 +516,15 @@ impl World {
             "the lookup of timestamp {timestamp} returned offset {offset} instead of {first:?}; the log \
              start offset is {log_start}"
         );
-        self.retained(topic_partition, reason)
+        self.fail_unless_retention(topic_partition, reason)
     }
 
     /// Reports the violation `reason`, unless retention could explain it.
-    fn retained(&mut self, topic_partition: TopicPartition, reason: String) -> Result<(), String> {
+    fn fail_unless_retention(
+        &mut self,
+        topic_partition: TopicPartition,
+        reason: String,
+    ) -> Result<(), String> {
         let name =
             self.model.topics.get(&topic_partition.0).map(|topic| topic.name.clone()).unwrap_or_default();
         let retention = self.model.retention.get(&name).copied().unwrap_or_default();
@@ -520,26 +532,26 @@ impl World {
         if may_move { Ok(()) } else { Err(format!("{topic_partition:?}: {reason}")) }
     }
 
-    fn phase_done(&mut self) -> Result<(), String> {
+    fn finish_phase(&mut self) -> Result<(), String> {
         if !self.pending.is_empty() {
             return Ok(());
         }
         match self.phase {
-            Phase::Probe => self.enter(Phase::Read(1)),
+            Phase::Probe => self.enter_phase(Phase::Read(1)),
             Phase::Read(number) => {
-                self.check_everything()?;
+                self.check_acknowledged_records()?;
                 self.compare_replicas()?;
                 if number == 2 {
-                    if self.moved_is_checked()? {
-                        self.enter(Phase::Quiet);
+                    if self.txn_records_are_checked()? {
+                        self.enter_phase(Phase::Quiesce);
                     }
                 } else {
-                    self.enter(Phase::Read(number + 1));
-                    self.read_moved_again();
+                    self.enter_phase(Phase::Read(number + 1));
+                    self.reread_txn_records();
                     self.power_cut();
                 }
             }
-            Phase::Work | Phase::Settle | Phase::Quiet | Phase::Done => {}
+            Phase::Work | Phase::Converge | Phase::Quiesce | Phase::Done => {}
         }
         Ok(())
     }
@@ -566,10 +578,10 @@ impl World {
                         let Some(last) = read.last() else { break };
                         next = last.index.next();
                         compared += read.len();
-                        self.watch.compare(node.number, *group, &read)?;
+                        self.observer.compare(node.number, *group, &read)?;
                         held.extend(read);
                     }
-                    self.watch.check_producers(node.number, partition, &held)?;
+                    self.observer.check_producers(node.number, partition, &held)?;
                     if is_compacted {
                         let end = held.last().map_or(0, |entry: &LogEntry| entry.next_offset().0);
                         self.check_replica(topic_partition, &held, end)
@@ -586,10 +598,10 @@ impl World {
     }
 
     /// Checks that every acknowledged record that was not deleted has been read, with no gaps.
-    fn check_everything(&mut self) -> Result<(), String> {
-        let off_ms = if self.plan.clock_jumps { WALL_OFF_MS_MAX } else { 0 };
-        let wall_ms = WALL_START_MS + off_ms + (self.now_us() / 1_000) as i64;
-        for (topic_partition, (bounds, read)) in &self.clients.reading.read {
+    fn check_acknowledged_records(&mut self) -> Result<(), String> {
+        let skew_ms = if self.plan.clock_jumps { CLOCK_SKEW_MS_MAX } else { 0 };
+        let wall_ms = WALL_START_MS + skew_ms + (self.now_us() / 1_000) as i64;
+        for (topic_partition, (bounds, read)) in &self.clients.final_read.read {
             if self.is_compacted(*topic_partition) {
                 self.model.check_compacted(*topic_partition, bounds.high_watermark, read)?;
                 continue;
@@ -612,7 +624,7 @@ impl World {
             .flat_map(|(id, topic)| topic.partitions.keys().map(|number| (*id, *number)))
             .collect();
         for topic_partition in live {
-            if !self.clients.reading.read.contains_key(&topic_partition) {
+            if !self.clients.final_read.read.contains_key(&topic_partition) {
                 return Err(format!("{topic_partition:?} could not be read"));
             }
         }
@@ -621,7 +633,7 @@ impl World {
 }
 
 /// Returns a fetch of one partition with generous limits.
-pub(crate) fn whole(item: chronik_core::shard::message::FetchItem) -> FetchSlice {
+pub(crate) fn full_fetch(item: chronik_core::shard::message::FetchItem) -> FetchSlice {
     FetchSlice {
         min_bytes: 1,
         max_bytes: 1 << 20,

@@ -74,8 +74,8 @@ impl World {
                     || self.is_deleted_elsewhere(batch.group)
             });
             if !is_requested
-                && batch.next_offset > self.watch.local_start(batch.group)
-                && !self.is_on_a_disk(&batch.header)
+                && batch.next_offset > self.observer.local_start(batch.group)
+                && !self.is_on_any_disk(&batch.header)
             {
                 return Err(format!(
                     "node {node} has destroyed the last copy of offset {} in {}",
@@ -96,7 +96,7 @@ impl World {
         })
     }
 
-    fn is_on_a_disk(&self, header: &[u8]) -> bool {
+    fn is_on_any_disk(&self, header: &[u8]) -> bool {
         let counts = |path: &&PathBuf| {
             is_segment(path) || path.extension().is_some_and(|extension| extension == "wal")
         };

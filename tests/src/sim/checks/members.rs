@@ -14,21 +14,21 @@ impl World {
     /// if there is one. Another disk may be lost only if this returns `None`.
     pub(crate) fn incomplete_membership(&self) -> Option<String> {
         let Some(snapshot) = self.newest_snapshot() else { return Some("no metadata".into()) };
-        if let Some((node, registered)) = self.on_another_disk(&snapshot) {
+        if let Some((node, registered)) = self.node_with_unregistered_disk(&snapshot) {
             return Some(format!("node {node} is registered with another directory ID, {registered:?}"));
         }
         let topics = snapshot.topics.values();
         let mut views = topics.flat_map(|topic| topic.partitions.iter().map(move |view| (&topic.name, view)));
         let partition = views.find_map(|(name, view)| {
             let reason = self.replica_missing(view)?;
-            if !self.lists_all {
+            if !self.lists_all_replicas {
                 return Some(reason);
             }
-            Some(format!("{name}: {reason}: {view:?}, {}", self.replicas_of(view.group)))
+            Some(format!("{name}: {reason}: {view:?}, {}", self.describe_replicas(view.group)))
         });
         partition.or_else(|| {
             let reason = self.metadata_replica_missing()?;
-            Some(format!("the metadata quorum: {reason}: {}", self.replicas_of(RaftGroupId::METADATA)))
+            Some(format!("the metadata quorum: {reason}: {}", self.describe_replicas(RaftGroupId::METADATA)))
         })
     }
 
@@ -43,11 +43,11 @@ impl World {
     /// unavailable.
     pub(crate) fn is_any_disk_unknown(&self) -> bool {
         let Some(snapshot) = self.newest_snapshot() else { return true };
-        self.on_another_disk(&snapshot).is_some()
+        self.node_with_unregistered_disk(&snapshot).is_some()
     }
 
     /// Returns the first node whose disk is not the registered one, with the registered directory ID.
-    fn on_another_disk(&self, snapshot: &Snapshot) -> Option<(usize, Option<Uuid>)> {
+    fn node_with_unregistered_disk(&self, snapshot: &Snapshot) -> Option<(usize, Option<Uuid>)> {
         let registered = |node: &Node| snapshot.brokers.get(&node.id()).map(|broker| broker.directory);
         let each = self.nodes.iter().map(|node| (node, registered(node)));
         let mut others =

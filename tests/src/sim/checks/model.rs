@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use chronik_wal::types::RaftGroupId;
 use uuid::Uuid;
 
-use crate::sim::clients::records::{Seen, Sent, TopicPartition};
+use crate::sim::clients::records::{FetchedRecord, SentBatch, TopicPartition};
 
 /// The known state of one partition.
 #[derive(Debug, Default)]
@@ -17,7 +17,7 @@ pub struct PartitionModel {
     /// The partition's Raft group.
     pub group: RaftGroupId,
     /// The known records, by offset.
-    pub log: BTreeMap<i64, Seen>,
+    pub log: BTreeMap<i64, FetchedRecord>,
     /// Highest high watermark reported.
     pub high_watermark: i64,
     /// Highest log start offset reported.
@@ -27,7 +27,7 @@ pub struct PartitionModel {
     /// A quorum can commit without the leader's own disk, so a follower may apply an entry before its leader
     /// does, and the leader may briefly report lower bounds. The leader does have the entry in its Raft log,
     /// and must report at least these bounds once the cluster has settled.
-    pub nearby: Bounds,
+    pub follower_bounds: Bounds,
     /// The highest offset before which a client asked to delete records.
     pub delete_requested: i64,
 }
@@ -68,7 +68,7 @@ pub struct Model {
     /// Topics by id, deleted ones included.
     pub topics: BTreeMap<Uuid, TopicModel>,
     /// Partition and offset of each record seen, by record number.
-    pub found: BTreeMap<u64, (TopicPartition, i64)>,
+    pub record_locations: BTreeMap<u64, (TopicPartition, i64)>,
     /// Raft groups that have ever been assigned to a partition.
     pub groups: BTreeSet<RaftGroupId>,
     /// Producer IDs that have ever been issued.
@@ -99,7 +99,7 @@ impl Model {
     ///
     /// # Errors
     /// Fails if the partition's Raft group has changed, or belonged to another partition before.
-    pub fn partition_seen(
+    pub fn note_partition(
         &mut self,
         topic_partition: TopicPartition,
         group: RaftGroupId,
@@ -127,9 +127,13 @@ impl Model {
     ///
     /// # Errors
     /// Fails if that offset holds a different record, or if this record is also stored elsewhere.
-    pub fn record_at(&mut self, topic_partition: TopicPartition, seen: Seen) -> Result<(), String> {
+    pub fn note_record(
+        &mut self,
+        topic_partition: TopicPartition,
+        seen: FetchedRecord,
+    ) -> Result<(), String> {
         let at = (topic_partition, seen.offset);
-        let before = *self.found.entry(seen.record).or_insert(at);
+        let before = *self.record_locations.entry(seen.record).or_insert(at);
         if before != at {
             return Err(format!("record {} is stored twice, at {at:?} and at {before:?}", seen.record));
         }
@@ -161,18 +165,19 @@ impl Model {
     ///
     /// # Errors
     /// Fails if this contradicts the model.
-    pub fn acknowledged(&mut self, sent: &Sent, base: i64) -> Result<(), String> {
-        let Sent { topic_partition, first, count, .. } = *sent;
+    pub fn acknowledged(&mut self, sent: &SentBatch, base: i64) -> Result<(), String> {
+        let SentBatch { topic_partition, first, count, .. } = *sent;
         if base < 0 {
             return Err(format!("{topic_partition:?}: acknowledged at offset {base}"));
         }
         for number in 0..count {
             let offset = base + number as i64;
-            let known = self.found.get(&(first + number)).copied();
+            let known = self.record_locations.get(&(first + number)).copied();
             let timestamp = sent.timestamp + number as i64;
-            let seen = Seen { offset, record: first + number, timestamp, epoch: None, batch_bytes: 0 };
+            let seen =
+                FetchedRecord { offset, record: first + number, timestamp, epoch: None, batch_bytes: 0 };
             if known.is_none() {
-                self.record_at(topic_partition, seen)?;
+                self.note_record(topic_partition, seen)?;
                 self.acknowledged += 1;
             } else if known != Some((topic_partition, offset)) {
                 return Err(format!(
@@ -192,11 +197,11 @@ impl Model {
     /// # Errors
     /// Fails if the batch is stored before one that the producer sent earlier, or after one that it sent
     /// later.
-    pub fn in_order(&mut self, producer: usize, sent: &Sent, base: i64) -> Result<(), String> {
-        let lane = self.order.entry((producer, sent.topic_partition)).or_default();
-        lane.insert(sent.first, base);
-        let before = lane.range(..sent.first).next_back();
-        let after = lane.range(sent.first + 1..).next();
+    pub fn note_batch_order(&mut self, producer: usize, sent: &SentBatch, base: i64) -> Result<(), String> {
+        let base_offsets = self.order.entry((producer, sent.topic_partition)).or_default();
+        base_offsets.insert(sent.first, base);
+        let before = base_offsets.range(..sent.first).next_back();
+        let after = base_offsets.range(sent.first + 1..).next();
         if before.is_some_and(|(_, offset)| *offset >= base)
             || after.is_some_and(|(_, offset)| *offset <= base)
         {
@@ -209,12 +214,12 @@ impl Model {
         Ok(())
     }
 
-    /// Notes the bounds `reported` that a response reported for a partition. `floor` holds the bounds that were
+    /// Notes the bounds `reported` that a response reported for a partition. `known_bounds` holds the bounds that were
     /// known when the request was sent.
     ///
     /// # Errors
     /// Fails if a bound has moved backwards.
-    pub fn bounds(
+    pub fn note_bounds(
         &mut self,
         topic_partition: TopicPartition,
         floor: Bounds,
@@ -239,7 +244,7 @@ impl Model {
     /// Whether a record is certain to still be in the partition log: the topic has no retention, and no
     /// requested deletion covers the record.
     #[must_use]
-    pub fn is_kept(&self, topic_partition: TopicPartition, offset: i64) -> bool {
+    pub fn is_retained(&self, topic_partition: TopicPartition, offset: i64) -> bool {
         let Some(topic) = self.topics.get(&topic_partition.0) else { return false };
         let Some(partition) = topic.partitions.get(&topic_partition.1) else { return false };
         !self.retention.get(&topic.name).is_some_and(|r| r.ms != i64::MAX || r.bytes != u64::MAX)
@@ -247,29 +252,31 @@ impl Model {
     }
 
     /// Returns the currently known bounds of a partition.
-    pub fn floor(&mut self, topic_partition: TopicPartition) -> Bounds {
+    pub fn known_bounds(&mut self, topic_partition: TopicPartition) -> Bounds {
         self.partition(topic_partition).map_or(Bounds::default(), |partition| Bounds {
             high_watermark: partition.high_watermark,
             log_start: partition.log_start,
-            shown: partition.high_watermark.max(partition.nearby.high_watermark),
+            max_reported_high_watermark: partition
+                .high_watermark
+                .max(partition.follower_bounds.high_watermark),
         })
     }
 
     /// Notes the bounds reported by a replica that may be a follower.
-    pub fn shown_nearby(&mut self, topic_partition: TopicPartition, reported: Bounds) {
+    pub fn note_follower_bounds(&mut self, topic_partition: TopicPartition, reported: Bounds) {
         let Some(partition) = self.partition(topic_partition) else { return };
-        let nearby = &mut partition.nearby;
+        let nearby = &mut partition.follower_bounds;
         nearby.high_watermark = nearby.high_watermark.max(reported.high_watermark);
         nearby.log_start = nearby.log_start.max(reported.log_start);
     }
 
     /// Notes that every replica has applied all entries. From now on, leaders must report at least the bounds
     /// that any replica has reported.
-    pub fn settled(&mut self) {
+    pub fn note_converged(&mut self) {
         let partitions = self.topics.values_mut().flat_map(|topic| topic.partitions.values_mut());
         for partition in partitions {
-            partition.high_watermark = partition.high_watermark.max(partition.nearby.high_watermark);
-            partition.log_start = partition.log_start.max(partition.nearby.log_start);
+            partition.high_watermark = partition.high_watermark.max(partition.follower_bounds.high_watermark);
+            partition.log_start = partition.log_start.max(partition.follower_bounds.log_start);
         }
     }
 
@@ -285,14 +292,19 @@ impl Model {
         }
         let retention = self.retention.get(&topic.name).copied().unwrap_or_default();
         let Retention { ms, bytes } = retention;
-        let gone = partition.log.range(partition.delete_requested..partition.log_start);
-        let young = gone.map(|(_, seen)| seen).find(|seen| seen.timestamp > wall_ms.saturating_sub(ms));
+        let deleted_records = partition.log.range(partition.delete_requested..partition.log_start);
+        let unexpired =
+            deleted_records.map(|(_, seen)| seen).find(|seen| seen.timestamp > wall_ms.saturating_sub(ms));
         let kept: u64 = partition.log.range(partition.log_start..).map(|(_, seen)| seen.batch_bytes).sum();
-        match young {
-            Some(young) if bytes == u64::MAX || kept < bytes => Err(format!(
+        match unexpired {
+            Some(unexpired) if bytes == u64::MAX || kept < bytes => Err(format!(
                 "{topic_partition:?}: record {} at offset {} is missing; the log start offset is {}, deletions were \
                  requested up to {}, {kept} bytes are left and retention is {:?}",
-                young.record, young.offset, partition.log_start, partition.delete_requested, retention
+                unexpired.record,
+                unexpired.offset,
+                partition.log_start,
+                partition.delete_requested,
+                retention
             )),
             _ => Ok(()),
         }
@@ -308,5 +320,5 @@ pub struct Bounds {
     pub log_start: i64,
     /// Highest high watermark that any replica, including a follower, has reported to a client. Only set in
     /// bounds that come from the model. No leader's log ends before this offset.
-    pub shown: i64,
+    pub max_reported_high_watermark: i64,
 }

@@ -16,7 +16,7 @@ use chronik_wal::types::{KafkaOffset, RaftIndex};
 
 /// A committed batch with a producer id.
 #[derive(Clone, Copy, Debug)]
-struct Written {
+struct CommittedBatch {
     info: BatchInfo,
     marker: Option<Marker>,
     /// Value of the first record, if the batch is transactional and the value is eight bytes long.
@@ -25,7 +25,7 @@ struct Written {
 
 /// The committed entries of one partition, by Raft index. An entry without a producer ID is `None`.
 #[derive(Debug, Default)]
-pub(crate) struct ProducerHistory(BTreeMap<u64, Option<Written>>);
+pub(crate) struct ProducerHistory(BTreeMap<u64, Option<CommittedBatch>>);
 
 /// The state of one producer according to the history.
 #[derive(Debug, Default)]
@@ -34,7 +34,7 @@ struct Producer {
     /// The batches of the current epoch that have sequence numbers.
     batches: Vec<BatchInfo>,
     /// The batches of the open transaction.
-    open: Vec<Written>,
+    open: Vec<CommittedBatch>,
 }
 
 /// The expected state after a prefix of the history.
@@ -55,7 +55,7 @@ pub(crate) struct Expected {
 impl ProducerHistory {
     /// Records a committed entry. The first copy seen is kept, because later copies may be compacted.
     pub(crate) fn add(&mut self, entry: &LogEntry) {
-        self.0.entry(entry.index.0).or_insert_with(|| written(entry));
+        self.0.entry(entry.index.0).or_insert_with(|| committed_batch(entry));
     }
 
     /// Returns the state after the entry at `applied`, or `None` if an entry up to that index was never seen.
@@ -68,7 +68,8 @@ impl ProducerHistory {
         }
         let mut expected = Expected::default();
         entries.filter_map(|(_, written)| *written).for_each(|written| expected.add(written));
-        for Written { info, marker, .. } in self.0.range(applied.0 + 1..).filter_map(|(_, written)| *written)
+        for CommittedBatch { info, marker, .. } in
+            self.0.range(applied.0 + 1..).filter_map(|(_, written)| *written)
         {
             if let Some(marker) = marker {
                 expected.next_markers.entry(info.producer_id).or_insert((info.base_offset, marker.commits));
@@ -78,7 +79,7 @@ impl ProducerHistory {
     }
 }
 
-fn written(entry: &LogEntry) -> Option<Written> {
+fn committed_batch(entry: &LogEntry) -> Option<CommittedBatch> {
     let info =
         peek(&entry.data).ok().filter(|info| entry.kind == EntryKind::Batch && info.has_producer_id())?;
     let marker = info.is_control().then(|| Marker::read(&entry.data)).flatten();
@@ -87,12 +88,16 @@ fn written(entry: &LogEntry) -> Option<Written> {
         let value = (&records).into_iter().next()?.ok()?.value?.try_into().ok()?;
         Some(u64::from_be_bytes(value))
     };
-    Some(Written { info, marker, value: (info.is_transactional() && marker.is_none()).then(value).flatten() })
+    Some(CommittedBatch {
+        info,
+        marker,
+        value: (info.is_transactional() && marker.is_none()).then(value).flatten(),
+    })
 }
 
 impl Expected {
-    fn add(&mut self, written: Written) {
-        let Written { info, marker, .. } = written;
+    fn add(&mut self, written: CommittedBatch) {
+        let CommittedBatch { info, marker, .. } = written;
         let producer = self.producers.entry(info.producer_id).or_default();
         if info.producer_epoch > producer.epoch {
             producer.epoch = info.producer_epoch;
@@ -122,16 +127,16 @@ impl Expected {
         // A lagging replica may have received its producer state from a later offset. Two kinds of open
         // transaction are therefore ignored, because they need not block consumers: those that are known to
         // commit, and those that have been deleted together with their marker.
-        let matters = |(id, _): &(i64, KafkaOffset)| {
+        let is_relevant = |(id, _): &(i64, KafkaOffset)| {
             self.next_markers
                 .get(id)
                 .is_none_or(|(offset, commits)| !commits && *offset >= partition.local_start())
         };
         let open = |(id, producer): (&i64, &Producer)| Some((*id, producer.open.first()?.info.base_offset));
-        let expected: Vec<_> = self.producers.iter().filter_map(open).filter(matters).collect();
+        let expected: Vec<_> = self.producers.iter().filter_map(open).filter(is_relevant).collect();
         let found =
             partition.producers.views().filter_map(|view| Some((view.producer_id, view.transaction_start?)));
-        let found: Vec<_> = found.filter(matters).collect();
+        let found: Vec<_> = found.filter(is_relevant).collect();
         if found != expected {
             return Err(format!("the open transactions are {found:?}, the history has {expected:?}"));
         }
@@ -182,7 +187,7 @@ impl Expected {
                 && (aborted.first_offset..aborted.last_offset).contains(&info.base_offset)
         };
         let listed = partition.producers.aborted(KafkaOffset(0), partition.high_watermark);
-        let batches = entries.iter().filter_map(written).map(|written| written.info);
+        let batches = entries.iter().filter_map(committed_batch).map(|written| written.info);
         let mut readable =
             batches.filter(|info| info.record_count > 0 && info.base_offset >= partition.local_start());
         let is_wrong = |info: &BatchInfo| {

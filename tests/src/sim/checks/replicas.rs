@@ -30,7 +30,7 @@ struct Replica {
     applied: u64,
     high_watermark: i64,
     log_start: i64,
-    leads: Option<Term>,
+    leader_term: Option<Term>,
     leadership: Leadership,
     local_start: i64,
     /// The last index that is committed and on the disk.
@@ -39,7 +39,7 @@ struct Replica {
 
 /// The latest leader of a Raft group that was observed serving.
 #[derive(Clone, Copy, Debug)]
-pub struct Leading {
+pub struct ObservedLeader {
     /// The leader's term.
     pub term: Term,
     /// The leader's node.
@@ -58,11 +58,11 @@ struct History {
 
 /// Everything that has been observed.
 #[derive(Debug, Default)]
-pub struct Watch {
+pub struct ReplicaObserver {
     terms: BTreeMap<(RaftGroupId, Term), usize>,
     histories: BTreeMap<RaftGroupId, History>,
     replicas: BTreeMap<usize, RaftGroupMap<Replica>>,
-    leading: BTreeMap<RaftGroupId, Leading>,
+    leaders: BTreeMap<RaftGroupId, ObservedLeader>,
     /// The node and disk number that each replica is stored on.
     disks: BTreeMap<(RaftGroupId, PeerId), (usize, u64)>,
     /// Highest committed index that was durable on each replica's own disk when its process was last
@@ -80,18 +80,18 @@ pub struct Watch {
     pub states_unknown: u64,
 }
 
-impl Watch {
+impl ReplicaObserver {
     /// Returns the latest leader of a Raft group that was observed serving.
     #[must_use]
-    pub fn leader(&self, group: RaftGroupId) -> Option<Leading> {
-        self.leading.get(&group).copied()
+    pub fn leader(&self, group: RaftGroupId) -> Option<ObservedLeader> {
+        self.leaders.get(&group).copied()
     }
 
     /// Returns the time since which another node has led the Raft group in a newer term, or `None` if `node`
     /// may be the latest leader.
     #[must_use]
     pub fn superseded_since(&self, node: usize, group: RaftGroupId) -> Option<u64> {
-        self.leading.get(&group).filter(|leading| leading.node != node).map(|leading| leading.since_us)
+        self.leaders.get(&group).filter(|leading| leading.node != node).map(|leading| leading.since_us)
     }
 
     /// Returns the last index that is known to be committed.
@@ -122,12 +122,12 @@ impl Watch {
     }
 
     /// Discards the observed replica states of a process that has exited.
-    pub fn node_died(&mut self, node: usize) {
+    pub fn on_node_exit(&mut self, node: usize) {
         self.replicas.remove(&node);
     }
 
     /// Notes that a node's replicas were restored from an older copy of its disk.
-    pub fn disk_restored(&mut self, node: usize) {
+    pub fn on_disk_restored(&mut self, node: usize) {
         self.durable.retain(|replica, _| self.disks.get(replica).is_none_or(|(other, _)| *other != node));
     }
 
@@ -145,7 +145,7 @@ impl Watch {
                 applied,
                 high_watermark: partition.high_watermark.0,
                 log_start: partition.log_start.0,
-                leads: match leadership {
+                leader_term: match leadership {
                     Leadership::Leader { term } => Some(term),
                     _ => None,
                 },
@@ -192,8 +192,9 @@ impl Watch {
             if before.is_none_or(|before| before.log_start != now.log_start || from / 16 != applied / 16) {
                 self.check_producers(node, partition, &[])?;
             }
-            if now.leads.is_some() && before.is_none_or(|before| before.leads != now.leads) {
-                self.elected(node, shard, group, now_us, leadership.term())?;
+            if now.leader_term.is_some() && before.is_none_or(|before| before.leader_term != now.leader_term)
+            {
+                self.observe_election(node, shard, group, now_us, leadership.term())?;
             }
         }
         Ok(())
@@ -267,7 +268,7 @@ impl Watch {
         Ok(())
     }
 
-    fn elected(
+    fn observe_election(
         &mut self,
         node: usize,
         shard: &Shard,
@@ -290,10 +291,10 @@ impl Watch {
                 ));
             }
         }
-        let newer = self.leading.get(&group).is_none_or(|leading| leading.term < term);
+        let newer = self.leaders.get(&group).is_none_or(|leading| leading.term < term);
         if newer {
             self.elections += 1;
-            self.leading.insert(group, Leading { term, node, since_us: now_us });
+            self.leaders.insert(group, ObservedLeader { term, node, since_us: now_us });
         }
         Ok(())
     }
@@ -342,7 +343,7 @@ impl Watch {
     /// it was committed. There is one list per partition, including the partitions of deleted topics with the
     /// same name.
     #[must_use]
-    pub fn ended_in(&self, topic: &str) -> Vec<Vec<(u64, bool)>> {
+    pub fn completed_txn_records(&self, topic: &str) -> Vec<Vec<(u64, bool)>> {
         let of_topic = self.histories.iter().filter(|(_, history)| history.topic.as_deref() == Some(topic));
         let expected = of_topic
             .filter_map(|(group, history)| history.producers.expected(RaftIndex(self.committed(*group))));
@@ -351,7 +352,7 @@ impl Watch {
 
     /// Returns the first replica on a shard that has not applied all committed entries.
     #[must_use]
-    pub fn lags(&self, node: usize, shard: &Shard) -> Option<(RaftGroupId, String)> {
+    pub fn lagging_replica(&self, node: usize, shard: &Shard) -> Option<(RaftGroupId, String)> {
         shard.partitions().keys().find_map(|group| {
             let applied = shard.driver().applied(*group).unwrap_or_default().0;
             let committed = self.committed(*group);

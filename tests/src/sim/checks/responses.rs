@@ -1,7 +1,7 @@
 //! Checks responses against the model.
 
 use chronik_core::coordinator::GroupResponse;
-use chronik_core::shard::message::{FetchOutcome, OffsetAnswer, ProduceOutcome, Reply};
+use chronik_core::shard::message::{FetchOutcome, OffsetOutcome, ProduceOutcome, Reply};
 use chronik_net::codec::ErrorCode;
 use chronik_net::codec::modern::ModernResponse;
 use chronik_wal::types::{KafkaOffset, RaftGroupId};
@@ -9,8 +9,8 @@ use chronik_wal::types::{KafkaOffset, RaftGroupId};
 use super::model::Bounds;
 use super::replicas::STALE_US_MAX;
 use crate::sim::clients::records::{TopicPartition, check_no_empty_batch, end_of, read};
-use crate::sim::clients::{InRequest, Pending, PendingRequest};
-use crate::sim::setup::Planted;
+use crate::sim::clients::{Pending, PendingRequest, RequestBatch};
+use crate::sim::setup::PlantedBug;
 use crate::sim::world::World;
 
 /// Error code that OffsetCommit and OffsetFetch return for a topic that does not exist.
@@ -37,32 +37,32 @@ impl World {
                         Err(format!("acknowledged without an offset: {item:?}"))
                     }
                     ErrorCode::None => Ok(()),
-                    code => self.may_fail(item.sent.topic_partition, code),
+                    code => self.check_expected_error(item.sent.topic_partition, code),
                 })
             }
             (PendingRequest::Produce(items), Reply::Produce(outcomes)) => {
                 if items.len() != outcomes.len() {
                     return Err(format!("{} outcomes for {} batches", outcomes.len(), items.len()));
                 }
-                items.iter().zip(&outcomes).try_for_each(|(item, outcome)| self.produced(item, outcome))
+                items.iter().zip(&outcomes).try_for_each(|(item, outcome)| self.check_produce(item, outcome))
             }
             (PendingRequest::Fetch(items), Reply::Fetch(outcomes)) => {
                 let single = items.len() == 1;
                 for ((topic_partition, offset, floor), outcome) in items.into_iter().zip(outcomes) {
-                    let floor = self.floor_for(topic_partition, floor, stale);
-                    self.fetched(topic_partition, offset, floor, outcome, single)?;
+                    let floor = self.known_bounds_for(topic_partition, floor, stale);
+                    self.check_fetch(topic_partition, offset, floor, outcome, single)?;
                 }
                 Ok(())
             }
-            (PendingRequest::FetchNearby(topic_partition, offset), Reply::Fetch(mut outcomes)) => {
+            (PendingRequest::FollowerFetch(topic_partition, offset), Reply::Fetch(mut outcomes)) => {
                 let outcome = outcomes.pop().ok_or("a fetch without an outcome")?;
-                self.fetched_nearby(topic_partition, offset, outcome)
+                self.check_follower_fetch(topic_partition, offset, outcome)
             }
             (PendingRequest::EpochEnd(topic_partition, query, floor), Reply::EpochEnds(responses)) => {
                 self.check_epoch_end(topic_partition, query, floor, responses[0], stale)
             }
-            (PendingRequest::Offsets(topic_partition, timestamp, floor), Reply::Offsets(responses)) => {
-                let floor = self.floor_for(topic_partition, floor, stale);
+            (PendingRequest::ListOffsets(topic_partition, timestamp, floor), Reply::Offsets(responses)) => {
+                let floor = self.known_bounds_for(topic_partition, floor, stale);
                 self.check_list_offsets(topic_partition, timestamp, floor, responses[0])
             }
             (PendingRequest::DeleteRecords(topic_partition, target, floor), Reply::Deleted(outcomes)) => {
@@ -72,7 +72,7 @@ impl World {
                     )),
                     Ok(KafkaOffset(low)) => {
                         let high_watermark = floor.high_watermark.max(low);
-                        self.model.bounds(
+                        self.model.note_bounds(
                             topic_partition,
                             floor,
                             Bounds { high_watermark, log_start: low, ..floor },
@@ -81,7 +81,7 @@ impl World {
                     Err(ErrorCode::OffsetOutOfRange) => {
                         Err(format!("{topic_partition:?}: {target} is out of range"))
                     }
-                    Err(code) => self.may_fail(topic_partition, code),
+                    Err(code) => self.check_expected_error(topic_partition, code),
                 }
             }
             (PendingRequest::Admin(operation), Reply::Controller(reply)) => {
@@ -99,10 +99,10 @@ impl World {
                 self.clients.producers[number].id = Some(id);
                 Ok(())
             }
-            (PendingRequest::Commit(group, topic_partition, offset), Reply::Group(response)) => {
-                self.committed(group, topic_partition, offset, &response)
+            (PendingRequest::OffsetCommit(group, topic_partition, offset), Reply::Group(response)) => {
+                self.check_offset_commit(group, topic_partition, offset, &response)
             }
-            (PendingRequest::Committed(group, topic_partition, floor), Reply::Group(response)) => {
+            (PendingRequest::OffsetFetch(group, topic_partition, floor), Reply::Group(response)) => {
                 let floor = floor.filter(|_| stale.is_empty());
                 self.check_offset_fetch(&group, topic_partition, floor, &response)
             }
@@ -112,29 +112,29 @@ impl World {
             (PendingRequest::Consumer(operation), reply) => self
                 .check_consumer_response(operation, requested_us, reply, !stale.is_empty())
                 .map(|()| self.consumers_follow_up()),
-            (PendingRequest::ShareTestMember(operation), reply) => {
+            (PendingRequest::ShareConsumer(operation), reply) => {
                 self.check_share_response(operation, requested_us, reply)
             }
             (PendingRequest::TxnProducer(operation), reply) => self.check_txn_response(operation, reply),
             (PendingRequest::Mirror(operation), reply) => {
                 self.check_mirror_response(operation, reply, !stale.is_empty())
             }
-            (PendingRequest::Moved(partition, stable), Reply::Fetch(outcomes)) => {
+            (PendingRequest::TxnFetch(partition, stable), Reply::Fetch(outcomes)) => {
                 self.check_committed_fetch(partition, stable, outcomes, stale)
             }
             (PendingRequest::Liveness, reply) => {
                 self.on_probe_response(&reply);
                 Ok(())
             }
-            (PendingRequest::MovedOffset(producer), reply) => {
-                self.on_moved_offset(producer, Some(reply));
+            (PendingRequest::TxnOffsetFetch(producer), reply) => {
+                self.on_txn_offset(producer, Some(reply));
                 Ok(())
             }
             (pending_request, reply) => self.check_final_response(pending_request, reply),
         }
     }
 
-    fn floor_for(
+    fn known_bounds_for(
         &mut self,
         topic_partition: TopicPartition,
         floor: Bounds,
@@ -158,7 +158,7 @@ impl World {
                 continue;
             };
             let responses = match reply {
-                Reply::Fetch(_) if matches!(pending.request, PendingRequest::FetchNearby(..)) => false,
+                Reply::Fetch(_) if matches!(pending.request, PendingRequest::FollowerFetch(..)) => false,
                 Reply::Fetch(outcomes) => outcomes[topic_partition].error == ErrorCode::None,
                 Reply::EpochEnds(responses) => responses[topic_partition].error == ErrorCode::None,
                 Reply::Offsets(responses) => responses[topic_partition].error == ErrorCode::None,
@@ -174,38 +174,40 @@ impl World {
             // A quiescent leader cannot detect that its process was paused. Until its peer connections time
             // out, it keeps serving fetches from its own data, all of which is committed. For all other
             // requests, it first confirms its leadership with a quorum.
-            let knows_us = match reply {
+            let known_since_us = match reply {
                 Reply::Fetch(_) => self.nodes[pending.node].resumed_us.max(*since_us),
                 _ => *since_us,
             };
             // A request that was sent before the deadline may be served from the state at the time of
             // sending, so only later requests count as violations.
-            if responses && knows_us + STALE_US_MAX < pending.requested_us {
-                self.lists_all = true;
+            if responses && known_since_us + STALE_US_MAX < pending.requested_us {
+                self.lists_all_replicas = true;
                 return Err(format!(
                     "node {} responds as the leader of Raft group {group}, but another node has led it \
                      since {} ms: {:?}, {}",
                     pending.node,
                     since_us / 1_000,
                     pending.request,
-                    self.replicas_of(*group)
+                    self.describe_replicas(*group)
                 ));
             }
         }
         Ok(())
     }
 
-    fn produced(&mut self, item: &InRequest, outcome: &ProduceOutcome) -> Result<(), String> {
+    fn check_produce(&mut self, item: &RequestBatch, outcome: &ProduceOutcome) -> Result<(), String> {
         self.trace(outcome.base_offset.0 as u64 ^ (u64::from(outcome.error != ErrorCode::None) << 60));
-        self.batch_not_decided(item);
+        self.on_batch_unknown(item);
         let topic_partition = item.sent.topic_partition;
         match outcome.error {
             ErrorCode::None => {}
-            ErrorCode::OutOfOrderSequenceNumber if item.again.is_none() && self.earlier_is_missing(item) => {
+            ErrorCode::OutOfOrderSequenceNumber
+                if item.duplicate_of.is_none() && self.earlier_is_missing(item) =>
+            {
                 self.count("out of order");
                 return Ok(());
             }
-            ErrorCode::OutOfOrderSequenceNumber if self.gives_up(item) => {
+            ErrorCode::OutOfOrderSequenceNumber if self.abandons_partition(item) => {
                 self.count("producer gave up");
                 return Ok(());
             }
@@ -213,38 +215,42 @@ impl World {
             // producer then stops sending.
             ErrorCode::ThrottlingQuotaExceeded if self.plan.small_limits => {
                 self.count("refused at a limit");
-                let Some(lane) = self.lane(item).filter(|_| item.again.is_none()) else {
+                let Some(partition_state) =
+                    self.producer_partition(item).filter(|_| item.duplicate_of.is_none())
+                else {
                     return Err(format!("a known producer was rejected at the producer limit: {item:?}"));
                 };
-                (lane.dead, lane.timed_out) = (true, true);
+                (partition_state.is_abandoned, partition_state.timed_out) = (true, true);
                 return Ok(());
             }
             code => {
-                if let Some(lane) = self.lane(item) {
-                    lane.timed_out |=
+                if let Some(partition_state) = self.producer_partition(item) {
+                    partition_state.timed_out |=
                         matches!(code, ErrorCode::RequestTimedOut | ErrorCode::KafkaStorageError);
                 }
-                return self.may_fail(topic_partition, code).map_err(|reason| format!("{reason}: {item:?}"));
+                return self
+                    .check_expected_error(topic_partition, code)
+                    .map_err(|reason| format!("{reason}: {item:?}"));
             }
         }
         let base = outcome.base_offset.0;
-        if item.again.is_some_and(|again| again != base) {
-            let known = self.model.floor(topic_partition);
+        if item.duplicate_of.is_some_and(|original_offset| original_offset != base) {
+            let known = self.model.known_bounds(topic_partition);
             return Err(format!(
                 "a retry was acknowledged at a different offset {base}, {known:?}: {item:?}"
             ));
         }
         self.model.acknowledged(&item.sent, base)?;
         if let Some(producer) = item.producer {
-            self.model.in_order(producer, &item.sent, base)?;
+            self.model.note_batch_order(producer, &item.sent, base)?;
         }
         self.count("acknowledged");
-        let Some(lane) = self.lane(item) else { return Ok(()) };
-        let before = lane.unacknowledged.len();
-        lane.unacknowledged.retain(|waiting| waiting.sent.first != item.sent.first);
-        let newer = lane.last.as_ref().is_none_or(|(last, _)| last.first < item.sent.first);
-        if lane.unacknowledged.len() < before && newer {
-            lane.last = Some((item.sent.clone(), base));
+        let Some(partition_state) = self.producer_partition(item) else { return Ok(()) };
+        let before = partition_state.unacknowledged.len();
+        partition_state.unacknowledged.retain(|waiting| waiting.sent.first != item.sent.first);
+        let newer = partition_state.last.as_ref().is_none_or(|(last, _)| last.first < item.sent.first);
+        if partition_state.unacknowledged.len() < before && newer {
+            partition_state.last = Some((item.sent.clone(), base));
         }
         Ok(())
     }
@@ -255,19 +261,21 @@ impl World {
     /// request may time out, or be rejected by a shard that is out of space or shutting down, before it is
     /// appended. If the second request is then appended, the first can never be appended, and the producer
     /// has to start over.
-    fn gives_up(&mut self, item: &InRequest) -> bool {
-        let Some(lane) = self.lane(item) else { return false };
-        lane.dead |= lane.timed_out;
-        lane.timed_out
+    fn abandons_partition(&mut self, item: &RequestBatch) -> bool {
+        let Some(partition_state) = self.producer_partition(item) else { return false };
+        partition_state.is_abandoned |= partition_state.timed_out;
+        partition_state.timed_out
     }
 
-    fn earlier_is_missing(&mut self, item: &InRequest) -> bool {
+    fn earlier_is_missing(&mut self, item: &RequestBatch) -> bool {
         let first = item.sent.first;
-        self.lane(item).is_some_and(|lane| lane.unacknowledged.iter().any(|other| other.sent.first < first))
+        self.producer_partition(item).is_some_and(|partition_state| {
+            partition_state.unacknowledged.iter().any(|other| other.sent.first < first)
+        })
     }
 
     /// Checks that an error is one that clients must expect and retry.
-    pub(crate) fn may_fail(
+    pub(crate) fn check_expected_error(
         &mut self,
         topic_partition: TopicPartition,
         code: ErrorCode,
@@ -313,9 +321,11 @@ impl World {
                 Ok(())
             }
             ErrorCode::UnknownTopicOrPartition if deleting => {
-                let lanes = self.clients.producers.iter_mut();
-                for lane in lanes.filter_map(|producer| producer.lanes.get_mut(&topic_partition)) {
-                    lane.dead = true;
+                let producers = self.clients.producers.iter_mut();
+                for partition_state in
+                    producers.filter_map(|producer| producer.partitions.get_mut(&topic_partition))
+                {
+                    partition_state.is_abandoned = true;
                 }
                 Ok(())
             }
@@ -323,7 +333,7 @@ impl World {
         }
     }
 
-    pub(crate) fn fetched(
+    pub(crate) fn check_fetch(
         &mut self,
         topic_partition: TopicPartition,
         offset: i64,
@@ -331,7 +341,7 @@ impl World {
         mut outcome: FetchOutcome,
         single: bool,
     ) -> Result<(), String> {
-        if self.plan.planted == Some(Planted::WatermarkAhead) && outcome.high_watermark.0 > 3 {
+        if self.plan.planted == Some(PlantedBug::WatermarkAhead) && outcome.high_watermark.0 > 3 {
             outcome.high_watermark.0 += 1;
         }
         let (high_watermark, log_start) = (outcome.high_watermark.0, outcome.log_start_offset.0);
@@ -341,8 +351,9 @@ impl World {
             ErrorCode::OffsetOutOfRange => {
                 let reported =
                     Bounds { high_watermark: floor.high_watermark.max(reported.log_start), ..reported };
-                self.model.bounds(topic_partition, floor, reported)?;
-                let within = reported.log_start <= offset && offset <= floor.shown.max(floor.high_watermark);
+                self.model.note_bounds(topic_partition, floor, reported)?;
+                let within = reported.log_start <= offset
+                    && offset <= floor.max_reported_high_watermark.max(floor.high_watermark);
                 return if within {
                     Err(format!(
                         "{topic_partition:?}: OFFSET_OUT_OF_RANGE for offset {offset}, which is in range"
@@ -351,10 +362,10 @@ impl World {
                     Ok(())
                 };
             }
-            code => return self.may_fail(topic_partition, code),
+            code => return self.check_expected_error(topic_partition, code),
         }
         self.trace(outcome.high_watermark.0 as u64);
-        self.model.bounds(topic_partition, floor, reported)?;
+        self.model.note_bounds(topic_partition, floor, reported)?;
         if offset < reported.log_start {
             return Err(format!(
                 "{topic_partition:?}: a fetch at offset {offset} succeeded, but the log start offset is {}",
@@ -375,7 +386,7 @@ impl World {
                     "{topic_partition:?}: fetched from {offset} with {reported:?}, got records up to {end:?}"
                 ));
             }
-            return seen.into_iter().try_for_each(|seen| self.model.record_at(topic_partition, seen));
+            return seen.into_iter().try_for_each(|seen| self.model.note_record(topic_partition, seen));
         }
         let Some((first, last)) = seen.first().zip(seen.last()) else {
             // If the fetch has a second partition, that partition may have used up the size limit. Tiered
@@ -396,7 +407,7 @@ impl World {
             ));
         }
         for seen in seen {
-            self.model.record_at(topic_partition, seen)?;
+            self.model.note_record(topic_partition, seen)?;
         }
         Ok(())
     }
@@ -406,10 +417,10 @@ impl World {
         topic_partition: TopicPartition,
         timestamp: i64,
         floor: Bounds,
-        response: OffsetAnswer,
+        response: OffsetOutcome,
     ) -> Result<(), String> {
         if response.error != ErrorCode::None {
-            return self.may_fail(topic_partition, response.error);
+            return self.check_expected_error(topic_partition, response.error);
         }
         let offset = response.offset.0;
         let reported = match timestamp {
@@ -417,10 +428,10 @@ impl World {
             -2 => Bounds { high_watermark: floor.high_watermark.max(offset), log_start: offset, ..floor },
             _ => return Ok(()),
         };
-        self.model.bounds(topic_partition, floor, reported)
+        self.model.note_bounds(topic_partition, floor, reported)
     }
 
-    fn committed(
+    fn check_offset_commit(
         &mut self,
         group: String,
         topic_partition: TopicPartition,
@@ -432,22 +443,22 @@ impl World {
         };
         let code = response.topics[0].partitions[0].error_code;
         self.clients.committing.remove(&(group.clone(), topic_partition));
-        let is_members = group == self.clients.member.group();
+        let is_member_group = group == self.clients.member.group();
         if code == 0 {
             self.count("committed");
             let known = self.model.commits.entry((group, topic_partition)).or_default();
             known.0 = known.0.max(Some(offset));
         } else if code == UNKNOWN_TOPIC_ID {
-            return self.offset_without_topic(topic_partition);
-        } else if is_members {
-            return self.member_commit_rejected(code);
+            return self.check_unknown_topic_error(topic_partition);
+        } else if is_member_group {
+            return self.check_rejected_member_commit(code);
         }
         Ok(())
     }
 
     /// Checks an unknown-topic error for an offset commit or fetch. The error is valid only if the topic may
     /// have been deleted.
-    fn offset_without_topic(&mut self, topic_partition: TopicPartition) -> Result<(), String> {
+    fn check_unknown_topic_error(&mut self, topic_partition: TopicPartition) -> Result<(), String> {
         self.count("offset of a deleted topic");
         match self.model.topics.get(&topic_partition.0) {
             Some(topic) if !topic.delete_requested => Err(format!(
@@ -469,12 +480,12 @@ impl World {
         };
         let reported = &response.groups[0];
         if reported.error_code == 0 && reported.topics[0].partitions[0].error_code == UNKNOWN_TOPIC_ID {
-            return self.offset_without_topic(topic_partition);
+            return self.check_unknown_topic_error(topic_partition);
         }
         if reported.error_code != 0 || reported.topics[0].partitions[0].error_code != 0 {
             // The coordinator is loading or a commit is in flight. Retry later.
             self.count("offset not told");
-            self.read_offset_again(group, topic_partition);
+            self.retry_offset_fetch(group, topic_partition);
             return Ok(());
         }
         let offset = reported.topics[0].partitions[0].committed_offset;

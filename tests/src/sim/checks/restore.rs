@@ -27,7 +27,8 @@ pub(crate) type DeletedTopics = BTreeMap<[u8; 16], BTreeSet<String>>;
 impl Store {
     fn listing(&self, directory: Directory) -> Listing {
         let mut listing = Listing::default();
-        self.below(&directory.to_string()).for_each(|(name, object)| listing.add(name, object.len() as u64));
+        self.objects_under(&directory.to_string())
+            .for_each(|(name, object)| listing.add(name, object.len() as u64));
         listing
     }
 
@@ -55,7 +56,7 @@ impl Store {
     fn restore_point(&self, directory: Directory, is_compacted: bool) -> (RestorePoint, Audit) {
         let mut read = |key: &ObjectKey, _| Ok::<_, Infallible>(self.footer(directory, key));
         let (mut listing, mut history) = (self.listing(directory), History::default());
-        self.below(&directory.to_string()).for_each(|(name, _)| history.add(name));
+        self.objects_under(&directory.to_string()).for_each(|(name, _)| history.add(name));
         history.select(&mut listing);
         let Ok(point) = RestorePoint::find(&listing, is_compacted, &mut read);
         let audit = point.list.as_ref().map(|list| self.audit(directory, list, point.log_start, None));
@@ -64,7 +65,7 @@ impl Store {
 
     /// Returns whether the newest backup of the metadata has a topic.
     pub(crate) fn backup_has_topic(&self, id: [u8; 16]) -> Result<bool, String> {
-        let Some((_, newest)) = self.below(layout::METADATA).last() else { return Ok(false) };
+        let Some((_, newest)) = self.objects_under(layout::METADATA).last() else { return Ok(false) };
         let backup = Backup::decode(newest).map_err(|error| error.to_string())?;
         let state = image::decode(&backup.parts[0]).map_err(|error| error.to_string())?;
         Ok(state.topic_by_id(&Uuid::from_bytes(id)).is_some())
@@ -77,7 +78,7 @@ impl World {
         for (id, _) in snapshot.store.deleted.iter() {
             self.deleted_topics.entry(*id.as_bytes()).or_insert_with(|| {
                 let folder = layout::topic(*id.as_bytes());
-                self.store.below(&folder).map(|(name, _)| format!("{folder}/{name}")).collect()
+                self.store.objects_under(&folder).map(|(name, _)| format!("{folder}/{name}")).collect()
             });
         }
     }
@@ -124,7 +125,7 @@ impl World {
         if point.end() < needed.end || point.log_start > needed.start {
             return Err(format!("lacks some of the offsets {needed:?}: {point:?}"));
         }
-        if point.end().0 > self.watch.committed_offset(replica.group) {
+        if point.end().0 > self.observer.committed_offset(replica.group) {
             return Err(format!("has offsets that the partition has never had: {point:?}"));
         }
         if !(audit.lost.is_empty() && audit.unreadable.is_empty() && point.missing.is_empty()) {

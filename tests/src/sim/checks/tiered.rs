@@ -182,7 +182,7 @@ impl World {
         }
         let was_listed = history.lists.values().any(|list| list.last() == key.id);
         let is_backup = self.is_compacted((Uuid::from_bytes(directory.topic_id), directory.partition));
-        let mut others = self.store.below(folder).filter_map(|(name, _)| ObjectKey::parse(name));
+        let mut others = self.store.objects_under(folder).filter_map(|(name, _)| ObjectKey::parse(name));
         let is_needed = was_listed && is_backup && key.next > history.garbage.log_start;
         if is_needed && !others.any(|other| other.id > key.id && other.next >= key.next) {
             return Err(format!("{path} is deleted, but no newer backup has its offsets"));

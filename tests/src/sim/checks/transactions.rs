@@ -31,15 +31,15 @@ use crate::topics::text;
 const FETCH_MS: u64 = 1_000;
 
 /// A committed record, as (producer, transaction number, destination partition).
-type Moved = (usize, u32, i32);
+type TxnRecord = (usize, u32, i32);
 
 /// The reader of a partition.
 #[derive(Debug, Default)]
 pub(crate) struct Reader {
     next: i64,
-    found: Vec<Moved>,
+    found: Vec<TxnRecord>,
     /// Highest last stable offset reported.
-    stable: i64,
+    last_stable_offset: i64,
     has_request: bool,
     /// Whether the reader has reached the high watermark, with no open transaction below it.
     is_at_end: bool,
@@ -50,11 +50,11 @@ pub(crate) struct Reader {
 pub(crate) struct Readers {
     all: Vec<Reader>,
     /// The records read before the power cut.
-    before: Option<Vec<Vec<Moved>>>,
+    before_power_cut: Option<Vec<Vec<TxnRecord>>>,
     offsets: BTreeMap<usize, i64>,
     has_request: bool,
     /// Whether all producers have stopped writing.
-    are_last: bool,
+    is_final_read: bool,
 }
 
 impl World {
@@ -64,12 +64,12 @@ impl World {
             self.readers.all = (0..PARTITIONS).map(|_| Reader::default()).collect();
         }
         let partition = self.rng.random_range(0..PARTITIONS);
-        self.read_moved_of(partition);
+        self.fetch_txn_records(partition);
     }
 
-    fn read_moved_of(&mut self, partition: i32) {
+    fn fetch_txn_records(&mut self, partition: i32) {
         let reader = &self.readers.all[partition as usize];
-        let (next, stable) = (reader.next, reader.stable);
+        let (next, stable) = (reader.next, reader.last_stable_offset);
         if reader.has_request {
             return;
         }
@@ -83,15 +83,15 @@ impl World {
             items: vec![fetch_item(target.group, next)],
             elsewhere: None,
         };
-        let pending_request = PendingRequest::Moved(partition, stable);
+        let pending_request = PendingRequest::TxnFetch(partition, stable);
         self.send_request(target, vec![target.group], 13, pending_request, FETCH_MS, Request::Fetch(slice));
     }
 
-    pub(crate) fn moved_not_decided(&mut self, partition: i32) {
+    pub(crate) fn on_txn_fetch_unknown(&mut self, partition: i32) {
         self.readers.all[partition as usize].has_request = false;
     }
 
-    /// Checks a reader's fetch response. `stable` is the last stable offset known when the request was sent.
+    /// Checks a reader's fetch response. `last_stable_offset` is the last stable offset known when the request was sent.
     pub(crate) fn check_committed_fetch(
         &mut self,
         partition: i32,
@@ -99,7 +99,7 @@ impl World {
         mut outcomes: Vec<FetchOutcome>,
         stale: &[(RaftGroupId, u64)],
     ) -> Result<(), String> {
-        self.moved_not_decided(partition);
+        self.on_txn_fetch_unknown(partition);
         let outcome = outcomes.pop().ok_or("a fetch without an outcome")?;
         if outcome.error != ErrorCode::None {
             return match outcome.error {
@@ -118,7 +118,7 @@ impl World {
             ));
         }
         let reader = &mut self.readers.all[partition as usize];
-        reader.stable = reader.stable.max(reported);
+        reader.last_stable_offset = reader.last_stable_offset.max(reported);
         let (next, found) = committed(&outcome, reader.next)?;
         if next > reported.max(reader.next) {
             return Err(format!(
@@ -129,14 +129,17 @@ impl World {
         reader.is_at_end = reported == outcome.high_watermark.0 && next >= reported;
         reader.found.extend(&found);
         let count = reader.found.len();
-        for moved @ (producer, number, sent_to) in found {
+        for txn_record @ (producer, number, sent_to) in found {
             let known =
                 self.txn_producers.all.get(producer).and_then(|producer| producer.transactions.get(&number));
-            let Some((partitions, fate)) = known else { return Err(format!("{moved:?} was never sent")) };
-            if *fate == TxnOutcome::Aborted || sent_to != partition || !partitions.contains(&partition) {
+            let Some((partitions, txn_outcome)) = known else {
+                return Err(format!("{txn_record:?} was never sent"));
+            };
+            if *txn_outcome == TxnOutcome::Aborted || sent_to != partition || !partitions.contains(&partition)
+            {
                 return Err(format!(
-                    "{TOPIC}-{partition}: {moved:?} was visible to a consumer, and its transaction is \
-                     {fate:?}"
+                    "{TOPIC}-{partition}: {txn_record:?} was visible to a consumer, and its transaction is \
+                     {txn_outcome:?}"
                 ));
             }
         }
@@ -155,40 +158,40 @@ impl World {
     }
 
     /// Advances the final read, and checks the result once it is complete. Returns whether it is complete.
-    pub(crate) fn moved_is_checked(&mut self) -> Result<bool, String> {
+    pub(crate) fn txn_records_are_checked(&mut self) -> Result<bool, String> {
         if !self.plan.transacts || self.txn_producers.all.is_empty() {
             return Ok(true);
         }
         if self.readers.all.is_empty() {
             self.readers.all = (0..PARTITIONS).map(|_| Reader::default()).collect();
         }
-        if !std::mem::replace(&mut self.readers.are_last, true) {
+        if !std::mem::replace(&mut self.readers.is_final_read, true) {
             self.readers.all.iter_mut().for_each(|reader| reader.is_at_end = false);
         }
         let behind = (0..PARTITIONS).filter(|partition| !self.readers.all[*partition as usize].is_at_end);
         let behind: Vec<i32> = behind.collect();
-        behind.iter().for_each(|partition| self.read_moved_of(*partition));
+        behind.iter().for_each(|partition| self.fetch_txn_records(*partition));
         let missing =
             (0..self.txn_producers.all.len()).find(|producer| !self.readers.offsets.contains_key(producer));
         if let Some(producer) = missing {
-            self.request_moved_offset(producer);
+            self.request_txn_offset(producer);
         }
         if !behind.is_empty() || missing.is_some() || self.has_open_churn() {
             return Ok(false);
         }
-        self.check_moved()?;
+        self.check_txn_records()?;
         self.check_churn()?;
         Ok(true)
     }
 
     /// Resets the readers to read everything again from the beginning.
-    pub(crate) fn read_moved_again(&mut self) {
+    pub(crate) fn reread_txn_records(&mut self) {
         let found = std::mem::take(&mut self.readers.all).into_iter().map(|reader| reader.found);
-        self.readers.before.get_or_insert(found.collect());
+        self.readers.before_power_cut.get_or_insert(found.collect());
         self.readers.offsets.clear();
     }
 
-    fn request_moved_offset(&mut self, producer: usize) {
+    fn request_txn_offset(&mut self, producer: usize) {
         let Some(snapshot) = self.random_snapshot().filter(|_| !self.readers.has_request) else { return };
         let Some(target) = self.coordinator(&id(producer), &snapshot) else { return };
         self.readers.has_request = true;
@@ -203,14 +206,14 @@ impl World {
             target,
             vec![target.group],
             13,
-            PendingRequest::MovedOffset(producer),
+            PendingRequest::TxnOffsetFetch(producer),
             FETCH_MS,
             request,
         );
     }
 
     /// Handles an OffsetFetch response. `reply` is `None` if the response was lost.
-    pub(crate) fn on_moved_offset(&mut self, producer: usize, reply: Option<Reply>) {
+    pub(crate) fn on_txn_offset(&mut self, producer: usize, reply: Option<Reply>) {
         self.readers.has_request = false;
         let Some(Reply::Group(response)) = reply else { return };
         let GroupResponse::OffsetFetch(response) = *response else { return };
@@ -223,27 +226,27 @@ impl World {
         }
     }
 
-    fn check_moved(&mut self) -> Result<(), String> {
-        let found: BTreeSet<Moved> =
+    fn check_txn_records(&mut self) -> Result<(), String> {
+        let found: BTreeSet<TxnRecord> =
             self.readers.all.iter().flat_map(|reader| reader.found.iter().copied()).collect();
         let mut committed = 0;
         for (producer, known) in self.txn_producers.all.iter().enumerate() {
             let mut newest = -1;
             for (number, (partitions, outcome)) in &known.transactions {
-                let there = partitions
+                let found_count = partitions
                     .iter()
                     .filter(|partition| found.contains(&(producer, *number, **partition)))
                     .count();
-                let is_whole = there == partitions.len();
-                if !is_whole && (there > 0 || *outcome == TxnOutcome::Committed) {
+                let is_complete = found_count == partitions.len();
+                if !is_complete && (found_count > 0 || *outcome == TxnOutcome::Committed) {
                     return Err(format!(
-                        "{}: only {there} of the {} records of transaction {number} are visible, and its \
+                        "{}: only {found_count} of the {} records of transaction {number} are visible, and its \
                          outcome is {outcome:?}",
                         id(producer),
                         partitions.len()
                     ));
                 }
-                if is_whole {
+                if is_complete {
                     newest = i64::from(*number);
                     committed += 1;
                 }
@@ -256,8 +259,8 @@ impl World {
                 ));
             }
         }
-        let found: Vec<Vec<Moved>> = self.readers.all.iter().map(|reader| reader.found.clone()).collect();
-        if self.readers.before.as_ref().is_some_and(|before| *before != found) {
+        let found: Vec<Vec<TxnRecord>> = self.readers.all.iter().map(|reader| reader.found.clone()).collect();
+        if self.readers.before_power_cut.as_ref().is_some_and(|before| *before != found) {
             return Err(format!("{TOPIC}: the committed records differ after a power cut"));
         }
         self.report.counts.insert("committed transactions", committed);
@@ -267,7 +270,7 @@ impl World {
 
 /// Returns the next fetch offset, and the records that a `read_committed` consumer delivers from a fetch
 /// response.
-fn committed(outcome: &FetchOutcome, from: i64) -> Result<(i64, Vec<Moved>), String> {
+fn committed(outcome: &FetchOutcome, from: i64) -> Result<(i64, Vec<TxnRecord>), String> {
     let mut found = Vec::new();
     let mut next = from;
     let mut listed = outcome.aborted.clone();

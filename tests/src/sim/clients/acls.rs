@@ -1,7 +1,7 @@
 //! Users and their permissions. Administrators grant and revoke permissions through any node, and each
 //! produce or fetch is authorized by the node that receives it (core/docs/safety.md, rule 30).
 //!
-//! Each password and each ACL binding is tracked as a separate [`Fact`], with at most one change in flight.
+//! Each password and each ACL binding is tracked as a separate [`Setting`], with at most one change in flight.
 //! The result of a change is known once the change is acknowledged. A node may keep using the old value for
 //! at most [`STALENESS_MAX_MS`].
 
@@ -33,7 +33,7 @@ const OPERATIONS: [Operation; 2] = [Operation::Read, Operation::Write];
 
 /// Maximum time for which a node may authorize clients with stale metadata. It includes an extra millisecond
 /// because nodes count whole milliseconds.
-const HOLD_US: u64 = (STALENESS_MAX_MS + 1) * 1_000;
+const STALENESS_US_MAX: u64 = (STALENESS_MAX_MS + 1) * 1_000;
 
 /// Time after an acknowledgement within which every node must have published the change, in the absence of
 /// faults.
@@ -41,7 +41,7 @@ const PUBLISHED_US: u64 = 1_000_000;
 
 /// A security setting whose value is tracked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Fact {
+pub enum Setting {
     /// The sequence number of a user's current password, or 0 if the user has none.
     Password(&'static str),
     /// Whether this ACL binding for all topics exists (1) or not (0).
@@ -87,7 +87,7 @@ impl History {
 /// The known state of the users and their permissions.
 #[derive(Debug, Default)]
 pub struct Permissions {
-    facts: BTreeMap<Fact, History>,
+    settings: BTreeMap<Setting, History>,
     /// Every password that each user has had.
     passwords: BTreeMap<&'static str, Vec<Credential>>,
     /// Time of the last response to a change.
@@ -95,8 +95,8 @@ pub struct Permissions {
 }
 
 impl Permissions {
-    fn possible(&self, fact: Fact, from_us: u64) -> Vec<u32> {
-        self.facts.get(&fact).map_or_else(|| vec![0], |history| history.possible(from_us))
+    fn possible(&self, setting: Setting, from_us: u64) -> Vec<u32> {
+        self.settings.get(&setting).map_or_else(|| vec![0], |history| history.possible(from_us))
     }
 }
 
@@ -115,21 +115,21 @@ impl World {
     pub(crate) fn change_permissions(&mut self) {
         let user = USERS[self.rng.random_range(0..USERS.len())];
         let operation = OPERATIONS[self.rng.random_range(0..OPERATIONS.len())];
-        let fact = match self.rng.random_range(0..5) {
-            0 | 1 => Fact::Password(user),
-            2 | 3 => Fact::Binding(user, operation, Permission::Allow),
-            _ => Fact::Binding(user, operation, Permission::Deny),
+        let setting = match self.rng.random_range(0..5) {
+            0 | 1 => Setting::Password(user),
+            2 | 3 => Setting::Binding(user, operation, Permission::Allow),
+            _ => Setting::Binding(user, operation, Permission::Deny),
         };
         let now_us = self.now_us();
-        let history = self.permissions.facts.entry(fact).or_default();
+        let history = self.permissions.settings.entry(setting).or_default();
         let newest = history.newest();
-        let opens = match fact {
-            Fact::Binding(_, _, Permission::Deny) => newest == 1,
+        let grants_access = match setting {
+            Setting::Binding(_, _, Permission::Deny) => newest == 1,
             _ => newest == 0,
         };
         // Grant more often than revoke, so that most users have some access. A revoked permission still stays
         // revoked for a while, because otherwise the test could not detect a node that keeps honouring it.
-        let chance = match opens {
+        let chance = match grants_access {
             true if history.changes.is_empty() => 1.0,
             true => 0.3,
             false => 0.15,
@@ -137,13 +137,15 @@ impl World {
         if history.busy_until_us > now_us || !self.rng.random_bool(chance) {
             return;
         }
-        let (to, request) = match fact {
-            Fact::Password(user) => self.password_change(user, newest),
-            Fact::Binding(user, operation, permission) => binding_change(user, operation, permission, newest),
+        let (to, request) = match setting {
+            Setting::Password(user) => self.password_change(user, newest),
+            Setting::Binding(user, operation, permission) => {
+                binding_change(user, operation, permission, newest)
+            }
         };
-        let Some(target) = self.some_shard_0() else { return };
+        let Some(target) = self.random_shard_0() else { return };
         self.count("rights changed");
-        if let Some(history) = self.permissions.facts.get_mut(&fact) {
+        if let Some(history) = self.permissions.settings.get_mut(&setting) {
             history.changes.push(Change { to, requested_us: now_us, acknowledged_us: None });
             history.busy_until_us = u64::MAX;
         }
@@ -152,7 +154,7 @@ impl World {
             target,
             Vec::new(),
             2,
-            PendingRequest::Permissions(fact),
+            PendingRequest::Permissions(setting),
             u64::from(TIMEOUT_MS),
             request,
         );
@@ -161,8 +163,8 @@ impl World {
     /// Returns a request that changes or deletes a user's password, with the new password number.
     fn password_change(&mut self, user: &'static str, newest: u32) -> (u32, ControllerRequest) {
         let passwords = self.permissions.passwords.entry(user).or_default();
-        let goes = newest > 0 && self.rng.random_bool(0.5);
-        let (to, credential) = match goes {
+        let is_deletion = newest > 0 && self.rng.random_bool(0.5);
+        let (to, credential) = match is_deletion {
             true => (0, None),
             false => {
                 let number = passwords.len() as u32 + 1;
@@ -176,7 +178,11 @@ impl World {
     }
 
     /// Checks the response to a change.
-    pub(crate) fn check_acl_response(&mut self, fact: Fact, reply: &ControllerReply) -> Result<(), String> {
+    pub(crate) fn check_acl_response(
+        &mut self,
+        setting: Setting,
+        reply: &ControllerReply,
+    ) -> Result<(), String> {
         let code = match reply {
             ControllerReply::CreateAcls(reply) => reply.results[0].error_code,
             ControllerReply::DeleteAcls(reply) => reply.filter_results[0].error_code,
@@ -184,11 +190,11 @@ impl World {
             // The request had no effect.
             ControllerReply::NotController => 35,
             ControllerReply::Refused(..) => 7,
-            reply => return Err(format!("unexpected response to a change of {fact:?}: {reply:?}")),
+            reply => return Err(format!("unexpected response to a change of {setting:?}: {reply:?}")),
         };
         let now_us = self.now_us();
         self.permissions.responded_us = now_us;
-        let Some(history) = self.permissions.facts.get_mut(&fact) else { return Ok(()) };
+        let Some(history) = self.permissions.settings.get_mut(&setting) else { return Ok(()) };
         match code {
             // RESOURCE_NOT_FOUND: an earlier attempt that got no response has already removed the password.
             0 | 91 => {
@@ -205,16 +211,16 @@ impl World {
                 history.changes.pop();
             }
             // NOT_CONTROLLER, REQUEST_TIMED_OUT.
-            41 | 7 => self.permissions_not_decided(fact),
-            code => return Err(format!("a change of {fact:?} was rejected with error code {code}")),
+            41 | 7 => self.on_permission_change_unknown(setting),
+            code => return Err(format!("a change of {setting:?} was rejected with error code {code}")),
         }
         Ok(())
     }
 
     /// Handles a change with an unknown outcome. The next change waits until this one can no longer take
     /// effect.
-    pub(crate) fn permissions_not_decided(&mut self, fact: Fact) {
-        if let Some(history) = self.permissions.facts.get_mut(&fact) {
+    pub(crate) fn on_permission_change_unknown(&mut self, setting: Setting) {
+        if let Some(history) = self.permissions.settings.get_mut(&setting) {
             history.busy_until_us =
                 history.changes.last().map_or(0, |change| change.requested_us + REQUEST_US_MAX);
         }
@@ -241,22 +247,22 @@ impl World {
         // Send most requests as the super user, so that the run makes progress.
         let is_super = self.rng.random_bool(0.6);
         let user = if is_super { SUPER_USER } else { USERS[self.rng.random_range(0..USERS.len())] };
-        self.nodes[node].comes(UserRequest { id, connection, to, request, user, operation });
+        self.nodes[node].queue_user_request(UserRequest { id, connection, to, request, user, operation });
         None
     }
 
     /// Authorizes a request that has arrived at a node, and then forwards or rejects it.
-    pub(crate) fn authorize_request(&mut self, node: usize, coming: UserRequest) -> Result<(), String> {
-        let UserRequest { id, connection, to, request, user, operation } = coming;
-        let decision = self.decide(node, user, operation)?;
+    pub(crate) fn authorize_request(&mut self, node: usize, user_request: UserRequest) -> Result<(), String> {
+        let UserRequest { id, connection, to, request, user, operation } = user_request;
+        let decision = self.checked_decision(node, user, operation)?;
         self.trace(id << 3 ^ decision_number(decision));
-        if let Decision::Served(_) = decision {
+        if let Decision::Allowed(_) = decision {
             let Self { nodes, rng, .. } = self;
             nodes[node].send_request(connection, to, id, request, rng);
             return Ok(());
         }
         let delay_us = self.rng.random_range(10..400);
-        self.queue.after(delay_us, WorldEvent::Reply(id, Reply::Unavailable, Vec::new()));
+        self.queue.schedule_after(delay_us, WorldEvent::Reply(id, Reply::Unavailable, Vec::new()));
         Ok(())
     }
 
@@ -270,13 +276,18 @@ impl World {
         let user = USERS[self.rng.random_range(0..USERS.len())];
         let operation = OPERATIONS[self.rng.random_range(0..OPERATIONS.len())];
         if self.nodes[node].is_up() && !self.nodes[node].paused {
-            self.decide(node, user, operation)?;
+            self.checked_decision(node, user, operation)?;
         }
         Ok(())
     }
 
     /// Returns a node's authorization decision for a user, after checking it against the known permissions.
-    fn decide(&mut self, node: usize, user: &'static str, operation: Operation) -> Result<Decision, String> {
+    fn checked_decision(
+        &mut self,
+        node: usize,
+        user: &'static str,
+        operation: Operation,
+    ) -> Result<Decision, String> {
         let now = self.nodes[node].now(self.now_us());
         let passwords = self.permissions.passwords.get(user).map_or(&[][..], Vec::as_slice);
         let host = &mut self.nodes[node];
@@ -285,12 +296,12 @@ impl World {
         };
         let decision = auth.authorize(user, passwords, operation, "any", &snapshot.security, now);
         self.count(match decision {
-            Decision::Served(_) => "served",
-            Decision::LogsIn => "logins",
-            Decision::Unknown | Decision::Denied => "refused",
-            Decision::Outdated => "refused for want of news",
+            Decision::Allowed(_) => "served",
+            Decision::Authenticating => "logins",
+            Decision::UnknownUser | Decision::Denied => "refused",
+            Decision::StaleMetadata => "refused for want of news",
         });
-        if self.must_be_recent(node) {
+        if self.must_have_fresh_metadata(node) {
             self.count("judged without trouble");
         }
         self.check_decision(node, user, operation, decision)?;
@@ -304,37 +315,37 @@ impl World {
         operation: Operation,
         decision: Decision,
     ) -> Result<(), String> {
-        let from_us = self.now_us().saturating_sub(HOLD_US);
-        let may_be = |fact, value: u32| self.permissions.possible(fact, from_us).contains(&value);
+        let from_us = self.now_us().saturating_sub(STALENESS_US_MAX);
+        let may_be = |setting, value: u32| self.permissions.possible(setting, from_us).contains(&value);
         let (allow, deny) = (
-            Fact::Binding(user, operation, Permission::Allow),
-            Fact::Binding(user, operation, Permission::Deny),
+            Setting::Binding(user, operation, Permission::Allow),
+            Setting::Binding(user, operation, Permission::Deny),
         );
         let is_right = match decision {
-            _ if user == SUPER_USER => matches!(decision, Decision::Served(_)),
-            Decision::Served(password) => {
-                may_be(Fact::Password(user), password) && may_be(allow, 1) && may_be(deny, 0)
+            _ if user == SUPER_USER => matches!(decision, Decision::Allowed(_)),
+            Decision::Allowed(password) => {
+                may_be(Setting::Password(user), password) && may_be(allow, 1) && may_be(deny, 0)
             }
             Decision::Denied => may_be(allow, 0) || may_be(deny, 1),
             // A node that has no fresh metadata yet may report an existing user as unknown.
-            Decision::Unknown => may_be(Fact::Password(user), 0) || !self.is_recent(node),
-            Decision::LogsIn => true,
-            Decision::Outdated => !self.must_be_recent(node),
+            Decision::UnknownUser => may_be(Setting::Password(user), 0) || !self.has_fresh_metadata(node),
+            Decision::Authenticating => true,
+            Decision::StaleMetadata => !self.must_have_fresh_metadata(node),
         };
         if is_right {
             return Ok(());
         }
-        let known: Vec<_> = [Fact::Password(user), allow, deny]
+        let known: Vec<_> = [Setting::Password(user), allow, deny]
             .into_iter()
-            .map(|fact| (fact, self.permissions.facts.get(&fact).map(|history| &history.changes)))
+            .map(|setting| (setting, self.permissions.settings.get(&setting).map(|history| &history.changes)))
             .collect();
         Err(format!("node {node} decided {decision:?} for {user} and operation {operation}: {known:?}"))
     }
 
     /// Whether a node's metadata is fresh enough to authorize clients.
-    fn is_recent(&self, node: usize) -> bool {
+    fn has_fresh_metadata(&self, node: usize) -> bool {
         let now = self.nodes[node].now(self.now_us());
-        self.nodes[node].auth.as_ref().is_some_and(|auth| auth.is_recent(now))
+        self.nodes[node].auth.as_ref().is_some_and(|auth| auth.is_fresh(now))
     }
 
     /// Checks that every node has every user's current permissions after the faults have ended. Returns false
@@ -347,8 +358,8 @@ impl World {
             return Ok(false);
         }
         for node in 0..self.plan.nodes {
-            if !self.is_recent(node) {
-                let must_be = self.must_be_recent(node);
+            if !self.has_fresh_metadata(node) {
+                let must_be = self.must_have_fresh_metadata(node);
                 return if must_be {
                     Err(format!("node {node} has stale metadata although it has been healthy"))
                 } else {
@@ -357,7 +368,7 @@ impl World {
             }
         }
         // Every acknowledged change must be visible by now, however recent it is.
-        for history in self.permissions.facts.values_mut() {
+        for history in self.permissions.settings.values_mut() {
             history
                 .changes
                 .iter_mut()
@@ -368,8 +379,8 @@ impl World {
             for (user, operation) in
                 USERS.into_iter().flat_map(|user| OPERATIONS.map(|operation| (user, operation)))
             {
-                if self.decide(node, user, operation)? == Decision::LogsIn {
-                    self.decide(node, user, operation)?;
+                if self.checked_decision(node, user, operation)? == Decision::Authenticating {
+                    self.checked_decision(node, user, operation)?;
                 }
             }
         }
@@ -386,7 +397,7 @@ fn binding_change(
     let (resource, pattern) = (ResourceType::Topic.code(), PatternType::Literal.code());
     let (principal, host, name) = (text(&format!("User:{user}")), text("*"), text("*"));
     if newest == 0 {
-        let creation = crate::acls::rule(ResourceType::Topic, "*", user, operation, permission);
+        let creation = crate::acls::binding(ResourceType::Topic, "*", user, operation, permission);
         let request = CreateAclsRequest::default().with_creations(vec![creation]);
         return (1, ControllerRequest::CreateAcls(request));
     }
@@ -404,10 +415,10 @@ fn binding_change(
 
 fn decision_number(decision: Decision) -> u64 {
     match decision {
-        Decision::Served(_) => 1,
-        Decision::LogsIn => 2,
-        Decision::Unknown => 3,
+        Decision::Allowed(_) => 1,
+        Decision::Authenticating => 2,
+        Decision::UnknownUser => 3,
         Decision::Denied => 4,
-        Decision::Outdated => 5,
+        Decision::StaleMetadata => 5,
     }
 }

@@ -56,31 +56,32 @@ pub enum AdminRequest {
     /// Delete this topic.
     Delete(String, Uuid),
     /// Increase the topic's partition count to this number.
-    Grow(String, i32),
+    CreatePartitions(String, i32),
     /// Set a new `segment.ms`.
-    Configure(String, Uuid, u64),
+    AlterConfigs(String, Uuid, u64),
     /// Create the `__consumer_offsets` topic.
-    Internal,
+    CreateOffsetsTopic,
     /// Reassign a partition's replicas, or cancel a reassignment. Whatever the outcome, the replicas must end
     /// up on their assigned nodes.
-    Move,
+    Reassign,
 }
 
 impl AdminRequest {
     fn name(&self) -> &str {
         match self {
-            Self::Create(name) | Self::Delete(name, _) | Self::Grow(name, _) | Self::Configure(name, ..) => {
-                name
-            }
-            Self::Internal => CONSUMER_OFFSETS,
-            Self::Move => "",
+            Self::Create(name)
+            | Self::Delete(name, _)
+            | Self::CreatePartitions(name, _)
+            | Self::AlterConfigs(name, ..) => name,
+            Self::CreateOffsetsTopic => CONSUMER_OFFSETS,
+            Self::Reassign => "",
         }
     }
 }
 
 /// The known state of a topic name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Name {
+enum NameState {
     Absent,
     Present(Uuid),
 }
@@ -88,7 +89,7 @@ enum Name {
 /// The topic names in use and their known states.
 #[derive(Debug, Default)]
 pub struct Names {
-    known: BTreeMap<String, Name>,
+    known: BTreeMap<String, NameState>,
     /// Names with a request that is in flight or has an unknown outcome.
     busy: BTreeMap<String, Option<AdminRequest>>,
     /// Number of times that each of [`NAMES`] has been replaced by another name.
@@ -106,7 +107,7 @@ impl Names {
 
     /// Replaces `name` with a new name, because the state of that topic stays unknown until the end of the
     /// run.
-    fn succeed(&mut self, name: &str) {
+    fn replace(&mut self, name: &str) {
         let slot = NAMES.into_iter().find(|slot| *slot != "kept" && self.current(slot) == name);
         if let Some(number) = slot.map(|slot| self.successors.entry(slot).or_insert(0))
             && *number < SUCCESSORS_MAX
@@ -123,29 +124,31 @@ impl Names {
 
 impl World {
     /// Requests a random metadata change, unless one is pending for the chosen topic name.
-    pub(crate) fn administrate(&mut self) {
+    pub(crate) fn admin_step(&mut self) {
         let snapshot = self.random_snapshot();
         if snapshot.is_some_and(|snapshot| snapshot.topic(CONSUMER_OFFSETS).is_none()) {
             let request = ControllerRequest::AutoCreate(vec![CONSUMER_OFFSETS.to_owned()]);
-            return self.send_admin(CONSUMER_OFFSETS, AdminRequest::Internal, request);
+            return self.send_admin(CONSUMER_OFFSETS, AdminRequest::CreateOffsetsTopic, request);
         }
-        if self.plan.moves && self.rng.random_bool(0.3) {
-            return self.move_replicas();
+        if self.plan.reassigns && self.rng.random_bool(0.3) {
+            return self.reassign_replicas();
         }
         let slot = NAMES[self.rng.random_range(0..NAMES.len())];
         let name = self.clients.admin.current(slot);
-        let known = self.clients.admin.known.get(&name).copied().unwrap_or(Name::Absent);
-        let Name::Present(id) = known else { return self.create(slot, &name) };
+        let known = self.clients.admin.known.get(&name).copied().unwrap_or(NameState::Absent);
+        let NameState::Present(id) = known else { return self.create_topic(slot, &name) };
         match self.rng.random_range(0..10) {
-            0..5 if self.plan.recreates && slot != "kept" && slot != "retained" => self.delete(&name, id),
-            5 => self.grow(&name, id),
-            6..8 => self.configure(&name, id),
+            0..5 if self.plan.recreates && slot != "kept" && slot != "retained" => {
+                self.delete_topic(&name, id)
+            }
+            5 => self.create_partitions(&name, id),
+            6..8 => self.alter_configs(&name, id),
             _ => {}
         }
     }
 
     /// Reassigns the replicas of a random partition, or cancels its reassignment.
-    fn move_replicas(&mut self) {
+    fn reassign_replicas(&mut self) {
         let Some(snapshot) = self.random_snapshot() else { return };
         let known = |topic: &&Arc<TopicView>| {
             [CONSUMER_OFFSETS, CHURN].contains(&&*topic.name) || self.model.topics.contains_key(&topic.id)
@@ -158,10 +161,10 @@ impl World {
         let number = self.rng.random_range(0..topic.partitions.len());
         let mut nodes: Vec<i32> = snapshot.brokers.keys().map(|node| node.0).collect();
         nodes.shuffle(&mut self.rng);
-        let thins = self.rng.random_bool(0.2) && self.may_reduce_replicas();
-        nodes.truncate(self.plan.replicas() - usize::from(thins));
+        let reduces_replicas = self.rng.random_bool(0.2) && self.may_reduce_replicas();
+        nodes.truncate(self.plan.replicas() - usize::from(reduces_replicas));
         let wanted = (!self.rng.random_bool(0.15)).then_some(nodes);
-        let Some(target) = self.some_shard_0() else { return };
+        let Some(target) = self.random_shard_0() else { return };
         let replicas = wanted.map(|nodes| nodes.into_iter().map(Into::into).collect());
         let partition =
             ReassignablePartition::default().with_partition_index(number as i32).with_replicas(replicas);
@@ -172,7 +175,7 @@ impl World {
             .with_allow_replication_factor_change(true)
             .with_topics(vec![row]);
         self.count("move");
-        let operation = PendingRequest::Admin(AdminRequest::Move);
+        let operation = PendingRequest::Admin(AdminRequest::Reassign);
         let request = Request::Controller {
             request: Box::new(ControllerRequest::Reassign(request)),
             timeout_ms: TIMEOUT_MS,
@@ -181,7 +184,7 @@ impl World {
     }
 
     /// Checks the response to a reassignment.
-    fn replicas_moved(&mut self, reply: &AlterPartitionReassignmentsResponse) -> Result<(), String> {
+    fn check_reassignment(&mut self, reply: &AlterPartitionReassignmentsResponse) -> Result<(), String> {
         let row = reply.responses.first().and_then(|topic| topic.partitions.first());
         let code = if reply.error_code == 0 { row.map_or(0, |row| row.error_code) } else { reply.error_code };
         match code {
@@ -200,7 +203,7 @@ impl World {
         if self.clients.admin.busy.contains_key(name) {
             return;
         }
-        let Some(target) = self.some_shard_0() else { return };
+        let Some(target) = self.random_shard_0() else { return };
         self.count("admin");
         self.clients.admin.busy.insert(name.to_owned(), Some(operation.clone()));
         let request = Request::Controller { request: Box::new(request), timeout_ms: TIMEOUT_MS };
@@ -214,7 +217,7 @@ impl World {
         );
     }
 
-    fn create(&mut self, slot: &str, name: &str) {
+    fn create_topic(&mut self, slot: &str, name: &str) {
         if self.clients.admin.busy.contains_key(name) {
             return;
         }
@@ -267,7 +270,7 @@ impl World {
         );
     }
 
-    fn delete(&mut self, name: &str, id: Uuid) {
+    fn delete_topic(&mut self, name: &str, id: Uuid) {
         if self.clients.admin.busy.contains_key(name) {
             return;
         }
@@ -283,10 +286,10 @@ impl World {
         );
     }
 
-    fn grow(&mut self, name: &str, id: Uuid) {
+    fn create_partitions(&mut self, name: &str, id: Uuid) {
         let Some(topic) = self.model.topics.get(&id) else { return };
         let count = topic.partitions.len() as i32 + 1;
-        if count > 5 || !self.may_grow() {
+        if count > 5 || !self.may_add_partition() {
             return;
         }
         let topic = CreatePartitionsTopic::default()
@@ -296,12 +299,12 @@ impl World {
         let request = CreatePartitionsRequest::default().with_topics(vec![topic]);
         self.send_admin(
             name,
-            AdminRequest::Grow(name.to_owned(), count),
+            AdminRequest::CreatePartitions(name.to_owned(), count),
             ControllerRequest::CreatePartitions(request),
         );
     }
 
-    fn configure(&mut self, name: &str, id: Uuid) {
+    fn alter_configs(&mut self, name: &str, id: Uuid) {
         if self.clients.admin.busy.contains_key(name) {
             return;
         }
@@ -330,19 +333,19 @@ impl World {
             .with_resource_name(text(name))
             .with_configs(configs);
         let request = IncrementalAlterConfigsRequest::default().with_resources(vec![resource]);
-        let operation = AdminRequest::Configure(name.to_owned(), id, value);
+        let operation = AdminRequest::AlterConfigs(name.to_owned(), id, value);
         self.send_admin(name, operation, ControllerRequest::IncrementalAlterConfigs(request));
     }
 
     /// Handles a change with an unknown outcome. The topic name is not used again until the next metadata
     /// check reveals its state.
-    pub(crate) fn admin_not_decided(&mut self, operation: &AdminRequest) {
+    pub(crate) fn on_admin_unknown(&mut self, operation: &AdminRequest) {
         match operation {
-            AdminRequest::Move => {}
-            AdminRequest::Internal => {
+            AdminRequest::Reassign => {}
+            AdminRequest::CreateOffsetsTopic => {
                 self.clients.admin.busy.remove(CONSUMER_OFFSETS);
             }
-            operation if self.plan.moves => self.clients.admin.succeed(operation.name()),
+            operation if self.plan.reassigns => self.clients.admin.replace(operation.name()),
             _ => {}
         }
     }
@@ -356,7 +359,7 @@ impl World {
         reply: &ControllerReply,
     ) -> Result<(), String> {
         let (name, code) = match (operation, reply) {
-            (AdminRequest::Internal, reply) => {
+            (AdminRequest::CreateOffsetsTopic, reply) => {
                 self.clients.admin.busy.remove(CONSUMER_OFFSETS);
                 return match reply {
                     ControllerReply::AutoCreate(failed) if !failed.is_empty() && self.plan.nodes == 1 => {
@@ -374,20 +377,22 @@ impl World {
             // The request failed or timed out. After a timeout it may still have taken effect.
             (_, ControllerReply::Refused(..)) => {
                 self.count("change not decided");
-                self.admin_not_decided(operation);
+                self.on_admin_unknown(operation);
                 return Ok(());
             }
-            (AdminRequest::Move, ControllerReply::Reassign(reply)) => return self.replicas_moved(reply),
+            (AdminRequest::Reassign, ControllerReply::Reassign(reply)) => {
+                return self.check_reassignment(reply);
+            }
             (AdminRequest::Create(name), ControllerReply::CreateTopics(reply)) => {
                 (name, reply.topics[0].error_code)
             }
             (AdminRequest::Delete(name, _), ControllerReply::DeleteTopics(reply)) => {
                 (name, reply.responses[0].error_code)
             }
-            (AdminRequest::Grow(name, _), ControllerReply::CreatePartitions(reply)) => {
+            (AdminRequest::CreatePartitions(name, _), ControllerReply::CreatePartitions(reply)) => {
                 (name, reply.results[0].error_code)
             }
-            (AdminRequest::Configure(name, ..), ControllerReply::IncrementalAlterConfigs(reply)) => {
+            (AdminRequest::AlterConfigs(name, ..), ControllerReply::IncrementalAlterConfigs(reply)) => {
                 (name, reply.responses[0].error_code)
             }
             (operation, reply) => return Err(format!("unexpected response to {operation:?}: {reply:?}")),
@@ -397,7 +402,7 @@ impl World {
             // NOT_CONTROLLER, REQUEST_TIMED_OUT: the change may have taken effect.
             41 | 7 => {
                 self.count("change not decided");
-                self.admin_not_decided(operation);
+                self.on_admin_unknown(operation);
                 return Ok(());
             }
             // INVALID_REPLICATION_FACTOR: too few brokers are up.
@@ -429,45 +434,48 @@ impl World {
                 // `LEADERS_WAIT_US`. In a cluster, a node other than the active controller may learn of the
                 // leaders later. A later response means that the wait timed out, which happens when a full
                 // disk keeps a leader from writing its first entry.
-                let here = self.plan.nodes == 1 && self.now_us() < requested_us + LEADERS_WAIT_US;
-                if here && view.partitions.iter().any(|partition| partition.leader.is_none()) {
+                let expects_leaders = self.plan.nodes == 1 && self.now_us() < requested_us + LEADERS_WAIT_US;
+                if expects_leaders && view.partitions.iter().any(|partition| partition.leader.is_none()) {
                     return Err(format!(
                         "the creation of {name} was acknowledged before its partitions had leaders"
                     ));
                 }
-                self.topic_appeared(&view)
+                self.on_topic_created(&view)
             }
             AdminRequest::Delete(name, id) => {
                 if view.is_some_and(|view| view.id == *id) {
                     return Err(format!("{name} was deleted but is still on node {node}, which responded"));
                 }
-                self.topic_deleted(name, *id);
+                self.on_topic_deleted(name, *id);
                 Ok(())
             }
-            AdminRequest::Grow(name, count) => match view {
-                Some(view) if view.partitions.len() as i32 == *count => self.topic_appeared(&view),
+            AdminRequest::CreatePartitions(name, count) => match view {
+                Some(view) if view.partitions.len() as i32 == *count => self.on_topic_created(&view),
                 view => Err(format!("{name} should have {count} partitions: {view:?}")),
             },
-            AdminRequest::Configure(_, id, value) => {
+            AdminRequest::AlterConfigs(_, id, value) => {
                 if let Some(topic) = self.model.topics.get_mut(id) {
                     topic.segment_ms = (Some(*value), Vec::new());
                 }
                 Ok(())
             }
-            AdminRequest::Internal | AdminRequest::Move => Ok(()),
+            AdminRequest::CreateOffsetsTopic | AdminRequest::Reassign => Ok(()),
         }
     }
 
-    fn topic_deleted(&mut self, name: &str, id: Uuid) {
-        self.clients.admin.known.insert(name.to_owned(), Name::Absent);
+    fn on_topic_deleted(&mut self, name: &str, id: Uuid) {
+        self.clients.admin.known.insert(name.to_owned(), NameState::Absent);
         if let Some(topic) = self.model.topics.get_mut(&id) {
             topic.deleted = true;
         }
-        let lanes = self.clients.producers.iter_mut().flat_map(|producer| producer.lanes.iter_mut());
-        lanes.filter(|(topic_partition, _)| topic_partition.0 == id).for_each(|(_, lane)| lane.dead = true);
+        let partition_states =
+            self.clients.producers.iter_mut().flat_map(|producer| producer.partitions.iter_mut());
+        partition_states
+            .filter(|(topic_partition, _)| topic_partition.0 == id)
+            .for_each(|(_, partition_state)| partition_state.is_abandoned = true);
     }
 
-    fn topic_appeared(&mut self, view: &TopicView) -> Result<(), String> {
+    fn on_topic_created(&mut self, view: &TopicView) -> Result<(), String> {
         let id = view.id;
         let name = view.name.to_string();
         let topic = self.model.topics.entry(id).or_insert_with(|| TopicModel {
@@ -483,15 +491,15 @@ impl World {
         if view.partitions.len() < topic.partitions.len() {
             return Err(format!("{name} has lost partitions: it had {} before", topic.partitions.len()));
         }
-        self.clients.admin.known.insert(name, Name::Present(id));
+        self.clients.admin.known.insert(name, NameState::Present(id));
         for (number, partition) in view.partitions.iter().enumerate() {
-            self.model.partition_seen((id, number as i32), partition.group)?;
+            self.model.note_partition((id, number as i32), partition.group)?;
         }
         Ok(())
     }
 
     /// Checks that a node that has just started has the committed metadata.
-    pub(crate) fn node_started(&mut self, node: usize) -> Result<(), String> {
+    pub(crate) fn check_started_node(&mut self, node: usize) -> Result<(), String> {
         match self.nodes[node].snapshot.clone() {
             // In a cluster, a node's metadata may lag behind.
             Some(snapshot) if self.plan.nodes == 1 => self.check_metadata(&snapshot),
@@ -504,7 +512,7 @@ impl World {
         if self.plan.nodes == 1 {
             return self.nodes[0].snapshot.clone();
         }
-        let leader = self.watch.leader(RaftGroupId::METADATA)?;
+        let leader = self.observer.leader(RaftGroupId::METADATA)?;
         self.nodes[leader.node].snapshot.clone()
     }
 
@@ -514,19 +522,23 @@ impl World {
             let name = &*name;
             let view = snapshot.topic(name).cloned();
             let open = self.clients.admin.busy.remove(name).flatten();
-            let known = self.clients.admin.known.get(name).copied().unwrap_or(Name::Absent);
+            let known = self.clients.admin.known.get(name).copied().unwrap_or(NameState::Absent);
             match (known, &view, &open) {
-                (Name::Absent, None, _) => {}
-                (Name::Absent, Some(view), Some(AdminRequest::Create(_))) => self.topic_appeared(view)?,
-                (Name::Present(id), None, Some(AdminRequest::Delete(..))) => self.topic_deleted(name, id),
-                (Name::Present(id), Some(view), _) if view.id == id => {
+                (NameState::Absent, None, _) => {}
+                (NameState::Absent, Some(view), Some(AdminRequest::Create(_))) => {
+                    self.on_topic_created(view)?
+                }
+                (NameState::Present(id), None, Some(AdminRequest::Delete(..))) => {
+                    self.on_topic_deleted(name, id)
+                }
+                (NameState::Present(id), Some(view), _) if view.id == id => {
                     let before = self.model.topics.get(&id).map_or(0, |topic| topic.partitions.len());
-                    let may_grow = matches!(open, Some(AdminRequest::Grow(..)));
+                    let may_grow = matches!(open, Some(AdminRequest::CreatePartitions(..)));
                     if view.partitions.len() != before && !may_grow {
                         return Err(format!("{name} had {before} partitions, now {}", view.partitions.len()));
                     }
                     self.check_config(view)?;
-                    self.topic_appeared(view)?;
+                    self.on_topic_created(view)?;
                 }
                 (known, view, open) => {
                     return Err(format!(

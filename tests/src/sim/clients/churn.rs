@@ -23,10 +23,10 @@ impl World {
     /// again.
     pub(crate) fn churn(&mut self) {
         let Some(target) = self.partition_target(CHURN, 0) else { return };
-        let end = self.watch.committed_offset(target.group);
+        let end = self.observer.committed_offset(target.group);
         let pending_request = PendingRequest::TxnProducer(TxnProducerRequest::Churn);
         if self.plan.recreates && self.rng.random_bool(0.15) {
-            let Some(target) = self.some_shard_0() else { return };
+            let Some(target) = self.random_shard_0() else { return };
             let topic = DeleteTopicState::default().with_name(Some(text(CHURN).into()));
             let request =
                 ControllerRequest::DeleteTopics(DeleteTopicsRequest::default().with_topics(vec![topic]), 6);
@@ -51,11 +51,11 @@ impl World {
     /// Checks that each record's transaction marker matches the outcome reported to its producer, in every
     /// topic that has had this name.
     pub(crate) fn check_churn(&mut self) -> Result<(), String> {
-        let lives = self.watch.ended_in(CHURN);
-        if lives.len() > 1 {
+        let incarnations = self.observer.completed_txn_records(CHURN);
+        if incarnations.len() > 1 {
             self.count("topics re-created under transactions");
         }
-        for (value, commits) in lives.into_iter().flatten() {
+        for (value, commits) in incarnations.into_iter().flatten() {
             let (producer, number, _) = origin(value);
             let known =
                 self.txn_producers.all.get(producer).and_then(|producer| producer.transactions.get(&number));

@@ -29,17 +29,17 @@ const EMBEDDED_VERSION: i16 = 1;
 
 /// The state of a classic member.
 #[derive(Debug, Default)]
-pub struct Classic {
+pub struct ClassicMember {
     is_cooperative: bool,
     id: StrBytes,
     generation: i32,
     /// Partitions that the member owned when it joined.
-    claimed: BTreeSet<i32>,
-    next: Next,
+    owned_at_join: BTreeSet<i32>,
+    next: NextRequest,
 }
 
 #[derive(Debug, Default)]
-enum Next {
+enum NextRequest {
     #[default]
     Join,
     Sync(Vec<SyncGroupRequestAssignment>),
@@ -47,28 +47,28 @@ enum Next {
 }
 
 /// The effect of a response on a member's partitions.
-pub enum Word {
+pub enum ResponseEffect {
     /// The member may keep reading, with a new assignment if one is given.
-    Heard(Option<BTreeSet<i32>>),
+    Accepted(Option<BTreeSet<i32>>),
     /// The member has to send further requests.
-    Nothing,
+    Pending,
 }
 
-impl Classic {
+impl ClassicMember {
     pub fn new(is_cooperative: bool) -> Self {
         Self { is_cooperative, ..Self::default() }
     }
 
     /// Returns the member's next request. An eager member stops reading before it joins.
-    pub fn request(&mut self, reads: &mut BTreeSet<i32>) -> RequestKind {
+    pub fn request(&mut self, consuming: &mut BTreeSet<i32>) -> RequestKind {
         let (group, id) = (text(GROUP).into(), self.id.clone());
         match &mut self.next {
-            Next::Join => {
-                reads.retain(|_| self.is_cooperative);
-                self.claimed = reads.clone();
+            NextRequest::Join => {
+                consuming.retain(|_| self.is_cooperative);
+                self.owned_at_join = consuming.clone();
                 let protocol = JoinGroupRequestProtocol::default()
                     .with_name(text("in-turn"))
-                    .with_metadata(subscription(reads));
+                    .with_metadata(subscription(consuming));
                 let timeout_ms = (SESSION_US / 1_000) as i32;
                 RequestKind::JoinGroup(
                     JoinGroupRequest::default()
@@ -80,15 +80,15 @@ impl Classic {
                         .with_protocols(vec![protocol]),
                 )
             }
-            Next::Sync(assignments) => {
+            NextRequest::Sync(assignments) => {
                 let request = SyncGroupRequest::default().with_assignments(std::mem::take(assignments));
                 // Rejoin next, unless this sync succeeds.
-                self.next = Next::Join;
+                self.next = NextRequest::Join;
                 RequestKind::SyncGroup(
                     request.with_group_id(group).with_member_id(id).with_generation_id(self.generation),
                 )
             }
-            Next::Heartbeat => RequestKind::Heartbeat(
+            NextRequest::Heartbeat => RequestKind::Heartbeat(
                 HeartbeatRequest::default()
                     .with_group_id(group)
                     .with_member_id(id)
@@ -109,21 +109,25 @@ impl Classic {
     pub fn on_response(
         &mut self,
         response: GroupResponse,
-        reads: &mut BTreeSet<i32>,
-    ) -> Result<Word, String> {
+        consuming: &mut BTreeSet<i32>,
+    ) -> Result<ResponseEffect, String> {
         let code = match response {
             GroupResponse::JoinGroup(reply) if [0, 79].contains(&reply.error_code) => {
                 (self.id, self.generation) = (reply.member_id, reply.generation_id);
                 if reply.error_code == 0 {
-                    self.next = Next::Sync(assign(reply.members));
+                    self.next = NextRequest::Sync(assign(reply.members));
                 }
-                return Ok(Word::Nothing);
+                return Ok(ResponseEffect::Pending);
             }
             GroupResponse::SyncGroup(reply) if reply.error_code == 0 => {
-                let rows = read::<ConsumerProtocolAssignment>(&reply.assignment).assigned_partitions;
-                let given: BTreeSet<i32> = rows.into_iter().flat_map(|row| row.partitions).collect();
-                self.next = if self.claimed.is_subset(&given) { Next::Heartbeat } else { Next::Join };
-                return Ok(Word::Heard(Some(given)));
+                let rows = decode::<ConsumerProtocolAssignment>(&reply.assignment).assigned_partitions;
+                let assigned: BTreeSet<i32> = rows.into_iter().flat_map(|row| row.partitions).collect();
+                self.next = if self.owned_at_join.is_subset(&assigned) {
+                    NextRequest::Heartbeat
+                } else {
+                    NextRequest::Join
+                };
+                return Ok(ResponseEffect::Accepted(Some(assigned)));
             }
             GroupResponse::JoinGroup(reply) => reply.error_code,
             GroupResponse::SyncGroup(reply) => reply.error_code,
@@ -131,14 +135,14 @@ impl Classic {
             other => return Err(format!("{other:?}")),
         };
         match code {
-            0 => return Ok(Word::Heard(None)),
+            0 => return Ok(ResponseEffect::Accepted(None)),
             14..=16 => {}
-            27 => self.next = Next::Join,
-            22 => (self.next, *reads) = Default::default(),
-            25 => (self.next, *reads, self.id) = Default::default(),
+            27 => self.next = NextRequest::Join,
+            22 => (self.next, *consuming) = Default::default(),
+            25 => (self.next, *consuming, self.id) = Default::default(),
             _ => return Err(format!("a classic member got the fatal error code {code}")),
         }
-        Ok(Word::Nothing)
+        Ok(ResponseEffect::Pending)
     }
 }
 
@@ -147,10 +151,10 @@ impl Classic {
 fn assign(mut members: Vec<JoinGroupResponseMember>) -> Vec<SyncGroupRequestAssignment> {
     members.sort_by(|one, other| one.member_id.cmp(&other.member_id));
     let claims = |member: &JoinGroupResponseMember, number: &i32| {
-        let rows = read::<ConsumerProtocolSubscription>(&member.metadata).owned_partitions;
+        let rows = decode::<ConsumerProtocolSubscription>(&member.metadata).owned_partitions;
         rows.iter().any(|row| row.partitions.contains(number))
     };
-    let share = |(index, member): (usize, &JoinGroupResponseMember)| {
+    let member_assignment = |(index, member): (usize, &JoinGroupResponseMember)| {
         let is_free = |number: &i32| !members.iter().any(|other| other != member && claims(other, number));
         let row = consumer_protocol_assignment::TopicPartition::default()
             .with_topic(text(TOPIC).into())
@@ -158,29 +162,29 @@ fn assign(mut members: Vec<JoinGroupResponseMember>) -> Vec<SyncGroupRequestAssi
                 (0..PARTITIONS as i32).skip(index).step_by(members.len()).filter(is_free).collect(),
             );
         SyncGroupRequestAssignment::default().with_member_id(member.member_id.clone()).with_assignment(
-            written(&ConsumerProtocolAssignment::default().with_assigned_partitions(vec![row])),
+            encode(&ConsumerProtocolAssignment::default().with_assigned_partitions(vec![row])),
         )
     };
-    members.iter().enumerate().map(share).collect()
+    members.iter().enumerate().map(member_assignment).collect()
 }
 
 fn subscription(owned: &BTreeSet<i32>) -> Bytes {
     let row = consumer_protocol_subscription::TopicPartition::default()
         .with_topic(text(TOPIC).into())
         .with_partitions(owned.iter().copied().collect());
-    written(
+    encode(
         &ConsumerProtocolSubscription::default()
             .with_topics(vec![text(TOPIC)])
             .with_owned_partitions(vec![row]),
     )
 }
 
-fn written(message: &impl Encodable) -> Bytes {
+fn encode(message: &impl Encodable) -> Bytes {
     let mut bytes = BytesMut::from(&EMBEDDED_VERSION.to_be_bytes()[..]);
     message.encode(&mut bytes, EMBEDDED_VERSION).expect("the message is valid in this version");
     bytes.freeze()
 }
 
-fn read<T: Decodable>(bytes: &Bytes) -> T {
+fn decode<T: Decodable>(bytes: &Bytes) -> T {
     T::decode(&mut bytes.slice(2..), EMBEDDED_VERSION).expect("the embedded message can be decoded")
 }

@@ -23,10 +23,10 @@ use chronik_net::codec::modern::{
 use rand::Rng;
 
 use super::PendingRequest;
-use super::classic_members::{self, Classic, Word};
+use super::classic_members::{self, ClassicMember, ResponseEffect};
 use super::requests::group_request;
 use super::share_consumers::{PARTITIONS, REQUEST_TIMEOUT_MS, TOPIC};
-use crate::groups::{about, joining};
+use crate::groups::{describe_request, join_heartbeat};
 use crate::sim::checks::replicas::STALE_US_MAX;
 use crate::sim::world::{Phase, World};
 
@@ -52,34 +52,34 @@ pub struct Consumers {
     all: [Consumer; 3],
     /// Highest member epoch that any member has received.
     epoch: i32,
-    pub(crate) troubled_us: u64,
+    pub(crate) last_disruption_us: u64,
     was_stable: bool,
 }
 
 #[derive(Debug, Default)]
 struct Consumer {
     /// Restart count, which is part of the member ID.
-    life: u32,
+    restarts: u32,
     epoch: i32,
-    given: BTreeSet<i32>,
-    reads: BTreeSet<i32>,
+    assigned: BTreeSet<i32>,
+    consuming: BTreeSet<i32>,
     lease_ends_us: u64,
     sleeps_until_us: u64,
     has_request: bool,
     /// Whether the last heartbeat was accepted. If so, the next one omits unchanged fields.
-    is_known: bool,
+    was_accepted: bool,
     /// Classic protocol state, if the member uses that protocol.
-    classic: Option<Classic>,
+    classic: Option<ClassicMember>,
 }
 
 impl Consumer {
     /// Handles the acceptance of the heartbeat sent at `requested_us`.
-    fn go_on(&mut self, given: Option<BTreeSet<i32>>, requested_us: u64, now_us: u64) {
-        self.reads.retain(|_| now_us < self.lease_ends_us);
-        if let Some(given) = given {
-            self.given = given;
+    fn on_accepted(&mut self, assigned: Option<BTreeSet<i32>>, requested_us: u64, now_us: u64) {
+        self.consuming.retain(|_| now_us < self.lease_ends_us);
+        if let Some(assigned) = assigned {
+            self.assigned = assigned;
         }
-        self.reads.extend(&self.given);
+        self.consuming.extend(&self.assigned);
         self.lease_ends_us = requested_us + LEASE_US;
     }
 }
@@ -90,7 +90,7 @@ pub enum ConsumerRequest {
     /// The heartbeat of this member.
     Heartbeat(usize),
     /// A heartbeat with an epoch that no member has.
-    Lie,
+    InvalidEpoch,
     /// A member leaves. The response is ignored.
     Leave,
     /// Describe the consumer group, which is known to have reached this epoch.
@@ -100,7 +100,7 @@ pub enum ConsumerRequest {
 impl World {
     /// Runs one action of a random member.
     pub(crate) fn consumer_step(&mut self) {
-        let Some(topic_id) = self.queue_id() else { return };
+        let Some(topic_id) = self.share_topic_id() else { return };
         let (index, now_us) = (self.rng.random_range(0..self.consumers.all.len()), self.now_us());
         let may_change_membership = self.phase == Phase::Work && now_us / IDLE_US % 3 < 2;
         let action_roll = if may_change_membership { self.rng.random_range(0..30) } else { u32::MAX };
@@ -110,11 +110,11 @@ impl World {
         }
         let mut heartbeat = ConsumerHeartbeat {
             member_epoch: member.epoch,
-            ..joining(GROUP, &format!("{index}-{}", member.life), TOPIC)
+            ..join_heartbeat(GROUP, &format!("{index}-{}", member.restarts), TOPIC)
         };
-        let classic =
-            (self.plan.migrates && self.rng.random_ratio(2, 3)).then(|| Classic::new(self.rng.random()));
-        let successor = Consumer { life: member.life + 1, classic, ..Consumer::default() };
+        let classic = (self.plan.migrates && self.rng.random_ratio(2, 3))
+            .then(|| ClassicMember::new(self.rng.random()));
+        let successor = Consumer { restarts: member.restarts + 1, classic, ..Consumer::default() };
         let operation = match action_roll {
             // Keep this case rare, because a crashed or paused member blocks a classic rebalance for a whole
             // session timeout.
@@ -130,31 +130,33 @@ impl World {
             }
             5 => {
                 heartbeat.member_epoch += 1_000;
-                ConsumerRequest::Lie
+                ConsumerRequest::InvalidEpoch
             }
             // Skip this check in runs with migrations, because a group that converts to the classic protocol
             // legitimately loses its epoch.
             6..10 if !self.plan.migrates => {
                 let operation = PendingRequest::Consumer(ConsumerRequest::Describe(self.consumers.epoch));
-                return self
-                    .send_modern_request(operation, ModernRequest::ConsumerGroupDescribe(about(GROUP)));
+                return self.send_modern_request(
+                    operation,
+                    ModernRequest::ConsumerGroupDescribe(describe_request(GROUP)),
+                );
             }
             _ => {
                 // The member may be slow to revoke a partition.
-                member.reads.retain(|number| {
-                    now_us < member.lease_ends_us && (action_roll < 16 || member.given.contains(number))
+                member.consuming.retain(|number| {
+                    now_us < member.lease_ends_us && (action_roll < 16 || member.assigned.contains(number))
                 });
                 member.has_request = true;
                 if let Some(classic) = &mut member.classic {
-                    let request = classic.request(&mut member.reads);
+                    let request = classic.request(&mut member.consuming);
                     return self.send_classic(ConsumerRequest::Heartbeat(index), request);
                 }
-                if member.is_known {
+                if member.was_accepted {
                     (heartbeat.rebalance_timeout_ms, heartbeat.topic_names) = (-1, None);
                 }
                 let row = Partitions {
                     of: topic_id,
-                    partitions: member.reads.iter().copied().collect(),
+                    partitions: member.consuming.iter().copied().collect(),
                     epochs: None,
                 };
                 heartbeat.owned = Some(Vec::from_iter((member.epoch > 0).then_some(row)));
@@ -203,10 +205,10 @@ impl World {
         }
     }
 
-    pub(crate) fn consumer_not_decided(&mut self, operation: ConsumerRequest) {
+    pub(crate) fn on_consumer_unknown(&mut self, operation: ConsumerRequest) {
         if let ConsumerRequest::Heartbeat(index) = operation {
             let member = &mut self.consumers.all[index];
-            (member.has_request, member.is_known) = (false, false);
+            (member.has_request, member.was_accepted) = (false, false);
         }
     }
 
@@ -231,7 +233,7 @@ impl World {
             (ConsumerRequest::Heartbeat(index), ModernResponse::ConsumerGroupHeartbeat(result)) => {
                 self.on_heartbeat_response(index, requested_us, result, is_stale)
             }
-            (ConsumerRequest::Lie, ModernResponse::ConsumerGroupHeartbeat(result))
+            (ConsumerRequest::InvalidEpoch, ModernResponse::ConsumerGroupHeartbeat(result))
                 if result.fault.is_none() =>
             {
                 Err("a heartbeat with a wrong member epoch was accepted".into())
@@ -271,18 +273,18 @@ impl World {
         let Consumers { all, epoch, .. } = &mut self.consumers;
         let member = &mut all[index];
         member.has_request = false;
-        let has_said_all = !std::mem::replace(&mut member.is_known, response.fault.is_none());
+        let was_full_heartbeat = !std::mem::replace(&mut member.was_accepted, response.fault.is_none());
         match response.fault.code {
-            0 if has_said_all && response.assignment.is_none() && !self.plan.streams => {
+            0 if was_full_heartbeat && response.assignment.is_none() && !self.plan.streams => {
                 return Err(format!(
                     "{member:?} may have missed a response, but its assignment was not sent again"
                 ));
             }
             0 => {
-                let given = response
+                let assigned = response
                     .assignment
-                    .map(|given| given.topics.into_iter().flat_map(|row| row.partitions).collect());
-                member.go_on(given, requested_us, now_us);
+                    .map(|assigned| assigned.topics.into_iter().flat_map(|row| row.partitions).collect());
+                member.on_accepted(assigned, requested_us, now_us);
                 member.epoch = response.member_epoch;
                 *epoch = member.epoch.max(*epoch);
             }
@@ -292,7 +294,7 @@ impl World {
                     "the coordinator has forgotten a member whose lease is still valid: {member:?}"
                 ));
             }
-            25 | 69 | 110 => *member = Consumer { life: member.life, ..Consumer::default() },
+            25 | 69 | 110 => *member = Consumer { restarts: member.restarts, ..Consumer::default() },
             _ => {
                 return Err(format!(
                     "the heartbeat got an error that is fatal for a client: {:?}",
@@ -318,8 +320,8 @@ impl World {
         let member = &mut self.consumers.all[index];
         member.has_request = false;
         let classic = member.classic.as_mut().ok_or("a member of the new protocol got a classic response")?;
-        if let Word::Heard(given) = classic.on_response(response, &mut member.reads)? {
-            member.go_on(given, requested_us, now_us);
+        if let ResponseEffect::Accepted(assigned) = classic.on_response(response, &mut member.consuming)? {
+            member.on_accepted(assigned, requested_us, now_us);
         }
         self.check_owners()
     }
@@ -327,7 +329,7 @@ impl World {
     fn check_owners(&self) -> Result<(), String> {
         let (all, now_us) = (&self.consumers.all, self.now_us());
         let read: Vec<&i32> =
-            all.iter().filter(|one| now_us < one.lease_ends_us).flat_map(|one| &one.reads).collect();
+            all.iter().filter(|one| now_us < one.lease_ends_us).flat_map(|one| &one.consuming).collect();
         if BTreeSet::from_iter(&read).len() < read.len() {
             Err(format!("a partition has two owners: {all:?}"))
         } else {
@@ -338,9 +340,11 @@ impl World {
     /// Returns whether every partition has an owner. Called after the faults have ended.
     pub(crate) fn consumers_are_stable(&mut self) -> Result<bool, String> {
         let now_us = self.now_us();
-        let Consumers { all, was_stable: has_rested, troubled_us, .. } = &mut self.consumers;
-        let shares = all.each_ref().map(|one| if now_us < one.lease_ends_us { one.given.len() } else { 0 });
-        *has_rested |= shares.iter().sum::<usize>() == PARTITIONS && !shares.contains(&0);
+        let Consumers { all, was_stable: has_rested, last_disruption_us: troubled_us, .. } =
+            &mut self.consumers;
+        let assigned_counts =
+            all.each_ref().map(|one| if now_us < one.lease_ends_us { one.assigned.len() } else { 0 });
+        *has_rested |= assigned_counts.iter().sum::<usize>() == PARTITIONS && !assigned_counts.contains(&0);
         if *has_rested {
             return Ok(true);
         }

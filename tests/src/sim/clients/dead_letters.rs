@@ -14,8 +14,8 @@ use chronik_wal::records::Records;
 use super::PendingRequest;
 use super::records::end_of;
 use super::requests::fetch_item;
-use super::share_consumers::{ShareConsumerRequest, USED, VALUE};
-use crate::sim::checks::finish::whole;
+use super::share_consumers::{ShareConsumerRequest, USED_PARTITIONS, VALUE};
+use crate::sim::checks::finish::full_fetch;
 use crate::sim::world::World;
 
 /// The name of the topic, which the broker creates with one partition.
@@ -37,18 +37,20 @@ impl World {
             return Ok(true);
         }
         let exists = self.newest_snapshot().is_some_and(|snapshot| snapshot.topic(TOPIC).is_some());
-        if exists && !self.share_consumers.letters.is_read {
+        if exists && !self.share_consumers.dead_letters.is_read {
             if let Some(target) = self.partition_target(TOPIC, 0) {
-                let request =
-                    Request::Fetch(whole(fetch_item(target.group, self.share_consumers.letters.next)));
-                let pending_request = PendingRequest::ShareTestMember(ShareConsumerRequest::DeadLetters);
+                let request = Request::Fetch(full_fetch(fetch_item(
+                    target.group,
+                    self.share_consumers.dead_letters.next,
+                )));
+                let pending_request = PendingRequest::ShareConsumer(ShareConsumerRequest::DeadLetters);
                 self.send_request(target, vec![target.group], 14, pending_request, 1_000, request);
             }
             return Ok(false);
         }
-        for partition in 0..USED {
+        for partition in 0..USED_PARTITIONS {
             for (offset, record) in &self.share_consumers.partitions[partition].records {
-                let reason = match self.share_consumers.letters.found.get(&(partition, *offset)) {
+                let reason = match self.share_consumers.dead_letters.found.get(&(partition, *offset)) {
                     None if !record.may_be_accepted => "is missing from",
                     Some(count) if !record.may_be_rejected && *count < self.deliveries_max() => {
                         "has no cause to be in"
@@ -64,8 +66,8 @@ impl World {
         Ok(true)
     }
 
-    pub(crate) fn dead_letters_read(&mut self, outcome: &FetchOutcome) -> Result<(), String> {
-        for (_, data) in outcome.records.iter().flat_map(|piece| batches(piece)).flatten() {
+    pub(crate) fn on_dead_letters_read(&mut self, outcome: &FetchOutcome) -> Result<(), String> {
+        for (_, data) in outcome.records.iter().flat_map(|chunk| batches(chunk)).flatten() {
             let records =
                 Records::open(data, &DecompressCaps::default()).map_err(|reason| reason.to_string())?;
             for record in records.iter().flatten() {
@@ -84,16 +86,17 @@ impl World {
                 });
                 let known = self
                     .share_consumers
-                    .letters
+                    .dead_letters
                     .found
                     .entry((partition as usize, offset))
                     .or_insert(i16::MAX);
                 *known = (*known).min(count as i16);
             }
         }
-        let letters = &mut self.share_consumers.letters;
-        letters.next = end_of(&outcome.records).unwrap_or(letters.next);
-        letters.is_read = outcome.error == ErrorCode::None && letters.next >= outcome.high_watermark.0;
+        let dead_letters = &mut self.share_consumers.dead_letters;
+        dead_letters.next = end_of(&outcome.records).unwrap_or(dead_letters.next);
+        dead_letters.is_read =
+            outcome.error == ErrorCode::None && dead_letters.next >= outcome.high_watermark.0;
         Ok(())
     }
 }

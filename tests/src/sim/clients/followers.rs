@@ -6,7 +6,7 @@
 //! determine it.
 
 use chronik_core::shard::message::{
-    EpochAnswer, EpochQuery, FetchItem, FetchOutcome, FetchSlice, Isolation, Request,
+    EpochOutcome, EpochQuery, FetchItem, FetchOutcome, FetchSlice, Isolation, Request,
 };
 use chronik_net::codec::ErrorCode;
 use chronik_wal::types::{LeaderEpoch, RaftGroupId};
@@ -20,11 +20,11 @@ use crate::sim::world::World;
 
 impl World {
     /// Fetches from a nearby replica, which may be a follower.
-    pub(crate) fn fetch_nearby(&mut self) {
+    pub(crate) fn fetch_from_follower(&mut self) {
         let Some((topic_partition, leader)) = self.random_partition() else { return };
         let node = self.rng.random_range(0..self.plan.nodes);
         let Some(target) = self.target(node, leader.group) else { return };
-        let floor = self.model.floor(topic_partition);
+        let floor = self.model.known_bounds(topic_partition);
         let offset = match self.rng.random_range(0..3) {
             0 => floor.high_watermark,
             1 => floor.log_start,
@@ -43,13 +43,13 @@ impl World {
             elsewhere: None,
         };
         let request = Request::FetchFrom { slice, rack: "nearby".into() };
-        let pending_request = PendingRequest::FetchNearby(topic_partition, offset);
+        let pending_request = PendingRequest::FollowerFetch(topic_partition, offset);
         self.send_request(target, vec![target.group], 12, pending_request, u64::from(max_wait_ms), request);
     }
 
     /// Checks a fetch response from a replica that may be a follower. The checks are those for a leader,
     /// except that the replica may lag.
-    pub(crate) fn fetched_nearby(
+    pub(crate) fn check_follower_fetch(
         &mut self,
         topic_partition: TopicPartition,
         offset: i64,
@@ -57,7 +57,7 @@ impl World {
     ) -> Result<(), String> {
         let group = self.model.partition(topic_partition).map(|partition| partition.group);
         // Nothing is known about a partition whose creation has not been acknowledged yet.
-        let committed = group.map_or(i64::MAX, |group| self.watch.committed_offset(group));
+        let committed = group.map_or(i64::MAX, |group| self.observer.committed_offset(group));
         let log_start = outcome.log_start_offset.0;
         match outcome.error {
             // The replica does not know yet that this offset is committed.
@@ -77,17 +77,17 @@ impl World {
             )),
             ErrorCode::None => {
                 self.count(if log_start <= offset { "read nearby" } else { "read below the start" });
-                let known = self.model.floor(topic_partition);
+                let known = self.model.known_bounds(topic_partition);
                 let reported =
                     Bounds { high_watermark: outcome.high_watermark.0, log_start, ..Bounds::default() };
-                self.fetched(topic_partition, offset, Bounds::default(), outcome, true)?;
-                self.model.shown_nearby(topic_partition, reported);
+                self.check_fetch(topic_partition, offset, Bounds::default(), outcome, true)?;
+                self.model.note_follower_bounds(topic_partition, reported);
                 if let Some(partition) = self.model.partition(topic_partition) {
                     (partition.high_watermark, partition.log_start) = (known.high_watermark, known.log_start);
                 }
                 Ok(())
             }
-            code => self.may_fail(topic_partition, code),
+            code => self.check_expected_error(topic_partition, code),
         }
     }
 
@@ -101,7 +101,7 @@ impl World {
         let Some(leader) = view.and_then(|view| view.leader) else { return };
         let epoch = self.rng.random_range(0..=leader.epoch.0);
         self.count("epoch asked");
-        let floor = self.model.floor(topic_partition);
+        let floor = self.model.known_bounds(topic_partition);
         let query =
             EpochQuery { group: target.group, current_epoch: leader.epoch, epoch: LeaderEpoch(epoch) };
         let pending_request = PendingRequest::EpochEnd(topic_partition, query, floor);
@@ -121,7 +121,7 @@ impl World {
         topic_partition: TopicPartition,
         query: EpochQuery,
         floor: Bounds,
-        response: EpochAnswer,
+        response: EpochOutcome,
         stale: &[(RaftGroupId, u64)],
     ) -> Result<(), String> {
         match response.error {
@@ -130,7 +130,7 @@ impl World {
                 self.count("epoch fenced");
                 return Ok(());
             }
-            code => return self.may_fail(topic_partition, code),
+            code => return self.check_expected_error(topic_partition, code),
         }
         self.count("epoch told");
         let floor = if stale.is_empty() { floor } else { Bounds::default() };
@@ -147,10 +147,10 @@ impl Model {
         topic_partition: TopicPartition,
         query: EpochQuery,
         floor: Bounds,
-        response: EpochAnswer,
+        response: EpochOutcome,
     ) -> Result<(), String> {
         let (pending_request, end) = (query.epoch.0, response.end_offset.0);
-        let deleted = |offset: i64| !self.is_kept(topic_partition, offset);
+        let deleted = |offset: i64| !self.is_retained(topic_partition, offset);
         let Some(topic) = self.topics.get(&topic_partition.0) else { return Ok(()) };
         let Some(partition) = topic.partitions.get(&topic_partition.1) else { return Ok(()) };
         let known = || {

@@ -38,7 +38,7 @@ pub struct Member {
     /// The generation, once the member has joined.
     pub(crate) generation: Option<i32>,
     /// Whether the member has received its assignment. From then on, no coordinator may forget the member.
-    settled: bool,
+    has_assignment: bool,
     has_request: bool,
 }
 
@@ -61,7 +61,7 @@ impl Member {
 
     /// Returns the member ID and generation for offset commits, once the member has its assignment.
     pub(crate) fn identity(&self) -> Option<(StrBytes, i32)> {
-        self.settled.then(|| self.id.clone().zip(self.generation)).flatten()
+        self.has_assignment.then(|| self.id.clone().zip(self.generation)).flatten()
     }
 }
 
@@ -75,7 +75,7 @@ impl World {
         let Some(snapshot) = self.random_snapshot() else { return };
         let Some(target) = self.coordinator(&group, &snapshot) else { return };
         let member = &self.clients.member;
-        match (member.generation, member.settled) {
+        match (member.generation, member.has_assignment) {
             (None, _) => self.send_as_member(target, MemberRequest::Join, join(member), 9),
             (Some(generation), false) => {
                 let request = sync(member, generation);
@@ -109,7 +109,7 @@ impl World {
     }
 
     /// Handles a request of the member whose outcome is unknown.
-    pub(crate) fn member_not_decided(&mut self, operation: MemberRequest) {
+    pub(crate) fn on_member_unknown(&mut self, operation: MemberRequest) {
         self.clients.member.has_request = false;
         if operation == MemberRequest::Join {
             self.clients.member = Member { groups: self.clients.member.groups + 1, ..Member::default() };
@@ -141,14 +141,14 @@ impl World {
             }
             (MemberRequest::Sync, 0, _) => {
                 self.count("member settled");
-                self.clients.member.settled = true;
+                self.clients.member.has_assignment = true;
             }
             (MemberRequest::Heartbeat, 0, _) => self.count("member heard"),
             // A member that has not received its assignment exists only in memory, and may be lost with its
             // coordinator.
             (MemberRequest::Join | MemberRequest::Sync, _, _) if !RETRIABLE[..4].contains(&code) => {
                 self.count("member starts over");
-                self.member_not_decided(MemberRequest::Join);
+                self.on_member_unknown(MemberRequest::Join);
             }
             _ if RETRIABLE.contains(&code) => self.count("member to ask again"),
             (operation, code, _) => {
@@ -163,7 +163,7 @@ impl World {
     }
 
     /// Checks that a rejected offset commit of the member has a retriable error.
-    pub(crate) fn member_commit_rejected(&self, code: i16) -> Result<(), String> {
+    pub(crate) fn check_rejected_member_commit(&self, code: i16) -> Result<(), String> {
         match RETRIABLE.contains(&code) {
             true => Ok(()),
             false => Err(format!(

@@ -32,7 +32,7 @@ use super::requests::fetch_item;
 use super::source_log::{SourceLog, source_value};
 use super::txn_producers::REQUEST_TIMEOUT_MS;
 use super::{PendingRequest, Target};
-use crate::sim::checks::finish::whole;
+use crate::sim::checks::finish::full_fetch;
 use crate::sim::setup::WALL_START_MS;
 use crate::sim::world::{Phase, World};
 
@@ -130,7 +130,7 @@ impl World {
     /// Sends the operator's next command for a topic.
     fn operate_mirror(&mut self, topic: usize) {
         let Some(snapshot) = self.random_snapshot().filter(|_| !self.mirrors.is_changing) else { return };
-        let (source, is_work) = (SOURCE.to_owned(), self.phase == Phase::Work);
+        let (source, is_work_phase) = (SOURCE.to_owned(), self.phase == Phase::Work);
         let is_due = self.clients.operations * 4 > self.plan.operations * (topic as u64 + 2);
         let enter = |id, phase| MirrorRequest::Enter { topics: vec![id], phase };
         let request = match (snapshot.mirrors.links.get(SOURCE), phase_of(&snapshot, topic)) {
@@ -142,17 +142,19 @@ impl World {
                 MirrorRequest::Follow { source, revision: link.revision, topics, is_last: true }
             }
             (_, Some((_, MirrorPhase::Promoted))) => return,
-            (_, Some((id, _))) if is_due && is_work => {
+            (_, Some((id, _))) if is_due && is_work_phase => {
                 self.mirrors.topics[topic].is_promotion_requested = true;
                 MirrorRequest::Promote { topics: vec![(id, vec![-1])], is_forced: true }
             }
             (_, Some((id, MirrorPhase::Paused))) => enter(id, MirrorPhase::Following),
-            (_, Some((id, _))) if is_work && self.rng.random_bool(0.1) => enter(id, MirrorPhase::Paused),
+            (_, Some((id, _))) if is_work_phase && self.rng.random_bool(0.1) => {
+                enter(id, MirrorPhase::Paused)
+            }
             _ => return,
         };
         let json = serde_json::to_vec(&request).expect("plain data");
         let request = UpdateFeaturesRequest::default().with_unknown_tagged_field(tags::MIRROR, json.into());
-        let Some(target) = self.some_shard_0() else { return };
+        let Some(target) = self.random_shard_0() else { return };
         self.mirrors.is_changing = true;
         self.send_mirror_change(
             target,
@@ -284,7 +286,7 @@ impl World {
     }
 
     /// Handles a request whose outcome is unknown.
-    pub(crate) fn mirror_not_decided(&mut self, operation: &MirrorOperation) {
+    pub(crate) fn on_mirror_unknown(&mut self, operation: &MirrorOperation) {
         match *operation {
             MirrorOperation::Change => self.mirrors.is_changing = false,
             MirrorOperation::Position(topic, node)
@@ -309,7 +311,7 @@ impl World {
     ) -> Result<(), String> {
         match (operation, reply) {
             (MirrorOperation::Position(topic, node), Reply::MirrorPositions(found)) => {
-                self.position_found(topic, node, found[0]);
+                self.on_mirror_position(topic, node, found[0]);
             }
             (MirrorOperation::Confirm(topic, node, at), Reply::Controller(reply)) => {
                 let phase = self.nodes[node].snapshot.as_ref().and_then(|known| phase_of(known, topic));
@@ -329,7 +331,7 @@ impl World {
             (MirrorOperation::Append(topic, node), Reply::Produce(outcomes))
                 if outcomes[0].error == ErrorCode::OffsetOutOfRange =>
             {
-                self.mirror_not_decided(&MirrorOperation::Append(topic, node));
+                self.on_mirror_unknown(&MirrorOperation::Append(topic, node));
                 self.mirrors.topics[topic].misplaced += 1;
                 if self.mirrors.topics[topic].misplaced > MISPLACED_MAX {
                     return Err(format!(
@@ -339,10 +341,10 @@ impl World {
                 }
             }
             (MirrorOperation::Write(topic), Reply::Produce(outcomes)) => {
-                return self.mirror_written(topic, &outcomes[0]);
+                return self.on_mirror_written(topic, &outcomes[0]);
             }
             (MirrorOperation::Read(topic, offset), Reply::Fetch(outcomes)) => {
-                return self.mirror_read(topic, offset, &outcomes[0]);
+                return self.on_mirror_read(topic, offset, &outcomes[0]);
             }
             (
                 operation @ (MirrorOperation::Commit { .. } | MirrorOperation::Committed { .. }),
@@ -350,12 +352,12 @@ impl World {
             ) => {
                 return self.check_mirrored_group(&operation, &response, is_stale);
             }
-            (operation, _) => self.mirror_not_decided(&operation),
+            (operation, _) => self.on_mirror_unknown(&operation),
         }
         Ok(())
     }
 
-    fn position_found(&mut self, topic: usize, node: usize, position: Option<MirrorPosition>) {
+    fn on_mirror_position(&mut self, topic: usize, node: usize, position: Option<MirrorPosition>) {
         let shard_0 = self.target(node, RaftGroupId::METADATA);
         let fetcher = self.fetcher(topic, node);
         let was_open = fetcher.open.is_some();
@@ -369,7 +371,7 @@ impl World {
         }
     }
 
-    fn mirror_written(&mut self, topic: usize, outcome: &ProduceOutcome) -> Result<(), String> {
+    fn on_mirror_written(&mut self, topic: usize, outcome: &ProduceOutcome) -> Result<(), String> {
         let mirror = &mut self.mirrors.topics[topic];
         mirror.is_writing = false;
         match outcome.error {
@@ -397,12 +399,13 @@ impl World {
         };
         let mirror = &mut self.mirrors.topics[topic];
         mirror.source.finish(wall_ms);
-        if phase != MirrorPhase::Promoted && self.watch.committed_offset(target.group) < mirror.source.end {
+        if phase != MirrorPhase::Promoted && self.observer.committed_offset(target.group) < mirror.source.end
+        {
             self.operate_mirror(topic);
             (0..self.nodes.len()).try_for_each(|node| self.step_fetcher(topic, node))?;
         } else {
             let offset = mirror.read.1;
-            let request = Request::Fetch(whole(fetch_item(target.group, offset)));
+            let request = Request::Fetch(full_fetch(fetch_item(target.group, offset)));
             self.send_request(
                 target,
                 vec![target.group],
@@ -415,7 +418,7 @@ impl World {
         Ok(false)
     }
 
-    fn mirror_read(&mut self, topic: usize, offset: i64, outcome: &FetchOutcome) -> Result<(), String> {
+    fn on_mirror_read(&mut self, topic: usize, offset: i64, outcome: &FetchOutcome) -> Result<(), String> {
         let (name, mirror) = (TOPICS[topic], &mut self.mirrors.topics[topic]);
         let (found, next) = &mut mirror.read;
         match outcome.error {
@@ -423,7 +426,7 @@ impl World {
             ErrorCode::None => *next = end_of(&outcome.records).unwrap_or(offset),
             _ => {}
         }
-        for (info, data) in outcome.records.iter().flat_map(|piece| batches(piece)).flatten() {
+        for (info, data) in outcome.records.iter().flat_map(|chunk| batches(chunk)).flatten() {
             if info.is_control() && !info.has_producer_id() && info.next_offset() == outcome.high_watermark {
                 continue;
             }

@@ -33,12 +33,12 @@ use chronik_wal::types::{RaftGroupId, ShardId};
 use rand::Rng;
 use rand::rngs::SmallRng;
 
-use self::acls::Fact;
+use self::acls::Setting;
 use self::admin::AdminRequest;
 use self::consumers::ConsumerRequest;
 use self::groups::MemberRequest;
 use self::mirrors::MirrorOperation;
-use self::records::{Sent, TopicPartition};
+use self::records::{SentBatch, TopicPartition};
 use self::share_consumers::ShareConsumerRequest;
 use self::txn_producers::TxnProducerRequest;
 use super::checks::caching::Caching;
@@ -62,14 +62,14 @@ const WINDOW: usize = 3;
 
 /// Number of recent batches per producer that a broker recognizes as duplicates. A producer never sends more
 /// than this many batches beyond one that it may have to resend.
-const REMEMBERED: u64 = 5;
+const RETAINED_BATCHES: u64 = 5;
 
 /// An unacknowledged batch of an idempotent producer.
 #[derive(Clone, Debug)]
 pub struct Unacknowledged {
-    pub(super) sent: Sent,
+    pub(super) sent: SentBatch,
     /// Number of batches sent before this one.
-    pub(super) before: u64,
+    pub(super) batches_before: u64,
     /// Number of in-flight requests that contain this batch.
     pub(super) in_flight: u32,
 }
@@ -82,14 +82,14 @@ pub struct ProducerPartitionState {
     pub(super) batches: u64,
     pub(super) unacknowledged: VecDeque<Unacknowledged>,
     /// The last acknowledged batch, kept for sending deliberate duplicates.
-    pub(super) last: Option<(Sent, i64)>,
-    /// Whether a request with one of these batches has timed out. See `World::gives_up`.
+    pub(super) last: Option<(SentBatch, i64)>,
+    /// Whether a request with one of these batches has timed out. See `World::abandons_partition`.
     pub(super) timed_out: bool,
     /// Destination of the in-flight batches: the node, and the number of times that it has started (which
     /// identifies its process).
     pub(super) sent_to: (usize, u64),
     /// Whether the topic was deleted or the producer has stopped sending to this partition.
-    pub(super) dead: bool,
+    pub(super) is_abandoned: bool,
 }
 
 /// An idempotent producer.
@@ -97,59 +97,59 @@ pub struct ProducerPartitionState {
 pub struct Producer {
     pub(super) id: Option<i64>,
     pub(super) has_request: bool,
-    pub(super) lanes: BTreeMap<TopicPartition, ProducerPartitionState>,
+    pub(super) partitions: BTreeMap<TopicPartition, ProducerPartitionState>,
 }
 
 /// A batch in a produce request.
 #[derive(Clone, Debug)]
-pub struct InRequest {
-    pub(super) sent: Sent,
+pub struct RequestBatch {
+    pub(super) sent: SentBatch,
     /// The idempotent producer that sent it.
     pub(super) producer: Option<usize>,
     /// Base offset of the earlier acknowledgement, if this batch is a deliberate duplicate.
-    pub(super) again: Option<i64>,
+    pub(super) duplicate_of: Option<i64>,
 }
 
 /// An in-flight request.
 #[derive(Clone, Debug)]
 pub enum PendingRequest {
     /// Produce.
-    Produce(Vec<InRequest>),
+    Produce(Vec<RequestBatch>),
     /// A Produce request that the model does not track, because its batches may be lost after the
     /// acknowledgement: with `acks=1`, or with power cuts under write caching.
-    ProduceUntracked(Vec<InRequest>, Acks),
+    ProduceUntracked(Vec<RequestBatch>, Acks),
     /// Fetch, with the offset and the known bounds of each partition.
     Fetch(Vec<(TopicPartition, i64, Bounds)>),
     /// Fetch at an offset from a nearby replica, which may be a follower.
-    FetchNearby(TopicPartition, i64),
+    FollowerFetch(TopicPartition, i64),
     /// OffsetForLeaderEpoch.
     EpochEnd(TopicPartition, EpochQuery, Bounds),
     /// ListOffsets, with the requested timestamp or its special value.
-    Offsets(TopicPartition, i64, Bounds),
+    ListOffsets(TopicPartition, i64, Bounds),
     /// DeleteRecords, up to an offset.
     DeleteRecords(TopicPartition, i64, Bounds),
     /// A metadata change.
     Admin(AdminRequest),
     /// A change of a user's password or ACLs.
-    Permissions(Fact),
+    Permissions(Setting),
     /// A request for a producer ID.
     ProducerId(usize),
     /// OffsetCommit of a consumer group.
-    Commit(String, TopicPartition, i64),
+    OffsetCommit(String, TopicPartition, i64),
     /// OffsetFetch of a consumer group, with the latest offset known to be committed.
-    Committed(String, TopicPartition, Option<i64>),
+    OffsetFetch(String, TopicPartition, Option<i64>),
     /// A request from the classic consumer group member to its coordinator.
     Member(MemberRequest),
     /// A request from a member of the consumer group that uses the new protocol.
     Consumer(ConsumerRequest),
     /// A request from a member of the share group.
-    ShareTestMember(ShareConsumerRequest),
+    ShareConsumer(ShareConsumerRequest),
     /// A request from a transactional producer.
     TxnProducer(TxnProducerRequest),
     /// A `read_committed` fetch, with the last stable offset known when it was sent.
-    Moved(i32, i64),
+    TxnFetch(i32, i64),
     /// OffsetFetch for the offset that a transactional producer has committed.
-    MovedOffset(usize),
+    TxnOffsetFetch(usize),
     /// A request that concerns the mirror topics.
     Mirror(MirrorOperation),
     /// A request that checks progress while a fault lasts.
@@ -157,11 +157,11 @@ pub enum PendingRequest {
     /// Fetch during the final read.
     Read(TopicPartition, i64),
     /// ListOffsets for the earliest and latest offsets during the final read.
-    Ends(TopicPartition),
+    LogBounds(TopicPartition),
     /// Produce of the batch that probes whether a partition accepts writes.
-    Probe(Sent),
+    Probe(SentBatch),
     /// ListOffsets by timestamp during the final read.
-    Time(TopicPartition, i64),
+    TimestampLookup(TopicPartition, i64),
 }
 
 /// The destination of a request: the node and shard that the client believes to lead a Raft group.
@@ -191,28 +191,28 @@ pub struct Clients {
     pub(super) next_call: u64,
     pub(super) operations: u64,
     /// IDs of the requests that clients have abandoned.
-    pub(super) gone: BTreeSet<u64>,
+    pub(super) abandoned: BTreeSet<u64>,
     /// Consumer groups and partitions with an offset commit in flight.
     pub(super) committing: BTreeSet<(String, TopicPartition)>,
     pub(super) member: self::groups::Member,
     pub(super) admin: self::admin::Names,
-    pub(super) reading: super::checks::finish::Reading,
+    pub(super) final_read: super::checks::finish::FinalRead,
     /// The longest time between two operations, in microseconds.
-    pub(super) pace_us: u64,
+    pub(super) interval_us_max: u64,
 }
 
 impl Clients {
     /// Creates clients that have sent nothing yet.
     pub fn new(rng: &mut SmallRng, plan: &RunPlan) -> Self {
-        let paces_us = match plan.nodes {
+        let intervals_us = match plan.nodes {
             1 => [600, 4_000, 20_000],
             // Use the slowest pace so that the run lasts long enough, because a revoked permission may remain
             // in effect for several seconds.
-            _ if plan.acls || plan.lasting.is_some() => [50_000; 3],
+            _ if plan.acls || plan.lasting_fault.is_some() => [50_000; 3],
             _ => [6_000, 20_000, 50_000],
         };
         Self {
-            gone: BTreeSet::new(),
+            abandoned: BTreeSet::new(),
             producers: vec![Producer::default(); 3],
             next_record: 1,
             next_call: 1,
@@ -220,8 +220,8 @@ impl Clients {
             committing: BTreeSet::new(),
             member: self::groups::Member::default(),
             admin: self::admin::Names::default(),
-            reading: super::checks::finish::Reading::default(),
-            pace_us: paces_us[rng.random_range(0..3)],
+            final_read: super::checks::finish::FinalRead::default(),
+            interval_us_max: intervals_us[rng.random_range(0..3)],
         }
     }
 }
@@ -231,7 +231,7 @@ impl World {
     pub(super) fn clients_step(&mut self) -> Result<(), String> {
         self.check_deadlines()?;
         self.expire_requests();
-        self.note_troubles();
+        self.reset_healthy_periods();
         self.probe_authorization()?;
         if self.nodes.iter().any(|node| node.is_up()) {
             let may_end = self.liveness_step()?;
@@ -239,32 +239,32 @@ impl World {
                 && self.clients.operations + 1 >= self.plan.operations
                 && !(may_end && self.deletions_are_done()?);
             match self.phase {
-                Phase::Work if is_waiting => self.consumers.troubled_us = self.now_us(),
-                Phase::Work if self.plan.mirrors => self.mirror_step().map(|()| self.work())?,
-                Phase::Work => self.work(),
+                Phase::Work if is_waiting => self.consumers.last_disruption_us = self.now_us(),
+                Phase::Work if self.plan.mirrors => self.mirror_step().map(|()| self.workload_step())?,
+                Phase::Work => self.workload_step(),
                 _ => self.finish_step()?,
             }
         }
         if self.phase != Phase::Done {
-            let delay_us = self.rng.random_range(50..self.clients.pace_us);
-            self.queue.after(delay_us, WorldEvent::Clients);
+            let delay_us = self.rng.random_range(50..self.clients.interval_us_max);
+            self.queue.schedule_after(delay_us, WorldEvent::Clients);
         }
         Ok(())
     }
 
-    fn work(&mut self) {
+    fn workload_step(&mut self) {
         // Operations are not counted until the cluster has a topic or `FORMING_US_MAX` has passed.
         if !self.model.topics.is_empty() || self.now_us() > FORMING_US_MAX {
             self.clients.operations += 1;
             self.incident_step();
         }
         if self.clients.operations >= self.plan.operations {
-            self.phase = Phase::Settle;
-            self.faults_end();
+            self.phase = Phase::Converge;
+            self.end_faults();
             return;
         }
         if self.plan.groups {
-            self.consumers.troubled_us = self.now_us();
+            self.consumers.last_disruption_us = self.now_us();
             match self.rng.random_range(0..3) {
                 0 => {
                     self.count(if self.plan.streams {
@@ -276,7 +276,7 @@ impl World {
                 }
                 1 => {
                     self.count("share group steps");
-                    self.sharer_step();
+                    self.share_consumer_step();
                 }
                 _ => {}
             }
@@ -284,22 +284,22 @@ impl World {
         if self.plan.acls && self.rng.random_bool(0.06) {
             return self.change_permissions();
         }
-        if self.plan.moves && self.rng.random_bool(0.15) {
+        if self.plan.reassigns && self.rng.random_bool(0.15) {
             return match self.rng.random_range(0..10) {
-                0..4 => self.fetch_nearby(),
+                0..4 => self.fetch_from_follower(),
                 4..7 => self.request_epoch_end(),
                 _ => self.member_step(),
             };
         }
         if self.plan.churns {
             // The transactional producers get extra steps, because each transaction takes many steps.
-            if self.rng.random_bool(0.04) { self.churn() } else { self.move_on() }
+            if self.rng.random_bool(0.04) { self.churn() } else { self.step_random_txn_producer() }
         }
         if self.plan.transacts && self.rng.random_bool(0.3) {
             return match self.rng.random_range(0..30) {
-                0 => self.replace_some_txn_producer(),
+                0 => self.replace_random_txn_producer(),
                 1..7 => self.read_committed_records(),
-                _ => self.move_on(),
+                _ => self.step_random_txn_producer(),
             };
         }
         match self.rng.random_range(0..100) {
@@ -307,12 +307,12 @@ impl World {
             0..45 => self.produce_idempotent(),
             45..50 if self.plan.caching.is_some() => self.produce_burst(),
             45..58 => self.produce_plain(),
-            58..75 => self.fetch_something(),
+            58..75 => self.fetch_random(),
             75..80 => self.request_offsets(),
             80..83 if self.plan.deletes_records => self.delete_records(),
             83..91 => self.commit_or_read_offset(),
-            91..99 => self.administrate(),
-            _ => self.repeat_on_purpose(),
+            91..99 => self.admin_step(),
+            _ => self.send_duplicate(),
         }
     }
 
@@ -328,7 +328,7 @@ impl World {
     ) {
         let id = self.clients.next_call;
         self.clients.next_call += 1;
-        let (deadline_us, patience_us) = match timeout_ms {
+        let (deadline_us, abandon_us) = match timeout_ms {
             u64::MAX => (u64::MAX, u64::MAX),
             ms => {
                 let timeout_us = self.now_us() + ms * 1_000;
@@ -342,7 +342,7 @@ impl World {
             groups,
             requested_us,
             deadline_us,
-            abandon_at_us: patience_us,
+            abandon_at_us: abandon_us,
         };
         self.pending.insert(id, pending);
         if let Some(request) = self.send_as_user(to.node, connection, to.shard, id, request) {
@@ -366,20 +366,20 @@ impl World {
 
     /// Abandons overdue produce requests to a paused node. The node still receives them when it resumes.
     fn expire_requests(&mut self) {
-        if !self.network.is_troubled() {
+        if !self.network.has_faults() {
             return;
         }
         let now_us = self.now_us();
-        let mut given_up = Vec::new();
+        let mut abandoned = Vec::new();
         for (id, pending) in &self.pending {
-            let still = self.nodes[pending.node].paused && pending.abandon_at_us < now_us;
-            if still && matches!(pending.request, PendingRequest::Produce(_)) {
-                given_up.push(*id);
+            let is_overdue = self.nodes[pending.node].paused && pending.abandon_at_us < now_us;
+            if is_overdue && matches!(pending.request, PendingRequest::Produce(_)) {
+                abandoned.push(*id);
             }
         }
-        for id in given_up {
+        for id in abandoned {
             self.count("given up");
-            self.clients.gone.insert(id);
+            self.clients.abandoned.insert(id);
             if let Some(pending) = self.pending.remove(&id) {
                 self.outcome_unknown(pending.request);
             }
@@ -389,8 +389,9 @@ impl World {
     /// Returns a client's view of the cluster: the metadata of a random responsive node.
     pub(super) fn random_snapshot(&mut self) -> Option<Arc<Snapshot>> {
         // A node that has not joined a cluster yet has no metadata.
-        let knows = |node: &&Node| node.snapshot.as_ref().is_some_and(|known| known.cluster_id.is_some());
-        let up = self.nodes.iter().filter(|node| node.is_up() && !node.paused).filter(knows);
+        let has_cluster_id =
+            |node: &&Node| node.snapshot.as_ref().is_some_and(|known| known.cluster_id.is_some());
+        let up = self.nodes.iter().filter(|node| node.is_up() && !node.paused).filter(has_cluster_id);
         let up: Vec<usize> = up.map(|node| node.number).collect();
         if up.is_empty() {
             return None;
@@ -441,7 +442,7 @@ impl World {
         let Some(pending) = self.pending.remove(&id) else {
             // Responses from a process that has exited may arrive after the client has abandoned the
             // connection.
-            if self.clients.gone.remove(&id) {
+            if self.clients.abandoned.remove(&id) {
                 return Ok(());
             }
             return Err(format!("request {id} got two responses"));
@@ -450,8 +451,8 @@ impl World {
             self.count("unavailable");
             if let PendingRequest::Produce(items) = &pending.request {
                 for item in items {
-                    if let Some(lane) = self.lane(item) {
-                        lane.timed_out = true;
+                    if let Some(partition_state) = self.producer_partition(item) {
+                        partition_state.timed_out = true;
                     }
                 }
             }
@@ -477,11 +478,11 @@ impl World {
     }
 
     /// Drops the pending requests to a node whose process has exited. Each may or may not have taken effect.
-    pub(super) fn lose_pending(&mut self, node: usize) {
+    pub(super) fn drop_pending(&mut self, node: usize) {
         let of_node = |(id, pending): (&u64, &Pending)| (pending.node == node).then_some(*id);
         let lost: Vec<u64> = self.pending.iter().filter_map(of_node).collect();
         for id in lost {
-            self.clients.gone.insert(id);
+            self.clients.abandoned.insert(id);
             if let Some(pending) = self.pending.remove(&id) {
                 self.outcome_unknown(pending.request);
             }
@@ -493,41 +494,41 @@ impl World {
         match pending_request {
             PendingRequest::Produce(items) => {
                 for item in items {
-                    self.batch_not_decided(&item);
+                    self.on_batch_unknown(&item);
                 }
             }
-            PendingRequest::Admin(operation) => self.admin_not_decided(&operation),
-            PendingRequest::Permissions(fact) => self.permissions_not_decided(fact),
+            PendingRequest::Admin(operation) => self.on_admin_unknown(&operation),
+            PendingRequest::Permissions(fact) => self.on_permission_change_unknown(fact),
             PendingRequest::ProducerId(producer) => self.clients.producers[producer].has_request = false,
-            PendingRequest::Commit(group, topic_partition, _) => {
+            PendingRequest::OffsetCommit(group, topic_partition, _) => {
                 self.clients.committing.remove(&(group, topic_partition));
             }
-            PendingRequest::Member(operation) => self.member_not_decided(operation),
-            PendingRequest::Consumer(operation) => self.consumer_not_decided(operation),
-            PendingRequest::ShareTestMember(operation) => self.sharer_not_decided(&operation),
-            PendingRequest::TxnProducer(operation) => self.txn_producer_not_decided(&operation),
-            PendingRequest::Mirror(operation) => self.mirror_not_decided(&operation),
-            PendingRequest::Moved(partition, _) => self.moved_not_decided(partition),
-            PendingRequest::MovedOffset(txn_producer) => self.on_moved_offset(txn_producer, None),
+            PendingRequest::Member(operation) => self.on_member_unknown(operation),
+            PendingRequest::Consumer(operation) => self.on_consumer_unknown(operation),
+            PendingRequest::ShareConsumer(operation) => self.on_share_consumer_unknown(&operation),
+            PendingRequest::TxnProducer(operation) => self.on_txn_producer_unknown(&operation),
+            PendingRequest::Mirror(operation) => self.on_mirror_unknown(&operation),
+            PendingRequest::TxnFetch(partition, _) => self.on_txn_fetch_unknown(partition),
+            PendingRequest::TxnOffsetFetch(txn_producer) => self.on_txn_offset(txn_producer, None),
             PendingRequest::Probe(_)
             | PendingRequest::Read(..)
-            | PendingRequest::Ends(_)
-            | PendingRequest::Time(..) => self.reading_failed(),
+            | PendingRequest::LogBounds(_)
+            | PendingRequest::TimestampLookup(..) => self.on_final_read_failed(),
             _ => {}
         }
     }
 
-    pub(super) fn batch_not_decided(&mut self, item: &InRequest) {
-        if let Some(lane) = self.lane(item)
+    pub(super) fn on_batch_unknown(&mut self, item: &RequestBatch) {
+        if let Some(partition_state) = self.producer_partition(item)
             && let Some(waiting) =
-                lane.unacknowledged.iter_mut().find(|other| other.sent.first == item.sent.first)
+                partition_state.unacknowledged.iter_mut().find(|other| other.sent.first == item.sent.first)
         {
             waiting.in_flight = waiting.in_flight.saturating_sub(1);
         }
     }
 
-    pub(super) fn lane(&mut self, item: &InRequest) -> Option<&mut ProducerPartitionState> {
-        self.clients.producers.get_mut(item.producer?)?.lanes.get_mut(&item.sent.topic_partition)
+    pub(super) fn producer_partition(&mut self, item: &RequestBatch) -> Option<&mut ProducerPartitionState> {
+        self.clients.producers.get_mut(item.producer?)?.partitions.get_mut(&item.sent.topic_partition)
     }
 }
 
@@ -540,16 +541,19 @@ impl ProducerPartitionState {
     pub(super) fn is_open(&self, to: Option<(usize, u64)>) -> bool {
         let waits = to.is_some_and(|to| !self.unacknowledged.is_empty() && self.sent_to != to);
         let window = if to.is_some() && self.last.is_none() { 1 } else { WINDOW };
-        !self.dead
+        !self.is_abandoned
             && !waits
             && self.unacknowledged.len() < window
-            && self.unacknowledged.front().is_none_or(|oldest| self.batches - oldest.before < REMEMBERED)
+            && self
+                .unacknowledged
+                .front()
+                .is_none_or(|oldest| self.batches - oldest.batches_before < RETAINED_BATCHES)
             && self.unacknowledged.iter().all(|waiting| waiting.in_flight > 0)
     }
 
     /// Whether batches must be resent: some are unacknowledged, and none is in flight.
     pub(super) fn wants_resend(&self) -> bool {
         let idle = self.unacknowledged.iter().all(|waiting| waiting.in_flight == 0);
-        !self.dead && idle && !self.unacknowledged.is_empty()
+        !self.is_abandoned && idle && !self.unacknowledged.is_empty()
     }
 }

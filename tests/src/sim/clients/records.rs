@@ -12,7 +12,7 @@ pub type TopicPartition = (Uuid, i32);
 
 /// A record as it was read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Seen {
+pub struct FetchedRecord {
     /// Offset of the record.
     pub offset: i64,
     /// Unique number of the record.
@@ -27,7 +27,7 @@ pub struct Seen {
 
 /// A batch to be sent.
 #[derive(Clone, Debug)]
-pub struct Sent {
+pub struct SentBatch {
     /// Number of the first record. The others follow consecutively.
     pub first: u64,
     /// Number of records.
@@ -60,7 +60,7 @@ pub fn is_tombstone(record: u64) -> bool {
     !(record / KEYS).is_multiple_of(3)
 }
 
-impl Sent {
+impl SentBatch {
     /// Encodes the batch.
     #[must_use]
     pub fn encode(&self) -> BytesMut {
@@ -117,8 +117,8 @@ fn value(number: u64, topic_partition: TopicPartition) -> Vec<u8> {
 
 /// Returns the offset that follows these batches.
 #[must_use]
-pub fn end_of(pieces: &[bytes::Bytes]) -> Option<i64> {
-    let batches = pieces.iter().flat_map(|piece| batch::batches(piece)).flatten();
+pub fn end_of(chunks: &[bytes::Bytes]) -> Option<i64> {
+    let batches = chunks.iter().flat_map(|chunk| batch::batches(chunk)).flatten();
     batches.last().map(|(info, _)| info.next_offset().0)
 }
 
@@ -127,8 +127,8 @@ pub fn end_of(pieces: &[bytes::Bytes]) -> Option<i64> {
 ///
 /// # Errors
 /// Fails if an empty batch comes with other batches.
-pub fn check_no_empty_batch(pieces: &[bytes::Bytes]) -> Result<(), String> {
-    let batches = pieces.iter().flat_map(|piece| batch::batches(piece)).flatten();
+pub fn check_no_empty_batch(chunks: &[bytes::Bytes]) -> Result<(), String> {
+    let batches = chunks.iter().flat_map(|chunk| batch::batches(chunk)).flatten();
     let counts: Vec<_> = batches.map(|(info, _)| info.record_count).collect();
     match counts.len() > 1 && counts.contains(&0) {
         true => Err(format!("a response has an empty batch among others; record counts: {counts:?}")),
@@ -142,14 +142,14 @@ pub fn check_no_empty_batch(pieces: &[bytes::Bytes]) -> Result<(), String> {
 /// # Errors
 /// Describes the first invalid batch or record.
 pub fn read(
-    pieces: &[bytes::Bytes],
+    chunks: &[bytes::Bytes],
     topic_partition: TopicPartition,
     is_compacted: bool,
-) -> Result<Vec<Seen>, String> {
+) -> Result<Vec<FetchedRecord>, String> {
     let mut seen = Vec::new();
     let mut next = None;
-    for piece in pieces {
-        for item in batch::batches(piece) {
+    for chunk in chunks {
+        for item in batch::batches(chunk) {
             let (info, bytes) =
                 item.map_err(|error| format!("invalid batch in a fetch response: {error}"))?;
             if next
@@ -170,7 +170,7 @@ fn read_batch(
     bytes: &[u8],
     topic_partition: TopicPartition,
     epoch: i32,
-    seen: &mut Vec<Seen>,
+    seen: &mut Vec<FetchedRecord>,
 ) -> Result<(), String> {
     let text = |error: BatchError| error.to_string();
     let mut batch_bytes = bytes.len() as u64;
@@ -187,7 +187,7 @@ fn read_batch(
         }
         let offset = record.offset.0;
         let (timestamp, epoch) = (record.timestamp, Some(epoch));
-        seen.push(Seen { offset, record: number, timestamp, epoch, batch_bytes });
+        seen.push(FetchedRecord { offset, record: number, timestamp, epoch, batch_bytes });
         batch_bytes = 0;
     }
     Ok(())

@@ -18,8 +18,8 @@ use chronik_wal::compress::Compression;
 use chronik_wal::types::{KafkaOffset, LeaderEpoch, RaftGroupId};
 use rand::Rng;
 
-use super::records::{Sent, TopicPartition, is_tombstone, key_of};
-use super::{InRequest, PendingRequest, Target, Unacknowledged};
+use super::records::{SentBatch, TopicPartition, is_tombstone, key_of};
+use super::{PendingRequest, RequestBatch, Target, Unacknowledged};
 use crate::sim::checks::caching::Caching;
 use crate::sim::setup::{WALL_START_MS, node_number};
 use crate::sim::world::World;
@@ -30,7 +30,7 @@ impl World {
         &mut self,
         topic_partition: TopicPartition,
         producer: Option<(i64, i32)>,
-    ) -> Sent {
+    ) -> SentBatch {
         let is_large = self.plan.direct_writes && self.rng.random_bool(0.4);
         let count = if is_large { self.rng.random_range(40..100) } else { self.rng.random_range(1..5) };
         let first = self.clients.next_record;
@@ -44,7 +44,7 @@ impl World {
                 self.model.tombstones.entry((topic_partition, key_of(record))).or_default().push(record);
             }
         }
-        Sent { first, count, topic_partition, timestamp, producer, codec, compacted }
+        SentBatch { first, count, topic_partition, timestamp, producer, codec, compacted }
     }
 
     /// Has an idempotent producer send its next batch, or resend its unacknowledged batches.
@@ -52,24 +52,29 @@ impl World {
         let number = self.rng.random_range(0..self.clients.producers.len());
         let Some(id) = self.clients.producers[number].id else { return self.request_producer_id(number) };
         let Some((topic_partition, target)) = self.random_partition() else { return };
-        let lane = self.clients.producers[number].lanes.entry(topic_partition).or_default();
-        if lane.wants_resend() {
+        let partition_state = self.clients.producers[number].partitions.entry(topic_partition).or_default();
+        if partition_state.wants_resend() {
             return self.resend(number, topic_partition, target);
         }
         let run = (target.node, self.nodes[target.node].starts);
-        if !lane.is_open((self.plan.nodes > 1).then_some(run)) {
+        if !partition_state.is_open((self.plan.nodes > 1).then_some(run)) {
             return;
         }
-        lane.sent_to = run;
-        let sequence = lane.next_sequence;
+        partition_state.sent_to = run;
+        let sequence = partition_state.next_sequence;
         let sent = self.new_batch(topic_partition, Some((id, sequence)));
-        if let Some(lane) = self.clients.producers[number].lanes.get_mut(&topic_partition) {
-            lane.next_sequence += sent.count as i32;
-            let before = lane.batches;
-            lane.batches += 1;
-            lane.unacknowledged.push_back(Unacknowledged { sent: sent.clone(), before, in_flight: 1 });
+        if let Some(partition_state) = self.clients.producers[number].partitions.get_mut(&topic_partition) {
+            partition_state.next_sequence += sent.count as i32;
+            let before = partition_state.batches;
+            partition_state.batches += 1;
+            partition_state.unacknowledged.push_back(Unacknowledged {
+                sent: sent.clone(),
+                batches_before: before,
+                in_flight: 1,
+            });
         }
-        let mut items = vec![(target.group, InRequest { sent, producer: Some(number), again: None })];
+        let mut items =
+            vec![(target.group, RequestBatch { sent, producer: Some(number), duplicate_of: None })];
         if self.rng.random_bool(0.3) {
             self.add_plain(&mut items, target);
         }
@@ -81,37 +86,43 @@ impl World {
     pub(crate) fn resend(&mut self, number: usize, topic_partition: TopicPartition, target: Target) {
         self.count("batches sent again");
         let run = (target.node, self.nodes[target.node].starts);
-        let Some(lane) = self.clients.producers[number].lanes.get_mut(&topic_partition) else { return };
-        lane.sent_to = run;
-        let count = if self.plan.nodes > 1 { 1 } else { lane.unacknowledged.len() };
-        lane.unacknowledged.iter_mut().take(count).for_each(|waiting| waiting.in_flight += 1);
-        let again: Vec<Sent> =
-            lane.unacknowledged.iter().take(count).map(|waiting| waiting.sent.clone()).collect();
-        for sent in again {
-            let item = InRequest { sent, producer: Some(number), again: None };
+        let Some(partition_state) = self.clients.producers[number].partitions.get_mut(&topic_partition)
+        else {
+            return;
+        };
+        partition_state.sent_to = run;
+        let count = if self.plan.nodes > 1 { 1 } else { partition_state.unacknowledged.len() };
+        partition_state.unacknowledged.iter_mut().take(count).for_each(|waiting| waiting.in_flight += 1);
+        let to_resend: Vec<SentBatch> =
+            partition_state.unacknowledged.iter().take(count).map(|waiting| waiting.sent.clone()).collect();
+        for sent in to_resend {
+            let item = RequestBatch { sent, producer: Some(number), duplicate_of: None };
             self.produce(number as u64, target, vec![(target.group, item)]);
         }
     }
 
     /// Deliberately sends a duplicate of an in-flight batch or of the last acknowledged batch.
-    pub(crate) fn repeat_on_purpose(&mut self) {
+    pub(crate) fn send_duplicate(&mut self) {
         let number = self.rng.random_range(0..self.clients.producers.len());
         let Some((topic_partition, target)) = self.random_partition() else { return };
-        let Some(lane) = self.clients.producers[number].lanes.get_mut(&topic_partition) else { return };
-        let newest = lane.unacknowledged.back_mut();
-        let again = match newest {
+        let Some(partition_state) = self.clients.producers[number].partitions.get_mut(&topic_partition)
+        else {
+            return;
+        };
+        let newest = partition_state.unacknowledged.back_mut();
+        let duplicate = match newest {
             Some(waiting) if waiting.in_flight > 0 => {
                 waiting.in_flight += 1;
                 (waiting.sent.clone(), None)
             }
             Some(_) => return,
-            None => match lane.last.clone() {
-                Some((sent, base)) if self.model.is_kept(topic_partition, base) => (sent, Some(base)),
+            None => match partition_state.last.clone() {
+                Some((sent, base)) if self.model.is_retained(topic_partition, base) => (sent, Some(base)),
                 _ => return,
             },
         };
         self.count("batches repeated on purpose");
-        let item = InRequest { sent: again.0, producer: Some(number), again: again.1 };
+        let item = RequestBatch { sent: duplicate.0, producer: Some(number), duplicate_of: duplicate.1 };
         self.produce(number as u64, target, vec![(target.group, item)]);
     }
 
@@ -126,21 +137,22 @@ impl World {
         }
     }
 
-    fn add_plain(&mut self, items: &mut Vec<(RaftGroupId, InRequest)>, to: Target) {
+    fn add_plain(&mut self, items: &mut Vec<(RaftGroupId, RequestBatch)>, to: Target) {
         let Some((topic_partition, target)) = self.random_partition() else { return };
         let same = target.node == to.node && target.shard == to.shard;
         if same && items.iter().all(|(group, _)| *group != target.group) {
             let sent = self.new_batch(topic_partition, None);
-            items.push((target.group, InRequest { sent, producer: None, again: None }));
+            items.push((target.group, RequestBatch { sent, producer: None, duplicate_of: None }));
         }
     }
 
-    pub(crate) fn produce(&mut self, connection: u64, to: Target, items: Vec<(RaftGroupId, InRequest)>) {
+    pub(crate) fn produce(&mut self, connection: u64, to: Target, items: Vec<(RaftGroupId, RequestBatch)>) {
         self.count("produce");
         // With `acks=1`, a batch may be lost with its leader. Idempotent producers never use `acks=1` in a
         // cluster.
-        let little = self.plan.nodes == 1 || items.iter().all(|(_, item)| item.producer.is_none());
-        let acks = if self.rng.random_bool(0.25) && little { Acks::Leader } else { Acks::All };
+        let allows_leader_acks =
+            self.plan.nodes == 1 || items.iter().all(|(_, item)| item.producer.is_none());
+        let acks = if self.rng.random_bool(0.25) && allows_leader_acks { Acks::Leader } else { Acks::All };
         let timeout_ms = if self.rng.random_bool(0.1) { 30 } else { 5_000 };
         let slice = ProduceSlice {
             acks,
@@ -173,7 +185,7 @@ impl World {
     }
 
     fn request_producer_id(&mut self, number: usize) {
-        let Some(target) = self.some_shard_0() else { return };
+        let Some(target) = self.random_shard_0() else { return };
         if std::mem::replace(&mut self.clients.producers[number].has_request, true) {
             return;
         }
@@ -183,7 +195,7 @@ impl World {
 
     /// Fetches one or two partitions from random offsets. At the end of a partition log, the fetch waits for
     /// more data.
-    pub(crate) fn fetch_something(&mut self) {
+    pub(crate) fn fetch_random(&mut self) {
         let Some((_, to)) = self.random_partition() else { return };
         let mut pending_request = Vec::new();
         let mut items = Vec::new();
@@ -193,9 +205,9 @@ impl World {
             if !same || items.iter().any(|item: &FetchItem| item.group == target.group) {
                 continue;
             }
-            let floor = self.model.floor(topic_partition);
+            let floor = self.model.known_bounds(topic_partition);
             let offset = match self.rng.random_range(0..4) {
-                0 => floor.shown,
+                0 => floor.max_reported_high_watermark,
                 1 => floor.log_start,
                 2 => 0,
                 _ => self.rng.random_range(floor.log_start..=floor.high_watermark.max(floor.log_start)),
@@ -244,9 +256,9 @@ impl World {
             2 => now_ms - self.rng.random_range(0..5_000),
             _ => -1,
         };
-        let floor = self.model.floor(topic_partition);
+        let floor = self.model.known_bounds(topic_partition);
         let query = offset_query(target.group, timestamp);
-        let pending_request = PendingRequest::Offsets(topic_partition, timestamp, floor);
+        let pending_request = PendingRequest::ListOffsets(topic_partition, timestamp, floor);
         self.send_request(
             target,
             vec![target.group],
@@ -259,7 +271,7 @@ impl World {
 
     pub(crate) fn delete_records(&mut self) {
         let Some((topic_partition, target)) = self.random_partition() else { return };
-        let floor = self.model.floor(topic_partition);
+        let floor = self.model.known_bounds(topic_partition);
         if floor.high_watermark == 0 || self.rng.random_bool(0.5) || self.is_compacted(topic_partition) {
             return;
         }
@@ -268,7 +280,7 @@ impl World {
     }
 
     pub(crate) fn delete_before(&mut self, topic_partition: TopicPartition, target: Target, before: i64) {
-        let floor = self.model.floor(topic_partition);
+        let floor = self.model.known_bounds(topic_partition);
         if let Some(partition) = self.model.partition(topic_partition) {
             partition.delete_requested = partition.delete_requested.max(before);
         }
@@ -283,7 +295,7 @@ impl World {
     pub(crate) fn commit_or_read_offset(&mut self) {
         let group = format!("group-{}", self.rng.random_range(0..3));
         if self.rng.random_bool(0.4) {
-            return self.read_some_offset(group);
+            return self.fetch_random_offset(group);
         }
         self.commit_offset(group);
     }
@@ -294,7 +306,7 @@ impl World {
         let snapshot = self.random_snapshot()?;
         // Runs with several nodes and no reassignments are used to detect planted bugs with known seeds. They
         // therefore always use the topic that is never deleted.
-        let topic = match self.plan.moves || self.plan.nodes == 1 {
+        let topic = match self.plan.reassigns || self.plan.nodes == 1 {
             true => {
                 let topics = snapshot.topics.values().filter(|topic| &*topic.name != CONSUMER_OFFSETS);
                 let topics: Vec<_> = topics.collect();
@@ -307,9 +319,9 @@ impl World {
         known.then(|| self.coordinator(group, &snapshot)).flatten().map(|target| (topic_partition, target))
     }
 
-    fn read_some_offset(&mut self, group: String) {
+    fn fetch_random_offset(&mut self, group: String) {
         if let Some((topic_partition, target)) = self.partition_to_commit(&group) {
-            self.read_committed(group, topic_partition, target);
+            self.fetch_committed_offset(group, topic_partition, target);
         }
     }
 
@@ -343,7 +355,7 @@ impl World {
             target,
             vec![target.group],
             5,
-            PendingRequest::Commit(group, topic_partition, offset),
+            PendingRequest::OffsetCommit(group, topic_partition, offset),
             6_000,
             request,
         );
@@ -356,13 +368,18 @@ impl World {
     }
 
     /// Returns shard 0 of a random responsive node. Any node accepts metadata requests.
-    pub(crate) fn some_shard_0(&mut self) -> Option<Target> {
+    pub(crate) fn random_shard_0(&mut self) -> Option<Target> {
         let snapshot = self.random_snapshot()?;
         self.target(node_number(snapshot.node), RaftGroupId::METADATA)
     }
 
     /// Fetches a committed offset.
-    pub(crate) fn read_committed(&mut self, group: String, topic_partition: TopicPartition, to: Target) {
+    pub(crate) fn fetch_committed_offset(
+        &mut self,
+        group: String,
+        topic_partition: TopicPartition,
+        to: Target,
+    ) {
         let topic = OffsetFetchRequestTopics::default()
             .with_topic_id(topic_partition.0)
             .with_partition_indexes(vec![topic_partition.1]);
@@ -376,7 +393,7 @@ impl World {
             to,
             vec![to.group],
             5,
-            PendingRequest::Committed(group, topic_partition, floor),
+            PendingRequest::OffsetFetch(group, topic_partition, floor),
             10_000,
             request,
         );

@@ -15,7 +15,7 @@ use chronik_core::coordinator::{GroupResponse, RequestKind};
 use chronik_core::metadata::names::{CONSUMER_OFFSETS, SHARE_STATE};
 use chronik_core::metadata::requests::ControllerRequest;
 use chronik_core::shard::message::{Acks, HeaderTrust, ProduceItem, ProduceSlice, Reply, Request};
-use chronik_core::shard::shares::{Budget, ShareItem, ShareRequest, ShareSlice, Wish};
+use chronik_core::shard::shares::{Budget, ShareFetchParams, ShareItem, ShareRequest, ShareSlice};
 use chronik_net::codec::modern::{
     Acknowledgement, Delivery, DescribeShareOffsets, DescribeShareOffsetsGroup, ModernRequest,
     ModernResponse, ShareHeartbeat, Start,
@@ -32,14 +32,14 @@ use super::{PendingRequest, Target};
 use crate::groups::{ACCEPT, FROM_START, REJECT, RELEASE};
 use crate::sim::setup::{WALL_START_MS, node_number};
 use crate::sim::world::{Phase, World};
-use crate::topics::{GROUP_RESOURCE, alteration, text};
+use crate::topics::{GROUP_RESOURCE, alter_request, text};
 
 /// Name of both the topic and the share group.
 pub const TOPIC: &str = "queue";
 pub const PARTITIONS: usize = 4;
 pub const REQUEST_TIMEOUT_MS: u64 = 10_000;
 /// Number of partitions that receive records, starting from partition 0.
-pub(crate) const USED: usize = 2;
+pub(crate) const USED_PARTITIONS: usize = 2;
 /// The value of every record.
 pub(crate) const VALUE: &[u8] = &[b'j'; 100];
 const BATCH_RECORDS: i64 = 3;
@@ -73,9 +73,9 @@ pub fn configs() -> impl Iterator<Item = (String, String)> {
 #[derive(Debug, Default)]
 pub struct ShareConsumers {
     /// The offsets that each member has acquired in its partition. `None` while its request is in flight.
-    hands: BTreeMap<usize, Option<Vec<i64>>>,
-    pub(crate) partitions: [Partition; USED],
-    pub(crate) letters: DeadLetters,
+    acquired: BTreeMap<usize, Option<Vec<i64>>>,
+    pub(crate) partitions: [Partition; USED_PARTITIONS],
+    pub(crate) dead_letters: DeadLetters,
     is_creating: bool,
     is_assigned: bool,
     is_deleted: bool,
@@ -121,7 +121,7 @@ impl World {
 
     /// Returns the topic's ID once all topics and configs that the groups need exist. Until then, requests
     /// the next missing one.
-    pub(crate) fn queue_id(&mut self) -> Option<Uuid> {
+    pub(crate) fn share_topic_id(&mut self) -> Option<Uuid> {
         let snapshot = self.random_snapshot()?;
         let request = match [CONSUMER_OFFSETS, SHARE_STATE, TOPIC]
             .into_iter()
@@ -137,7 +137,7 @@ impl World {
                     configs.push(("errors.deadletterqueue.topic.name", dead_letters::TOPIC));
                     configs.push(("errors.deadletterqueue.copy.record.enable", "true"));
                 }
-                ControllerRequest::IncrementalAlterConfigs(alteration(GROUP_RESOURCE, TOPIC, &configs))
+                ControllerRequest::IncrementalAlterConfigs(alter_request(GROUP_RESOURCE, TOPIC, &configs))
             }
             Some(TOPIC) => {
                 let short_segments = self.plan.tiers.then_some(("segment.ms", "300"));
@@ -154,9 +154,9 @@ impl World {
             }
             Some(name) => ControllerRequest::AutoCreate(vec![name.to_owned()]),
         };
-        self.consumers.troubled_us = self.now_us();
+        self.consumers.last_disruption_us = self.now_us();
         let target = self
-            .some_shard_0()
+            .random_shard_0()
             .filter(|_| !std::mem::replace(&mut self.share_consumers.is_creating, true))?;
         let request =
             Request::Controller { request: Box::new(request), timeout_ms: REQUEST_TIMEOUT_MS as u32 };
@@ -164,7 +164,7 @@ impl World {
             target,
             Vec::new(),
             14,
-            PendingRequest::ShareTestMember(ShareConsumerRequest::Create),
+            PendingRequest::ShareConsumer(ShareConsumerRequest::Create),
             REQUEST_TIMEOUT_MS,
             request,
         );
@@ -172,9 +172,9 @@ impl World {
     }
 
     /// Runs one action of a random member.
-    pub(crate) fn sharer_step(&mut self) {
-        let Some(topic_id) = self.queue_id() else { return };
-        let pending_request = PendingRequest::ShareTestMember(ShareConsumerRequest::Group);
+    pub(crate) fn share_consumer_step(&mut self) {
+        let Some(topic_id) = self.share_topic_id() else { return };
+        let pending_request = PendingRequest::ShareConsumer(ShareConsumerRequest::Group);
         if !self.share_consumers.is_assigned {
             let heartbeat = ShareHeartbeat {
                 group_id: TOPIC.into(),
@@ -184,14 +184,16 @@ impl World {
             };
             return self.send_modern_request(pending_request, ModernRequest::ShareGroupHeartbeat(heartbeat));
         }
-        let member = self.rng.random_range(0..2 * USED);
+        let member = self.rng.random_range(0..2 * USED_PARTITIONS);
         let leader = self.random_snapshot().and_then(|snapshot| {
-            let view = snapshot.partition(&topic_id, (member % USED) as i32)?;
+            let view = snapshot.partition(&topic_id, (member % USED_PARTITIONS) as i32)?;
             self.target(node_number(view.leader?.node), view.group)
         });
         match (self.rng.random_range(0..10), leader) {
-            (0..2, Some(leader)) if self.phase == Phase::Work => self.enqueue(member % USED, leader),
-            (0..9, Some(leader)) => self.fetch_shared(member, leader),
+            (0..2, Some(leader)) if self.phase == Phase::Work => {
+                self.produce_to_share_topic(member % USED_PARTITIONS, leader)
+            }
+            (0..9, Some(leader)) => self.send_share_fetch(member, leader),
             _ => {
                 let groups = vec![DescribeShareOffsetsGroup { group_id: TOPIC.into(), topics: None }];
                 self.send_modern_request(
@@ -202,7 +204,7 @@ impl World {
         }
     }
 
-    fn enqueue(&mut self, partition: usize, to: Target) {
+    fn produce_to_share_topic(&mut self, partition: usize, to: Target) {
         let mut batch = BatchBuilder::new();
         for _ in 0..BATCH_RECORDS {
             batch.push(WALL_START_MS, None, Some(VALUE));
@@ -221,19 +223,21 @@ impl World {
             to,
             vec![to.group],
             14,
-            PendingRequest::ShareTestMember(operation),
+            PendingRequest::ShareConsumer(operation),
             REQUEST_TIMEOUT_MS,
             request,
         );
     }
 
-    fn fetch_shared(&mut self, member: usize, to: Target) {
-        let Some(hand) = self.share_consumers.hands.entry(member).or_insert(Some(Vec::new())).take() else {
+    fn send_share_fetch(&mut self, member: usize, to: Target) {
+        let Some(acquired_offsets) =
+            self.share_consumers.acquired.entry(member).or_insert(Some(Vec::new())).take()
+        else {
             return;
         };
-        let partition = &mut self.share_consumers.partitions[member % USED];
+        let partition = &mut self.share_consumers.partitions[member % USED_PARTITIONS];
         let (mut acknowledged, mut accepted) = (Vec::new(), Vec::new());
-        for offset in hand {
+        for offset in acquired_offsets {
             let kind = match self.rng.random_range(0..10) {
                 _ if offset % 16 == 5 => RELEASE,
                 0..2 if self.phase == Phase::Work => continue,
@@ -252,7 +256,7 @@ impl World {
             });
         }
         let budget = Budget::new(self.rng.random_range(1..8), 1 << 20);
-        let fetch_params = Wish {
+        let fetch_params = ShareFetchParams {
             only_waits: false,
             min_bytes: 1,
             max_wait_ms: self.rng.random_range(0..100),
@@ -267,7 +271,7 @@ impl World {
             items,
             wish: Some(fetch_params),
         };
-        let pending_request = PendingRequest::ShareTestMember(ShareConsumerRequest::Fetch(
+        let pending_request = PendingRequest::ShareConsumer(ShareConsumerRequest::Fetch(
             member,
             accepted,
             partition.lost_count,
@@ -282,12 +286,12 @@ impl World {
         );
     }
 
-    pub(crate) fn sharer_not_decided(&mut self, operation: &ShareConsumerRequest) {
+    pub(crate) fn on_share_consumer_unknown(&mut self, operation: &ShareConsumerRequest) {
         match operation {
             ShareConsumerRequest::Create => self.share_consumers.is_creating = false,
             ShareConsumerRequest::Fetch(member, ..) => {
-                self.share_consumers.hands.remove(member);
-                self.share_consumers.partitions[member % USED].lost_count += 1;
+                self.share_consumers.acquired.remove(member);
+                self.share_consumers.partitions[member % USED_PARTITIONS].lost_count += 1;
             }
             ShareConsumerRequest::Produce(..)
             | ShareConsumerRequest::Group
@@ -314,29 +318,29 @@ impl World {
             }
             (ShareConsumerRequest::Fetch(member, accepted, lost_before), Reply::Share(rows)) => {
                 let now_us = self.now_us();
-                let partition = &mut self.share_consumers.partitions[member % USED];
+                let partition = &mut self.share_consumers.partitions[member % USED_PARTITIONS];
                 partition.lost_count += usize::from(
                     !rows[0].fault.is_none() || now_us + 1_000 >= requested_us + WRITE_TIMEOUT_US,
                 );
                 for offset in accepted.into_iter().filter(|_| rows[0].acknowledge_fault.is_none()) {
                     partition.records.entry(offset).or_default().accepted_us.get_or_insert(now_us);
                 }
-                self.delivered(member, requested_us, lost_before, &rows[0])?;
+                self.check_delivery(member, requested_us, lost_before, &rows[0])?;
             }
             (ShareConsumerRequest::DeadLetters, Reply::Fetch(outcomes)) => {
-                self.dead_letters_read(&outcomes[0])?
+                self.on_dead_letters_read(&outcomes[0])?
             }
             (_, Reply::Group(response)) => match *response {
                 GroupResponse::Modern(ModernResponse::ShareGroupHeartbeat(result)) => {
                     self.share_consumers.is_assigned |=
-                        result.assignment.is_some_and(|given| !given.topics.is_empty())
+                        result.assignment.is_some_and(|assignment| !assignment.topics.is_empty())
                 }
                 GroupResponse::Modern(ModernResponse::DescribeShareGroupOffsets(all)) => {
                     all.groups[0]
                         .topics
                         .iter()
                         .flat_map(|topic| &topic.partitions)
-                        .take(USED)
+                        .take(USED_PARTITIONS)
                         .try_for_each(|row| self.check_start_offset(row))?;
                 }
                 GroupResponse::DeleteGroups(result) => {
@@ -344,19 +348,20 @@ impl World {
                 }
                 other => return Err(format!("{other:?}")),
             },
-            (operation, _) => self.sharer_not_decided(&operation),
+            (operation, _) => self.on_share_consumer_unknown(&operation),
         }
         Ok(())
     }
 
-    fn delivered(
+    fn check_delivery(
         &mut self,
         member: usize,
         requested_us: u64,
         lost_before: usize,
         delivery: &Delivery,
     ) -> Result<(), String> {
-        let (bytes, limit, mut hand) = (delivery.records.0.concat(), self.deliveries_max(), Vec::new());
+        let (bytes, limit, mut acquired_offsets) =
+            (delivery.records.0.concat(), self.deliveries_max(), Vec::new());
         let sent: Vec<i64> = chronik_wal::batch::batches(&bytes)
             .flatten()
             .flat_map(|(info, _)| info.base_offset.0..info.next_offset().0)
@@ -365,7 +370,8 @@ impl World {
             (range.first_offset..=range.last_offset).map(|offset| (offset, range.delivery_count))
         }) {
             self.count(if count == limit { "delivered for the last time" } else { "delivered" });
-            let record = self.share_consumers.partitions[member % USED].records.entry(offset).or_default();
+            let record =
+                self.share_consumers.partitions[member % USED_PARTITIONS].records.entry(offset).or_default();
             if count > limit
                 || !sent.contains(&offset)
                 || record.accepted_us.is_some_and(|at_us| at_us < requested_us)
@@ -377,9 +383,9 @@ impl World {
                 ));
             }
             record.lost_before = lost_before;
-            hand.push(offset);
+            acquired_offsets.push(offset);
         }
-        self.share_consumers.hands.insert(member, Some(hand));
+        self.share_consumers.acquired.insert(member, Some(acquired_offsets));
         Ok(())
     }
 
@@ -387,9 +393,11 @@ impl World {
         let (limit, number) = (self.deliveries_max() as usize, row.partition as usize);
         let in_progress = self
             .share_consumers
-            .hands
+            .acquired
             .iter()
-            .filter(|(member, hand)| *member % USED == number && hand.is_none())
+            .filter(|(member, acquired_offsets)| {
+                *member % USED_PARTITIONS == number && acquired_offsets.is_none()
+            })
             .count();
         let partition = &mut self.share_consumers.partitions[number];
         partition.start = partition.start.max(row.start_offset);
@@ -411,12 +419,12 @@ impl World {
         let has_more =
             self.share_consumers.partitions.iter().any(|one| one.records.range(one.start..).next().is_some());
         if has_more {
-            self.sharer_step();
+            self.share_consumer_step();
         } else if !self.share_consumers.is_deleted && self.pending.is_empty() {
             let request = DeleteGroupsRequest::default().with_groups_names(vec![text(TOPIC).into()]);
             self.send_to_coordinator_of(
                 TOPIC,
-                PendingRequest::ShareTestMember(ShareConsumerRequest::Group),
+                PendingRequest::ShareConsumer(ShareConsumerRequest::Group),
                 RequestKind::DeleteGroups(request),
                 1,
             );

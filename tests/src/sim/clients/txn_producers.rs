@@ -123,7 +123,7 @@ pub(crate) fn id(producer: usize) -> String {
 
 impl World {
     /// Runs the next action of a random producer.
-    pub(crate) fn move_on(&mut self) {
+    pub(crate) fn step_random_txn_producer(&mut self) {
         if !self.plan.transacts || !self.has_txn_topics() {
             return;
         }
@@ -147,12 +147,12 @@ impl World {
         if std::mem::replace(&mut self.txn_producers.is_creating, true) {
             return false;
         }
-        let Some(target) = self.some_shard_0() else {
+        let Some(target) = self.random_shard_0() else {
             self.txn_producers.is_creating = false;
             return false;
         };
         let request = if [TOPIC, CHURN].contains(&name) {
-            self.moving_topic(name)
+            self.txn_topic_request(name)
         } else {
             ControllerRequest::AutoCreate(vec![name.to_owned()])
         };
@@ -169,7 +169,7 @@ impl World {
         false
     }
 
-    fn moving_topic(&self, name: &str) -> ControllerRequest {
+    fn txn_topic_request(&self, name: &str) -> ControllerRequest {
         let mut configs = vec![("segment.ms", "1000")];
         if name == CHURN {
             configs.extend(self.plan.retains.then_some(("retention.ms", "4000")));
@@ -245,7 +245,7 @@ impl World {
                     number,
                 );
             }
-            Step::CommitOffset => self.commit_with(txn_producer, producer),
+            Step::CommitOffset => self.commit_txn_offset(txn_producer, producer),
             Step::End(commits) => {
                 let number = self.txn_producers.all[txn_producer].number;
                 if commits
@@ -265,7 +265,7 @@ impl World {
 
     fn begin_txn_producer(&mut self, producer: usize) {
         let Some(spare) = self.txn_producers.all[producer].spare else {
-            let Some(target) = self.some_shard_0() else { return };
+            let Some(target) = self.random_shard_0() else { return };
             self.txn_producers.all[producer].has_request = true;
             let pending_request = PendingRequest::TxnProducer(TxnProducerRequest::ProducerId(producer));
             return self.send_request(target, Vec::new(), 12, pending_request, u64::MAX, Request::ProducerId);
@@ -363,7 +363,7 @@ impl World {
         );
     }
 
-    fn commit_with(&mut self, txn_producer: usize, producer: ProducerEpoch) {
+    fn commit_txn_offset(&mut self, txn_producer: usize, producer: ProducerEpoch) {
         let Some(snapshot) = self.random_snapshot() else { return };
         let Some(target) = self.coordinator(&id(txn_producer), &snapshot) else { return };
         let partition = TxnOffsetCommitRequestPartition::default()
@@ -387,7 +387,7 @@ impl World {
     }
 
     /// Handles a producer's request whose outcome is unknown. The producer will retry it.
-    pub(crate) fn txn_producer_not_decided(&mut self, operation: &TxnProducerRequest) {
+    pub(crate) fn on_txn_producer_unknown(&mut self, operation: &TxnProducerRequest) {
         match operation {
             TxnProducerRequest::CreateTopic => self.txn_producers.is_creating = false,
             TxnProducerRequest::ZombieWrites | TxnProducerRequest::Churn => {}
@@ -406,7 +406,7 @@ impl World {
         operation: TxnProducerRequest,
         reply: Reply,
     ) -> Result<(), String> {
-        self.txn_producer_not_decided(&operation);
+        self.on_txn_producer_unknown(&operation);
         match (operation, reply) {
             (
                 TxnProducerRequest::CreateTopic
@@ -431,7 +431,7 @@ impl World {
                     self.count("transactional writes");
                     return Ok(());
                 }
-                self.txn_producer_rejected(producer, error)
+                self.on_txn_producer_error(producer, error)
             }
             (TxnProducerRequest::CommitOffset(producer), Reply::Group(response)) => {
                 let GroupResponse::TxnOffsetCommit(response) = *response else {
@@ -442,7 +442,7 @@ impl World {
                     self.txn_producers.all[producer].steps.pop_front();
                     return Ok(());
                 }
-                self.txn_producer_rejected(producer, error)
+                self.on_txn_producer_error(producer, error)
             }
             (operation, reply) => Err(format!("unexpected response to {operation:?}: {reply:?}")),
         }
@@ -477,7 +477,7 @@ impl World {
                 self.count(if outcome == TxnOutcome::Committed { "commits" } else { "aborts" });
             }
             (TransactionResponse::Refused(error), _) => {
-                return self.txn_producer_rejected(txn_producer, error);
+                return self.on_txn_producer_error(txn_producer, error);
             }
             (response, step) => {
                 return Err(format!("unexpected response to {step:?} of {}: {response:?}", id(txn_producer)));
@@ -487,7 +487,7 @@ impl World {
     }
 
     /// Handles an error response: the producer retries, aborts its transaction or is replaced.
-    fn txn_producer_rejected(&mut self, producer: usize, error: ErrorCode) -> Result<(), String> {
+    fn on_txn_producer_error(&mut self, producer: usize, error: ErrorCode) -> Result<(), String> {
         match error {
             ErrorCode::NotLeaderOrFollower
             | ErrorCode::RequestTimedOut
@@ -525,7 +525,7 @@ impl World {
     }
 
     /// Simulates a restart of the application behind a random producer.
-    pub(crate) fn replace_some_txn_producer(&mut self) {
+    pub(crate) fn replace_random_txn_producer(&mut self) {
         if self.txn_producers.all.is_empty() {
             return;
         }

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use chronik_wal::disk::SimDisk;
-use chronik_wal::disk::sim::{SimFaults, Survival};
+use chronik_wal::disk::sim::{CrashPolicy, SimFaults};
 use chronik_wal::types::RaftGroupId;
 use rand::Rng;
 
@@ -66,22 +66,22 @@ impl World {
         }
         let node = self.incident.node;
         match (incident, self.clients.operations / quarter, self.clients.operations % quarter) {
-            (Incident::FullDisks, 1, 0) => self.leave_free(node, RESERVE_BYTES / 4 + (40 << 10)),
-            (Incident::FullDisks, 2, 0) => self.leave_free((node + 1) % self.plan.nodes, RESERVE_BYTES / 2),
+            (Incident::FullDisks, 1, 0) => self.fill_disk(node, RESERVE_BYTES / 4 + (40 << 10)),
+            (Incident::FullDisks, 2, 0) => self.fill_disk((node + 1) % self.plan.nodes, RESERVE_BYTES / 2),
             // Produce more than the second disk has space for. The leaders must stop accepting records in
             // time.
             (Incident::FullDisks, 2, _) => (0..4).for_each(|_| self.produce_plain()),
             (Incident::Restore, 1, 0) => {
-                self.incident.backup = Some(self.nodes[node].disk.crash(Survival::SyncedOnly))
+                self.incident.backup = Some(self.nodes[node].disk.crash(CrashPolicy::SyncedOnly))
             }
             (Incident::Restore, 2, 0) => self.restore(node),
-            (_, 2, 0) => self.make_mistake(incident),
+            (_, 2, 0) => self.inject_mistake(incident),
             _ => {}
         }
     }
 
     /// Simulates another program that fills a node's disk until only `bytes` are free.
-    pub(crate) fn leave_free(&mut self, node: usize, bytes: u64) {
+    pub(crate) fn fill_disk(&mut self, node: usize, bytes: u64) {
         self.count("full disk");
         let disk = &self.nodes[node].disk;
         disk.set_faults(SimFaults { capacity: Some(disk.used_bytes() + bytes), ..SimFaults::default() });
@@ -92,8 +92,8 @@ impl World {
         self.count("disk restored");
         self.forget_process(node, true);
         self.nodes[node].disk = backup;
-        self.watch.disk_restored(node);
-        self.queue.after(RESTORE_US, WorldEvent::Start(node));
+        self.observer.on_disk_restored(node);
+        self.queue.schedule_after(RESTORE_US, WorldEvent::Start(node));
     }
 
     /// Whether this node has been restored from a copy of its disk.
@@ -112,7 +112,7 @@ impl World {
         let (first_us, last_us) = *self.incident.deleting_us.get_or_insert((now_us, 0));
         for (topic_partition, target) in topic_partitions.into_iter().filter(|_| now_us >= last_us + every_us)
         {
-            let before = self.model.floor(topic_partition).high_watermark / 4 * 3;
+            let before = self.model.known_bounds(topic_partition).high_watermark / 4 * 3;
             if !self.is_compacted(topic_partition) && before > 0 {
                 let (_, before) =
                     *self.incident.deletions.entry(topic_partition).or_insert((target.group, before));

@@ -25,16 +25,16 @@ const CHECK_US: u64 = 100_000;
 #[derive(Default)]
 pub(crate) struct Mistake {
     pub(crate) is_active: bool,
-    made_us: u64,
+    injected_us: u64,
     /// The files that were removed, with their node.
     removed: Vec<(usize, PathBuf, Vec<u8>)>,
 }
 
 impl World {
-    pub(crate) fn make_mistake(&mut self, incident: Incident) {
+    pub(crate) fn inject_mistake(&mut self, incident: Incident) {
         self.count("mistakes");
-        (self.mistake.is_active, self.mistake.made_us) = (true, self.now_us());
-        self.queue.after(UNDO_US, WorldEvent::Undo);
+        (self.mistake.is_active, self.mistake.injected_us) = (true, self.now_us());
+        self.queue.schedule_after(UNDO_US, WorldEvent::Undo);
         match incident {
             Incident::TakeOver => {
                 return drop(self.store.objects.insert(layout::TAKEN_OVER.to_owned(), Bytes::new()));
@@ -56,7 +56,7 @@ impl World {
         let missing = match incident {
             Incident::SegmentMissing => log_path(&directory, oldest),
             Incident::WalMissing => shard_directory(Path::new(DATA), ShardId(node.hosts.len() as u16 - 1)),
-            _ => return node.denied.replace(directory).map(drop),
+            _ => return node.unwritable_directory.replace(directory).map(drop),
         };
         for path in node.disk.files().into_iter().filter(|path| path.starts_with(&missing)) {
             self.mistake.removed.push((number, path.clone(), node.disk.contents(&path)?));
@@ -82,7 +82,7 @@ impl World {
             if self.nodes[node].is_up() {
                 self.forget_process(node, false);
             }
-            self.queue.after(1_000, WorldEvent::Start(node));
+            self.queue.schedule_after(1_000, WorldEvent::Start(node));
         }
     }
 
@@ -91,7 +91,7 @@ impl World {
             return;
         }
         self.store.objects.remove(layout::TAKEN_OVER);
-        self.nodes.iter_mut().for_each(|node| node.denied = None);
+        self.nodes.iter_mut().for_each(|node| node.unwritable_directory = None);
         for (node, path, contents) in std::mem::take(&mut self.mistake.removed) {
             // A running replica has rebuilt its files, from its WAL or its leader.
             let mut replicas =
@@ -109,7 +109,7 @@ impl World {
     /// Checks that the cluster owns an object that one of its nodes deletes.
     pub(crate) fn check_ownership(&self, path: &str) -> Result<(), String> {
         match self.store.objects.contains_key(layout::TAKEN_OVER)
-            && self.now_us() > self.mistake.made_us + CHECK_US
+            && self.now_us() > self.mistake.injected_us + CHECK_US
         {
             true => Err(format!("{path} is swept after another cluster has taken it over")),
             false => Ok(()),

@@ -11,18 +11,18 @@ use std::path::PathBuf;
 
 use chronik_core::metadata::freshness::STALENESS_MAX_MS;
 use chronik_wal::disk::SimDisk;
-use chronik_wal::disk::sim::{SimFaults, Survival};
+use chronik_wal::disk::sim::{CrashPolicy, SimFaults};
 use rand::rngs::SmallRng;
 use rand::{Rng, RngCore};
 
-use super::disk::forget_producers;
+use super::disk::clear_producer_snapshots;
 use super::node::{CLUSTER_ID_STORE_FAILED, OUTDATED};
-use super::setup::{Planted, RunPlan};
+use super::setup::{PlantedBug, RunPlan};
 use super::world::{Phase, World, WorldEvent};
 
 /// Maximum wall clock skew, in milliseconds. With more skew, a node would reject a producer's timestamps as
 /// too far in the future.
-pub const WALL_OFF_MS_MAX: i64 = 1_500_000;
+pub const CLOCK_SKEW_MS_MAX: i64 = 1_500_000;
 
 /// Maximum number of disks lost in a run, one at a time.
 const LOSSES_MAX: u32 = 3;
@@ -31,7 +31,7 @@ const LOSSES_MAX: u32 = 3;
 pub(super) const REQUEST_US_MAX: u64 = 12_000_000;
 
 /// Time after a disk loss by which every peer connection to that node has detected the loss.
-const NOTICED_US: u64 = 2_000_000;
+const LOSS_DETECTION_US: u64 = 2_000_000;
 
 /// The currently active faults.
 #[derive(Debug)]
@@ -45,7 +45,7 @@ pub struct ActiveFaults {
     /// Time at which a client last requested fewer replicas.
     replicas_reduced_us: Option<u64>,
     /// Counter of network partitions, so that the end of an older partition does not heal a newer one.
-    cut: u64,
+    network_partition_id: u64,
     /// Crash points of a scripted run: the disk operation at which the node crashes, and optionally the one
     /// at which it crashes again during recovery.
     scripted: Option<(u64, Option<u64>)>,
@@ -90,7 +90,7 @@ impl ActiveFaults {
             losses_left: LOSSES_MAX,
             lost_us: None,
             replicas_reduced_us: None,
-            cut: 0,
+            network_partition_id: 0,
             scripted,
         }
     }
@@ -115,10 +115,10 @@ impl World {
         // Aim for about twenty fault changes per run, regardless of client speed. In a cluster, leave time
         // for elections.
         let next_us = match self.plan.nodes {
-            1 => self.clients.pace_us * self.rng.random_range(2..40),
+            1 => self.clients.interval_us_max * self.rng.random_range(2..40),
             _ => self.rng.random_range(20_000..1_200_000),
         };
-        self.queue.after(next_us, WorldEvent::ActiveFaults);
+        self.queue.schedule_after(next_us, WorldEvent::ActiveFaults);
         let node = self.rng.random_range(0..self.plan.nodes);
         let active_faults = &mut self.active_faults.nodes[node];
         if active_faults.disk_fault {
@@ -139,24 +139,24 @@ impl World {
             }
             6..8 if self.plan.disk_faults => {
                 self.active_faults.nodes[node].disk_fault = true;
-                self.bad_disk(node);
+                self.inject_disk_fault(node);
                 Ok(())
             }
-            10..13 if self.plan.cuts => {
+            10..13 if self.plan.network_partitions => {
                 self.inject_pause(node);
                 Ok(())
             }
-            13..18 if self.plan.cuts => {
-                self.cut_off(node);
+            13..18 if self.plan.network_partitions => {
+                self.partition_node(node);
                 Ok(())
             }
             18 if self.plan.clock_jumps => {
                 self.count("clock jump");
-                let off_ms = self.rng.random_range(-WALL_OFF_MS_MAX..=WALL_OFF_MS_MAX);
-                self.nodes[node].wall_off_ms = off_ms;
+                let skew_ms = self.rng.random_range(-CLOCK_SKEW_MS_MAX..=CLOCK_SKEW_MS_MAX);
+                self.nodes[node].clock_skew_ms = skew_ms;
                 Ok(())
             }
-            19 if self.plan.cuts => {
+            19 if self.plan.network_partitions => {
                 self.network.delay_us_max = [400, 400, 5_000, 40_000][self.rng.random_range(0..4)];
                 Ok(())
             }
@@ -177,11 +177,11 @@ impl World {
         if self.plan.acls && self.rng.random_bool(0.2) {
             for_us += STALENESS_MAX_MS * 1_000;
         }
-        self.queue.after(for_us, WorldEvent::Resume(node));
+        self.queue.schedule_after(for_us, WorldEvent::Resume(node));
     }
 
     /// Cuts some of the network paths between a node and the others for a while.
-    fn cut_off(&mut self, node: usize) {
+    fn partition_node(&mut self, node: usize) {
         let others: Vec<usize> = (0..self.plan.nodes).filter(|other| *other != node).collect();
         match self.rng.random_range(0..4) {
             0 => {
@@ -207,7 +207,7 @@ impl World {
                 }
             }
         }
-        self.active_faults.cut += 1;
+        self.active_faults.network_partition_id += 1;
         let for_us = [300_000, 1_000_000, 4_000_000][self.rng.random_range(0..3)];
         // Compaction must cope with a replica that lags for longer than tombstones are retained.
         let times = if self.plan.compacts { 4 } else { 1 };
@@ -216,18 +216,18 @@ impl World {
             // Longer than a node may authorize clients with stale ACLs.
             for_us += STALENESS_MAX_MS * 1_500;
         }
-        self.queue.after(for_us, WorldEvent::Heal(self.active_faults.cut));
+        self.queue.schedule_after(for_us, WorldEvent::Heal(self.active_faults.network_partition_id));
     }
 
-    /// Heals all network partitions, if `cut` is the latest one.
-    pub(super) fn heal_cut(&mut self, cut: u64) {
-        if cut == self.active_faults.cut {
+    /// Heals all network partitions, if `network_partition_id` is the latest one.
+    pub(super) fn heal_network_partition(&mut self, cut: u64) {
+        if cut == self.active_faults.network_partition_id {
             self.heal();
         }
     }
 
     /// Makes the disk slow or full for a while.
-    fn bad_disk(&mut self, node: usize) {
+    fn inject_disk_fault(&mut self, node: usize) {
         if self.rng.random_bool(0.5) {
             self.count("slow disk");
             self.nodes[node].delay_us_max = self.rng.random_range(5_000..300_000);
@@ -258,7 +258,7 @@ impl World {
         match self.rng.random_range(0..kinds) {
             0 => {
                 self.active_faults.nodes[node].crash_cause = Some("killed");
-                self.node_died(node, "killed")
+                self.on_node_crashed(node, "killed")
             }
             1 => {
                 self.count("clean stop");
@@ -287,7 +287,7 @@ impl World {
 
     /// Crashes each of these nodes with a probability of three in four, all at the same instant. Each crash
     /// is a process kill or a power cut.
-    pub(super) fn strike(&mut self, nodes: &[usize]) -> Result<(), String> {
+    pub(super) fn crash_nodes(&mut self, nodes: &[usize]) -> Result<(), String> {
         for &node in nodes {
             let active_faults = &self.active_faults.nodes[node];
             let is_busy = !self.nodes[node].is_up()
@@ -295,14 +295,14 @@ impl World {
                 || active_faults.stopping_us.is_some();
             if self.phase == Phase::Work && !is_busy && self.rng.random_bool(0.75) {
                 self.count("killed");
-                self.down(node)?;
+                self.take_down(node)?;
             }
         }
         Ok(())
     }
 
     /// Handles the unplanned exit of a process. Its machine may lose power as well.
-    pub(super) fn node_died(&mut self, node: usize, reason: &str) -> Result<(), String> {
+    pub(super) fn on_node_crashed(&mut self, node: usize, reason: &str) -> Result<(), String> {
         // A node exits if it cannot store the cluster ID in its data directory. It is restarted once there is
         // free space.
         let is_full =
@@ -319,20 +319,20 @@ impl World {
         };
         self.count(crash_cause);
         self.trace(self.nodes[node].disk.steps());
-        self.down(node)
+        self.take_down(node)
     }
 
     /// Handles the completion of a clean shutdown.
-    pub(super) fn node_stopped(&mut self, node: usize) -> Result<(), String> {
+    pub(super) fn on_node_stopped(&mut self, node: usize) -> Result<(), String> {
         let took_us =
             self.active_faults.nodes[node].stopping_us.map_or(0, |began_us| self.now_us() - began_us);
         if self.plan.nodes == 1 && took_us > STOP_US_MAX {
             return Err(format!("a clean stop took {} ms", took_us / 1_000));
         }
-        let rots = self.plan.bit_rot && self.may_lose_a_disk() && self.rng.random_bool(0.7);
-        self.down(node)?;
-        if rots {
-            self.rot(node);
+        let flips_bit = self.plan.bit_rot && self.may_lose_a_disk() && self.rng.random_bool(0.7);
+        self.take_down(node)?;
+        if flips_bit {
+            self.flip_wal_bit(node);
         }
         Ok(())
     }
@@ -341,7 +341,7 @@ impl World {
     ///
     /// This is not done after a crash, because a flipped bit in the last WAL write would then look like a
     /// torn write. A clean shutdown marks that write as durable (core/docs/safety.md, rule 3).
-    fn rot(&mut self, node: usize) {
+    fn flip_wal_bit(&mut self, node: usize) {
         let disk = &self.nodes[node].disk;
         let is_wal = |path: &PathBuf| path.extension().is_some_and(|extension| extension == "wal");
         let mut written = Vec::new();
@@ -357,7 +357,7 @@ impl World {
         let (path, position) = written.swap_remove(self.rng.random_range(0..written.len()));
         self.nodes[node].disk.flip_bit(&path, position, self.rng.random_range(0..8));
         self.active_faults.nodes[node].has_bit_flip = true;
-        self.disk_lost();
+        self.on_disk_lost();
         self.count("bit rot");
     }
 
@@ -365,36 +365,36 @@ impl World {
     pub(super) fn power_cut(&mut self) {
         self.count("power cut");
         for node in 0..self.plan.nodes {
-            self.replace_disk(node, Survival::SyncedOnly);
+            self.replace_disk(node, CrashPolicy::SyncedOnly);
             self.forget_process(node, true);
         }
         for node in 0..self.plan.nodes {
-            self.queue.after(1_000, WorldEvent::Start(node));
+            self.queue.schedule_after(1_000, WorldEvent::Start(node));
         }
     }
 
-    fn down(&mut self, node: usize) -> Result<(), String> {
+    fn take_down(&mut self, node: usize) -> Result<(), String> {
         self.check_segments(node)?;
         self.active_faults.nodes[node].stopping_us = None;
-        let machine_off = self.fall(node);
-        self.forget_process(node, machine_off);
+        let is_power_cut = self.apply_crash_policy(node);
+        self.forget_process(node, is_power_cut);
         let longest_us = if self.plan.nodes == 1 { 50_000 } else { 2_000_000 };
         let delay_us = self.rng.random_range(1_000..longest_us);
-        self.queue.after(delay_us, WorldEvent::Start(node));
+        self.queue.schedule_after(delay_us, WorldEvent::Start(node));
         Ok(())
     }
 
-    pub(super) fn forget_process(&mut self, node: usize, machine_off: bool) {
-        self.note_end(node, machine_off);
-        self.nodes[node].die();
-        self.watch.node_died(node);
-        self.links_end(node, machine_off);
-        self.lose_pending(node);
+    pub(super) fn forget_process(&mut self, node: usize, is_power_cut: bool) {
+        self.note_process_exit(node, is_power_cut);
+        self.nodes[node].terminate();
+        self.observer.on_node_exit(node);
+        self.close_peer_connections(node, is_power_cut);
+        self.drop_pending(node);
     }
 
     /// Chooses and applies the effect of a process exit on its disk. Returns true if the machine went down
     /// too.
-    fn fall(&mut self, node: usize) -> bool {
+    fn apply_crash_policy(&mut self, node: usize) -> bool {
         let kind = if self.plan.power_cuts { self.rng.random_range(0..5) } else { 0 };
         let kind = if self.may_lose_power(node) { kind } else { 0 };
         match kind {
@@ -405,11 +405,11 @@ impl World {
             }
             1 | 2 => {
                 self.count("power cut");
-                self.replace_disk(node, Survival::SyncedOnly);
+                self.replace_disk(node, CrashPolicy::SyncedOnly);
             }
             _ => {
                 self.count("power cut, torn");
-                self.replace_disk(node, Survival::Random);
+                self.replace_disk(node, CrashPolicy::Random);
             }
         }
         self.clear_disk_faults(node);
@@ -423,18 +423,18 @@ impl World {
         if !self.plan.wipes || !self.may_lose_a_disk() || self.rng.random_bool(0.5) {
             return false;
         }
-        self.disk_lost();
-        self.replace_by_an_empty_one(node);
+        self.on_disk_lost();
+        self.replace_with_empty_disk(node);
         true
     }
 
-    fn replace_by_an_empty_one(&mut self, node: usize) {
+    fn replace_with_empty_disk(&mut self, node: usize) {
         self.count("disk wiped");
         self.active_faults.nodes[node].has_bit_flip = false;
         self.report.disk_steps += self.nodes[node].disk.steps();
         self.nodes[node].disk = SimDisk::new(self.rng.next_u64());
         self.nodes[node].disks += 1;
-        if self.plan.planted != Some(Planted::WipedVotes) {
+        if self.plan.planted != Some(PlantedBug::WipedVotes) {
             self.nodes[node].directory[15] += 0x10;
         }
     }
@@ -456,7 +456,7 @@ impl World {
         self.active_faults.replicas_reduced_us.is_some_and(|at_us| self.now_us() < at_us + REQUEST_US_MAX)
     }
 
-    fn disk_lost(&mut self) {
+    fn on_disk_lost(&mut self) {
         self.active_faults.losses_left -= 1;
         self.active_faults.lost_us = Some(self.now_us());
     }
@@ -465,7 +465,7 @@ impl World {
     /// loss, because the leader may not have detected the loss yet and would still count on that replica.
     pub(super) fn may_reduce_replicas(&mut self) -> bool {
         let now_us = self.now_us();
-        if self.active_faults.lost_us.is_some_and(|at_us| now_us < at_us + NOTICED_US) {
+        if self.active_faults.lost_us.is_some_and(|at_us| now_us < at_us + LOSS_DETECTION_US) {
             return false;
         }
         self.active_faults.replicas_reduced_us = Some(now_us);
@@ -479,7 +479,7 @@ impl World {
     /// the new partition would never have a quorum (core/docs/safety.md, rule 27). While the number may be
     /// reduced, adding a partition and losing a disk are therefore mutually exclusive, as they are for a
     /// request for fewer replicas.
-    pub(super) fn may_grow(&mut self) -> bool {
+    pub(super) fn may_add_partition(&mut self) -> bool {
         let now_us = self.now_us();
         if !self.is_reducing_replicas() && !self.has_reduced_replicas() {
             return true;
@@ -493,11 +493,11 @@ impl World {
         true
     }
 
-    fn replace_disk(&mut self, node: usize, crash_policy: Survival) {
+    fn replace_disk(&mut self, node: usize, crash_policy: CrashPolicy) {
         self.report.disk_steps += self.nodes[node].disk.steps();
         self.nodes[node].disk = self.nodes[node].disk.crash(crash_policy);
-        if self.plan.planted == Some(Planted::ProducersForgotten) {
-            forget_producers(&self.nodes[node].disk);
+        if self.plan.planted == Some(PlantedBug::ProducerSnapshotsLost) {
+            clear_producer_snapshots(&self.nodes[node].disk);
         }
     }
 
@@ -511,7 +511,7 @@ impl World {
             self.active_faults.nodes[node].shards = self.rng.random_range(1..=4);
             self.count("another shard count");
         }
-        self.arm_start(node);
+        self.arm_startup_crash(node);
         let shards = self.active_faults.nodes[node].shards;
         let is_outdated = self.was_restored(node)
             && self.report.counts.contains_key("found outdated")
@@ -523,23 +523,23 @@ impl World {
             Ok(()) => {
                 self.count("started");
                 if self.nodes[node].disk.has_crashed() {
-                    return self.node_died(node, "at the last write of the start");
+                    return self.on_node_crashed(node, "at the last write of the start");
                 }
-                self.links_start(node);
-                self.node_started(node)
+                self.open_peer_connections(node);
+                self.check_started_node(node)
             }
             Err(reason)
                 if self.active_faults.nodes[node].crash_cause.is_some()
                     && self.nodes[node].disk.has_crashed() =>
             {
                 self.count("died while starting");
-                self.node_died(node, &reason)
+                self.on_node_crashed(node, &reason)
             }
             Err(_) if self.active_faults.nodes[node].has_bit_flip || is_outdated => {
                 // The node cannot start because its metadata or its own state is unusable. Replace the disk,
                 // as an operator would.
-                self.replace_by_an_empty_one(node);
-                self.queue.after(100_000, WorldEvent::Start(node));
+                self.replace_with_empty_disk(node);
+                self.queue.schedule_after(100_000, WorldEvent::Start(node));
                 Ok(())
             }
             Err(_) if self.mistake.is_active => {
@@ -550,7 +550,7 @@ impl World {
         }
     }
 
-    fn arm_start(&mut self, node: usize) {
+    fn arm_startup_crash(&mut self, node: usize) {
         if let Some((_, second)) = self.active_faults.scripted {
             if self.nodes[node].starts == 1
                 && let Some(second) = second
@@ -560,9 +560,9 @@ impl World {
             }
             return;
         }
-        let may_die =
+        let may_crash =
             self.phase == Phase::Work && self.active_faults.crashes_left > 0 && self.nodes[node].starts > 0;
-        if may_die && self.active_faults.nodes[node].crash_cause.is_none() && self.rng.random_bool(0.3) {
+        if may_crash && self.active_faults.nodes[node].crash_cause.is_none() && self.rng.random_bool(0.3) {
             self.active_faults.crashes_left -= 1;
             self.active_faults.nodes[node].crash_cause = Some("crash in or after a start");
             let steps = self.rng.random_range(1..30);
@@ -571,7 +571,7 @@ impl World {
     }
 
     /// Ends all faults for the rest of the run.
-    pub(super) fn faults_end(&mut self) {
+    pub(super) fn end_faults(&mut self) {
         self.undo_mistake();
         self.active_faults.crashes_left = 0;
         self.network.delay_us_max = 400;

@@ -13,7 +13,7 @@ use rand::rngs::SmallRng;
 use rand::seq::SliceRandom as _;
 use rand::{Rng as _, SeedableRng as _};
 
-use self::site::{RECORDS, Site};
+use self::site::{Fixture, RECORDS};
 use self::table::{FAULTS, Fault, TARGETS, copy, head, resolve};
 
 /// Time for which nodes run with a mistake that keeps records from being served. A replica is replaced sooner.
@@ -41,66 +41,67 @@ fn cases(nodes: i32) -> Vec<Case> {
 }
 
 /// Runs one case. `others` has the original data directory of another node for each node.
-fn run(site: &mut Site, others: &[std::path::PathBuf], case: Case) {
+fn run(fixture: &mut Fixture, others: &[std::path::PathBuf], case: Case) {
     let Case { target, fault, affected, seed } = case;
-    site.reset();
+    fixture.reset();
     let paths: Vec<_> =
-        (1..=affected).map(|id| (id, site.path(id, target), site.cluster.log(id).len())).collect();
+        (1..=affected).map(|id| (id, fixture.path(id, target), fixture.cluster.log(id).len())).collect();
     for (id, path, _) in &paths {
-        let same = site.saved("older", *id).join(path.strip_prefix(site.cluster.data_dir(*id)).unwrap());
-        let older = if same.exists() { same } else { resolve(&site.saved("older", *id), target) };
+        let same =
+            fixture.saved("older", *id).join(path.strip_prefix(fixture.cluster.data_dir(*id)).unwrap());
+        let older = if same.exists() { same } else { resolve(&fixture.saved("older", *id), target) };
         fault.apply(path, &older, &resolve(&others[*id as usize - 1], target), seed);
     }
     let mistaken: Vec<_> = paths.iter().map(|(_, path, _)| head(path).ok()).collect();
     // Older records in the WAL are leftovers in recycled segments.
-    let mut before = site.on_disk("log");
-    before.extend(site.on_disk("wal").into_iter().filter(|(_, offset)| *offset >= RECORDS - 2));
+    let mut before = fixture.on_disk("log");
+    before.extend(fixture.on_disk("wal").into_iter().filter(|(_, offset)| *offset >= RECORDS - 2));
 
-    site.spawn();
-    let ends = site.wait_served(OBSERVATION);
+    fixture.spawn();
+    let ends = fixture.wait_served(OBSERVATION);
     // Older data directories on a majority are a restored backup, which is indistinguishable from an earlier time.
     let is_restore = target.is_empty() && fault == Fault::OlderCopy && 2 * affected as usize > others.len();
     assert!(
         is_restore || ends.iter().flatten().all(|end| *end == RECORDS),
         "a shortened partition is served: {ends:?}"
     );
-    let running = site.running();
-    site.kill();
-    let after = &site.on_disk("log") | &site.on_disk("wal");
+    let running = fixture.running();
+    fixture.kill();
+    let after = &fixture.on_disk("log") | &fixture.on_disk("wal");
     assert!(before.is_subset(&after), "the last copies of {:?} were destroyed", &before - &after);
 
     for ((id, path, log_bytes), mistaken) in paths.into_iter().zip(mistaken) {
         // A node that did not need a file may have written a new one, and replacing that would be a second mistake.
-        let log = site.cluster.log(id).split_off(log_bytes);
+        let log = fixture.cluster.log(id).split_off(log_bytes);
         let was_not_needed =
             ends == [Some(RECORDS); 2] || (target.ends_with(".wal") && !log.contains("corrupt"));
         let is_unchanged = mistaken.is_some() && head(&path).ok() == mistaken;
         if !running.contains(&id) || !was_not_needed || is_unchanged {
-            copy(&resolve(&site.saved("original", id), target), &path);
+            copy(&resolve(&fixture.saved("original", id), target), &path);
         }
     }
-    site.spawn();
-    site.assert_all_served();
-    site.cluster.check_logs();
+    fixture.spawn();
+    fixture.assert_all_served();
+    fixture.cluster.check_logs();
 }
 
 /// Runs every `stride`-th case from `first` on, and returns those that fail.
 fn run_part(nodes: i32, first: usize, stride: usize) -> Vec<Case> {
-    let mut site = Site::new(nodes as usize);
+    let mut fixture = Fixture::new(nodes as usize);
     let mut cases: Vec<_> = cases(nodes).into_iter().skip(first).step_by(stride).collect();
     let wanted = std::env::var("CHRONIK_TEST_CASES").unwrap_or_default();
     cases.retain(|case| wanted.split('|').any(|part| format!("{case:?}").contains(part)));
     // For a single node, the other node is that of another cluster.
     let second =
-        (nodes == 1 && cases.iter().any(|case| case.fault == Fault::OtherNodes)).then(|| Site::new(1));
+        (nodes == 1 && cases.iter().any(|case| case.fault == Fault::OtherNodes)).then(|| Fixture::new(1));
     let others: Vec<_> =
-        (1..=nodes).map(|id| second.as_ref().unwrap_or(&site).saved("original", id % nodes + 1)).collect();
+        (1..=nodes).map(|id| second.as_ref().unwrap_or(&fixture).saved("original", id % nodes + 1)).collect();
     cases.retain(|case| {
-        let has_failed = catch_unwind(AssertUnwindSafe(|| run(&mut site, &others, *case))).is_err();
+        let has_failed = catch_unwind(AssertUnwindSafe(|| run(&mut fixture, &others, *case))).is_err();
         report(&format!("{} on {nodes} nodes: {case:?}", if has_failed { "FAILED" } else { "passed" }));
         has_failed
     });
-    site.reset();
+    fixture.reset();
     cases
 }
 

@@ -13,16 +13,16 @@ use chronik_tests::store::{TIMEOUT, files_below};
 use chronik_tests::topics::{create, create_replicated, delete_records};
 use chronik_tests::transactions::{Writer, position};
 
-use super::site::{RECORDS, Site};
+use super::site::{Fixture, RECORDS};
 use super::table::{Fault, copy, remove};
 use crate::tiered_restore::rejection;
 
-fn repair(site: &Site, id: i32) -> String {
+fn repair(fixture: &Fixture, id: i32) -> String {
     run(
         "log repair",
         Command::new(server_binary())
             .args(["log", "repair", "--accept-loss", "--data-dir"])
-            .arg(site.cluster.data_dir(id)),
+            .arg(fixture.cluster.data_dir(id)),
     )
 }
 
@@ -31,42 +31,44 @@ fn is_set_aside(cluster: &Cluster, id: i32) -> bool {
 }
 
 /// Starts the nodes, which must all exit with a last line that has each of `parts`.
-fn assert_rejected(site: &mut Site, parts: &[&str]) {
-    site.spawn();
-    eventually("the nodes exit", FORM_TIMEOUT, || site.running().is_empty());
-    let log = site.cluster.log(1);
+fn assert_rejected(fixture: &mut Fixture, parts: &[&str]) {
+    fixture.spawn();
+    eventually("the nodes exit", FORM_TIMEOUT, || fixture.running().is_empty());
+    let log = fixture.cluster.log(1);
     assert!(parts.iter().all(|part| log.lines().last().unwrap().contains(part)), "{log}");
 }
 
 #[test]
 fn a_single_node_names_the_file_and_the_remedy_and_repairs_a_lost_wal() {
     let _machine = lock::machine_shared();
-    let mut site = Site::new(1);
+    let mut fixture = Fixture::new(1);
     for (target, fault, remedy) in [
         ("data/t-0/oldest.log", Fault::Unreadable, "chown"),
         ("data/t-0/oldest.raft", Fault::NewerFormat, "use the build that wrote the file"),
         ("meta.properties", Fault::Missing, "put the file back"),
         ("wal/1", Fault::Empty, "Put the right files back"),
     ] {
-        site.reset();
-        let path = site.path(1, target);
+        fixture.reset();
+        let path = fixture.path(1, target);
         fault.apply(&path, &path, &path, 0);
-        assert_rejected(&mut site, &[path.to_str().unwrap(), remedy]);
+        assert_rejected(&mut fixture, &[path.to_str().unwrap(), remedy]);
     }
     // Earlier releases wrote no marks, so only the partitions' files reveal the loss.
     for (target, is_older) in [("wal/1", false), ("wal/1", true), ("wal/0", false), ("wal", false)] {
-        site.reset();
-        site.spawn();
-        eventually("the files have all records", TIMEOUT, || site.on_disk("log").len() as i64 == 2 * RECORDS);
-        site.stop();
-        ["wal-marks", target].iter().for_each(|target| remove(&site.path(1, target)));
+        fixture.reset();
+        fixture.spawn();
+        eventually("the files have all records", TIMEOUT, || {
+            fixture.on_disk("log").len() as i64 == 2 * RECORDS
+        });
+        fixture.stop();
+        ["wal-marks", target].iter().for_each(|target| remove(&fixture.path(1, target)));
         if is_older {
-            copy(&site.saved("older", 1).join("wal/1"), &site.path(1, "wal/1"));
+            copy(&fixture.saved("older", 1).join("wal/1"), &fixture.path(1, "wal/1"));
         }
-        assert_rejected(&mut site, &[target, "is missing, incomplete or older"]);
-        assert!(repair(&site, 1).contains("offsets 0..14"));
-        site.spawn();
-        site.assert_all_served();
+        assert_rejected(&mut fixture, &[target, "is missing, incomplete or older"]);
+        assert!(repair(&fixture, 1).contains("offsets 0..14"));
+        fixture.spawn();
+        fixture.assert_all_served();
     }
 }
 
@@ -74,30 +76,30 @@ fn a_single_node_names_the_file_and_the_remedy_and_repairs_a_lost_wal() {
 #[ignore = "slow: run tests/run-ignored"]
 fn replicas_are_rebuilt_only_from_a_leader_and_lost_oldest_segments_are_repaired() {
     let _machine = lock::machine_shared();
-    let mut site = Site::new(3);
+    let mut fixture = Fixture::new(3);
     // The other replicas elect a leader, but it cannot read its oldest record, so the old files must stay.
-    remove(&site.path(1, "data/t-0/oldest.raft"));
-    let oldest = [2, 3].map(|id| site.path(id, "data/t-0/oldest.log"));
+    remove(&fixture.path(1, "data/t-0/oldest.raft"));
+    let oldest = [2, 3].map(|id| fixture.path(id, "data/t-0/oldest.log"));
     oldest.iter().for_each(|path| Fault::FlippedBit.apply(path, path, path, 50));
-    site.spawn();
-    site.cluster.wait("the files are set aside", FORM_TIMEOUT, |cluster| is_set_aside(cluster, 1));
+    fixture.spawn();
+    fixture.cluster.wait("the files are set aside", FORM_TIMEOUT, |cluster| is_set_aside(cluster, 1));
     std::thread::sleep(super::OBSERVATION);
-    site.kill();
-    assert!(site.on_disk("log").contains(&(0, 0)) && is_set_aside(&site.cluster, 1));
+    fixture.kill();
+    assert!(fixture.on_disk("log").contains(&(0, 0)) && is_set_aside(&fixture.cluster, 1));
     (2..).zip(&oldest).for_each(|(id, path)| {
-        copy(&super::resolve(&site.saved("original", id), "data/t-0/oldest.log"), path)
+        copy(&super::resolve(&fixture.saved("original", id), "data/t-0/oldest.log"), path)
     });
-    site.spawn();
-    site.cluster.wait("the files are removed", FORM_TIMEOUT, |cluster| !is_set_aside(cluster, 1));
-    site.assert_all_served();
+    fixture.spawn();
+    fixture.cluster.wait("the files are removed", FORM_TIMEOUT, |cluster| !is_set_aside(cluster, 1));
+    fixture.assert_all_served();
 
-    site.reset();
+    fixture.reset();
     let mut start = 0;
     for id in 1..=3 {
         ["log", "raft", "sidx"]
             .iter()
-            .for_each(|part| remove(&site.path(id, &format!("data/t-0/oldest.{part}"))));
-        start = site
+            .for_each(|part| remove(&fixture.path(id, &format!("data/t-0/oldest.{part}"))));
+        start = fixture
             .path(id, "data/t-0/oldest.log")
             .file_stem()
             .unwrap()
@@ -107,30 +109,30 @@ fn replicas_are_rebuilt_only_from_a_leader_and_lost_oldest_segments_are_repaired
             .unwrap()
             .max(start);
     }
-    site.spawn();
-    assert_eq!(site.wait_served(super::OBSERVATION)[0], None);
-    site.kill();
-    (1..=3).for_each(|id| assert!(repair(&site, id).contains("t-0")));
-    site.cluster.start_all();
-    eventually("the rest is served", FORM_TIMEOUT, || site.served(0, start) == Some(RECORDS));
-    assert_eq!(site.cluster.produce("t", 0, &["new"]).1, RECORDS);
-    site.cluster.wait_in_sync("t", FORM_TIMEOUT);
+    fixture.spawn();
+    assert_eq!(fixture.wait_served(super::OBSERVATION)[0], None);
+    fixture.kill();
+    (1..=3).for_each(|id| assert!(repair(&fixture, id).contains("t-0")));
+    fixture.cluster.start_all();
+    eventually("the rest is served", FORM_TIMEOUT, || fixture.served(0, start) == Some(RECORDS));
+    assert_eq!(fixture.cluster.produce("t", 0, &["new"]).1, RECORDS);
+    fixture.cluster.wait_in_sync("t", FORM_TIMEOUT);
 
     // The repaired majority lacks the oldest records, so the files of the third replica are their last copy.
-    site.reset();
+    fixture.reset();
     for id in [1, 2] {
-        remove(&site.path(id, "data/t-0/oldest.log"));
-        assert!(repair(&site, id).contains("only if no other replica has"));
+        remove(&fixture.path(id, "data/t-0/oldest.log"));
+        assert!(repair(&fixture, id).contains("only if no other replica has"));
     }
-    remove(&site.path(3, "data/t-0/partition.metadata"));
-    site.spawn();
-    site.cluster.wait("the replica is rebuilt", FORM_TIMEOUT, |cluster| {
+    remove(&fixture.path(3, "data/t-0/partition.metadata"));
+    fixture.spawn();
+    fixture.cluster.wait("the replica is rebuilt", FORM_TIMEOUT, |cluster| {
         cluster.log(3).contains("because the other replicas lack the offsets below")
     });
-    assert!(site.on_disk("log").contains(&(0, 0)) && is_set_aside(&site.cluster, 3));
-    let leader = site.cluster.leader("t", 0);
-    delete_records(&mut site.cluster.connect(leader), "t", RECORDS - 1);
-    site.cluster.wait("the files are removed", FORM_TIMEOUT, |cluster| !is_set_aside(cluster, 3));
+    assert!(fixture.on_disk("log").contains(&(0, 0)) && is_set_aside(&fixture.cluster, 3));
+    let leader = fixture.cluster.leader("t", 0);
+    delete_records(&mut fixture.cluster.connect(leader), "t", RECORDS - 1);
+    fixture.cluster.wait("the files are removed", FORM_TIMEOUT, |cluster| !is_set_aside(cluster, 3));
 }
 
 #[test]

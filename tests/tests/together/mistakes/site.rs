@@ -7,7 +7,7 @@ use std::time::Duration;
 use chronik_net::codec::ErrorCode;
 use chronik_tests::cluster::{Cluster, FORM_TIMEOUT, Options};
 use chronik_tests::find_bytes;
-use chronik_tests::process::soon;
+use chronik_tests::process::poll_until;
 use chronik_tests::records::read_from;
 use chronik_tests::store::files_below;
 use chronik_tests::topics::create_replicated;
@@ -26,11 +26,11 @@ fn value(partition: i32, offset: i64) -> String {
     format!("{:.<2000}", label(partition, offset))
 }
 
-pub(super) struct Site {
+pub(super) struct Fixture {
     pub(super) cluster: Cluster,
 }
 
-impl Site {
+impl Fixture {
     /// Creates the data, and saves the copies `older` and `original`.
     pub(super) fn new(nodes: usize) -> Self {
         // Without these capabilities, file modes bind this thread's child processes even if they run as root.
@@ -40,29 +40,29 @@ impl Site {
         }
         let settings = vec![format!("replication_factor = {nodes}")];
         let options = Options { settings, ..Options::default().fixed_leaders().shards(&vec![2; nodes]) };
-        let mut site = Self { cluster: Cluster::start_with("mistakes", options) };
-        site.cluster.expect_in_log("ERROR");
-        create_replicated(&mut site.cluster.connect(1), "t", 2, &[("segment.ms", "400")]);
+        let mut fixture = Self { cluster: Cluster::start_with("mistakes", options) };
+        fixture.cluster.expect_in_log("ERROR");
+        create_replicated(&mut fixture.cluster.connect(1), "t", 2, &[("segment.ms", "400")]);
         // Enough metadata to be written to its own files.
-        create_replicated(&mut site.cluster.connect(1), "other", 6, &[]);
+        create_replicated(&mut fixture.cluster.connect(1), "other", 6, &[]);
         // Each start begins a WAL segment, so the first records end up only in the partitions' files.
         for offset in 0..RECORDS {
             (0..2).for_each(|partition| {
-                assert_eq!(site.cluster.produce("t", partition, &[&value(partition, offset)]).1, offset)
+                assert_eq!(fixture.cluster.produce("t", partition, &[&value(partition, offset)]).1, offset)
             });
             if offset % 2 == 1 {
                 std::thread::sleep(Duration::from_millis(500));
-                site.stop();
+                fixture.stop();
                 match offset {
-                    9 => site.save("older"),
+                    9 => fixture.save("older"),
                     13 => break,
                     _ => {}
                 }
-                site.cluster.start_all();
+                fixture.cluster.start_all();
             }
         }
-        site.save("original");
-        site
+        fixture.save("original");
+        fixture
     }
 
     pub(super) fn saved(&self, name: &str, id: i32) -> PathBuf {
@@ -146,7 +146,7 @@ impl Site {
     /// Waits until both partitions are served, or no node runs. Returns their end offsets.
     pub(super) fn wait_served(&mut self, timeout: Duration) -> [Option<i64>; 2] {
         let mut ends = [None; 2];
-        soon(timeout, || {
+        poll_until(timeout, || {
             std::thread::sleep(Duration::from_millis(50));
             ends = [0, 1].map(|partition| ends[partition as usize].or_else(|| self.served(partition, 0)));
             !ends.contains(&None) || self.running().is_empty()

@@ -7,7 +7,7 @@ use std::process::Command;
 use chronik_tests::broker::{self, Broker, bench_binary, server_binary};
 use chronik_tests::process::Process;
 use chronik_tests::program::{java, run};
-use chronik_tests::secured::{self, Secured, password_in};
+use chronik_tests::secured::{self, SecuredCluster, password_in};
 use chronik_tests::toolchain::Toolchain;
 use chronik_tests::topics::create;
 use chronik_tests::transactions::Writer;
@@ -101,12 +101,12 @@ fn every_page_is_accessible_at_both_widths_and_groups_of_all_types_show_their_me
             .expect(409, "has members");
     }
 
-    let cluster = Secured::start(
+    let cluster = SecuredCluster::start(
         "web-look-secured",
         &secured::Options { consoles: true, ..secured::Options::nodes(1) },
     );
     cluster.add_user("billing", "secret");
-    cluster.done("acl add --allow-principal User:billing --consumer --topic orders --group billing");
+    cluster.run_ok("acl add --allow-principal User:billing --consumer --topic orders --group billing");
     let secured = Browser::of(|| cluster.log(1));
     let full = "/ /topics /new-topic /topics/orders /topics/archive /topics/orders/record?offset=0 /topics/orders/send \
         /topics/orders/partitions /topics/orders/configs?name=retention.ms&value=86400000 /topics/orders/groups /topics/orders/delete \

@@ -39,7 +39,7 @@ fn slowest_ms(browser: &Browser, target: &str, text: &str) -> u128 {
 #[test]
 #[ignore = "measures: run it by name"]
 fn on_demand_cost_of_the_console() {
-    let _machine = lock::alone();
+    let _machine = lock::machine_exclusive();
     let (mut broker, browser) = super::start("web-cost", Options::default().shards(1));
     super::commit(&broker, "group-0", "__consumer_offsets", 0);
     scope(|scope| {
@@ -84,9 +84,10 @@ fn on_demand_cost_of_the_console() {
 #[test]
 #[ignore = "measures: run it by name"]
 fn on_demand_produce_latency_beside_ten_searches() {
-    let _machine = lock::alone();
+    let _machine = lock::machine_exclusive();
     let (broker, browser) = super::start("web-searches", Options::default().shards(1));
-    bench_run::bench(&broker, "-t backlog -p 6 --client native -c 2000 -s 1024 -n 500000 -w 0s").succeeded();
+    bench_run::bench(&broker, "-t backlog -p 6 --client native -c 2000 -s 1024 -n 500000 -w 0s")
+        .assert_success();
     for searches in [0, 10, 0, 10, 0, 10] {
         let is_done = AtomicBool::new(false);
         scope(|scope| {
@@ -108,7 +109,7 @@ fn on_demand_produce_latency_beside_ten_searches() {
             is_done.store(true, Ordering::Relaxed);
             report(&format!(
                 "{searches} searches: p99 of produce {} ms",
-                run.succeeded().report["latency"]["p99_ms"]
+                run.assert_success().report["latency"]["p99_ms"]
             ));
         });
     }
@@ -118,7 +119,7 @@ fn on_demand_produce_latency_beside_ten_searches() {
 #[ignore = "rewrites a file of the manual: run it by name"]
 fn on_demand_screenshot_for_the_readme() {
     let mut scenario = chromium("screenshot").expect("Chromium and Node are not skipped");
-    let _machine = lock::alone();
+    let _machine = lock::machine_exclusive();
     let cluster = Cluster::start_with(
         "web-screenshot",
         cluster::Options { consoles: true, ..cluster::Options::default().shards(&[2, 2, 2]) },

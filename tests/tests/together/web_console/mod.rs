@@ -32,7 +32,7 @@ fn commit(broker: &Broker, group: &str, topic: &str, offset: i64) {
 }
 
 #[track_caller]
-fn assert_escaped(page: &web::Shown) {
+fn assert_escaped(page: &web::HttpResponse) {
     assert!(
         page.text().contains(HOSTILE)
             || page.all("value=\"", "\"").iter().any(|value| value.contains(HOSTILE)),

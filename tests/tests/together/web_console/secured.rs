@@ -6,14 +6,14 @@ use std::process::Command;
 use chronik_tests::lock;
 use chronik_tests::process::eventually;
 use chronik_tests::program::{java, run};
-use chronik_tests::secured::{Listener, Options, Secured, password_in};
+use chronik_tests::secured::{Listener, Options, SecuredCluster, password_in};
 use chronik_tests::toolchain::Toolchain;
 use chronik_tests::web::{Browser, TIMEOUT, url_in};
 
-fn start(name: &str, nodes: i32) -> (Secured, Browser) {
+fn start(name: &str, nodes: i32) -> (SecuredCluster, Browser) {
     let options =
         Options { consoles: true, ..Options::nodes(nodes).kafka("offsets.topic.num.partitions", "3") };
-    let cluster = Secured::start(name, &options);
+    let cluster = SecuredCluster::start(name, &options);
     let browser = Browser::of(|| cluster.log(1));
     (cluster, browser)
 }
@@ -23,9 +23,9 @@ fn a_session_acts_as_its_user_on_every_node_until_the_user_changes() {
     let _machine = lock::machine_shared();
     let (cluster, client) = start("web-sessions", 3);
     cluster.add_user("alice", "first");
-    cluster.done("topic create secret --partitions 3");
-    cluster.done("topic create open --partitions 3");
-    cluster.done("acl add --allow-principal User:alice --operation Describe --topic open");
+    cluster.run_ok("topic create secret --partitions 3");
+    cluster.run_ok("topic create open --partitions 3");
+    cluster.run_ok("acl add --allow-principal User:alice --operation Describe --topic open");
     assert_eq!(client.get("/topics?q=a").header("Location"), Some("/login?next=%2Ftopics%3Fq%3Da"));
     client.post("/login", &[("user", "alice"), ("password", "wrong")]).expect(403, "is not valid");
     assert!(cluster.log(1).lines().any(|line| line.contains("login failed") && line.contains("console")));
@@ -65,7 +65,7 @@ fn a_session_acts_as_its_user_on_every_node_until_the_user_changes() {
     let admin = client.logged_in("admin", &password_in(&cluster.admin_properties()));
     admin.submit("/topics/secret/send", &[("value", &"x".repeat(100_000))]);
     admin.wait_for("/", "Traffic secret");
-    cluster.done("acl add --allow-principal User:alice --operation Describe --cluster");
+    cluster.run_ok("acl add --allow-principal User:alice --operation Describe --cluster");
     assert!(
         !alice.wait_for("/", "Topics 1").text().contains("secret"),
         "the busiest partitions must obey the ACLs"
@@ -79,7 +79,7 @@ fn a_session_acts_as_its_user_on_every_node_until_the_user_changes() {
     alice.send("POST", "/logout", &origin, &format!("token={token}")).expect(403, "The form has expired");
     assert_eq!([admin.post("/logout", &[]).status, admin.get("/").status], [303, 303]);
 
-    cluster.done("user delete alice");
+    cluster.run_ok("user delete alice");
     eventually("the deleted user's session ends", TIMEOUT, || alice.get("/topics").status == 303);
 }
 
@@ -106,7 +106,7 @@ fn a_quota_throttles_the_console_like_a_client() {
     let _machine = lock::machine_shared();
     let (broker, browser) = super::start("web-quota", chronik_tests::broker::Options::default());
     browser.submit("/new-topic", &[("name", "orders")]);
-    crate::quotas::limit(&mut broker.connect(), Some("chronik-console"), "producer_byte_rate", 1_000.0);
+    crate::quotas::set_quota(&mut broker.connect(), Some("chronik-console"), "producer_byte_rate", 1_000.0);
     eventually("the console is throttled", TIMEOUT, || {
         browser.post("/topics/orders/send", &[("value", &"x".repeat(200_000))]).status != 303
     });
@@ -115,7 +115,7 @@ fn a_quota_throttles_the_console_like_a_client() {
 
 #[test]
 #[ignore = "needs Java and curl: run tests/run-ignored"]
-fn every_page_and_form_gets_the_verdict_of_the_java_client() {
+fn every_page_and_form_is_authorized_like_the_java_client() {
     if !Toolchain::Java.ready() {
         return;
     }
@@ -124,15 +124,15 @@ fn every_page_and_form_gets_the_verdict_of_the_java_client() {
     let mut client = java();
     client
         .arg("verdicts")
-        .arg(cluster.bootstrap(Listener::Inside))
+        .arg(cluster.bootstrap(Listener::SaslPlaintext))
         .arg(password_in(&cluster.admin_properties()));
     let printed = run("verdicts", &mut client);
-    let verdicts: Vec<Vec<&str>> = printed
+    let decisions: Vec<Vec<&str>> = printed
         .lines()
         .filter_map(|line| Some(line.strip_prefix("verdict ")?.split(' ').collect()))
         .collect();
     let mut outcomes = std::collections::BTreeSet::new();
-    for of_user in verdicts.chunk_by(|one, next| one[0] == next[0]) {
+    for of_user in decisions.chunk_by(|one, next| one[0] == next[0]) {
         let (browser, own) = (peer.logged_in(of_user[0][0], "secret"), format!("shop-web-{}", of_user[0][0]));
         let (topic, group) =
             (|tab: &str| format!("/topics/{own}{tab}"), |tab: &str| format!("/group{tab}?id={own}"));

@@ -56,8 +56,8 @@ pub fn visible(data: Bytes, from: KafkaOffset) -> Bytes {
     if !all().any(|(info, batch)| is_hidden(&info, batch, from)) {
         return data;
     }
-    let shown = all().filter(|(info, batch)| !is_hidden(info, batch, from));
-    shown.map(|(_, batch)| batch).collect::<Vec<_>>().concat().into()
+    let visible_batches = all().filter(|(info, batch)| !is_hidden(info, batch, from));
+    visible_batches.map(|(_, batch)| batch).collect::<Vec<_>>().concat().into()
 }
 
 /// Creates the empty batch that replaces removed batches with the offsets `base..next`.
@@ -65,7 +65,7 @@ pub fn visible(data: Bytes, from: KafkaOffset) -> Bytes {
 /// # Panics
 /// If the range is empty, or has more offsets than a batch can hold. A segment never has that many.
 #[must_use]
-pub fn in_place_of(base: KafkaOffset, next: KafkaOffset, epoch: LeaderEpoch) -> Bytes {
+pub fn replacement_for(base: KafkaOffset, next: KafkaOffset, epoch: LeaderEpoch) -> Bytes {
     assert!(base < next, "a removed batch has at least one offset");
     let last_offset_delta =
         i32::try_from(next.0 - base.0 - 1).expect("a segment has fewer offsets than a batch can hold");
@@ -153,7 +153,7 @@ mod tests {
 
     #[test]
     fn empty_batch_covers_the_removed_offsets_and_entries() {
-        let batch = in_place_of(KafkaOffset(7), KafkaOffset(19), LeaderEpoch(3));
+        let batch = replacement_for(KafkaOffset(7), KafkaOffset(19), LeaderEpoch(3));
         check_crc(&batch).unwrap();
         let info = peek(&batch).unwrap();
         assert_eq!((info.base_offset, info.next_offset()), (KafkaOffset(7), KafkaOffset(19)));

@@ -32,8 +32,8 @@ use crate::compress::Compression;
 use crate::types::{KafkaOffset, LeaderEpoch};
 pub use error::{BatchError, RecordError};
 pub use produce::{
-    ProduceLimits, RECORD_ERRORS_MAX, assign, check_crc, must_open, remove_producer, stamp_log_append_time,
-    store_max_timestamp, validate_produced, validate_trusting_header,
+    ProduceLimits, RECORD_ERRORS_MAX, assign, check_crc, must_decompress, remove_producer,
+    stamp_log_append_time, store_max_timestamp, validate_produced, validate_trusting_header,
 };
 pub use produce::{leave_transaction, store_crc};
 

@@ -2,7 +2,7 @@
 //!
 //! Runs once per produced batch. The header and the CRC are always checked, and so are the records of an
 //! uncompressed batch. A compressed batch is not decompressed if its header alone shows that the topic
-//! accepts it ([`must_open`]). Such a batch is validated on the shard that owns the partition
+//! accepts it ([`must_decompress`]). Such a batch is validated on the shard that owns the partition
 //! ([`validate_trusting_header`]). Any other compressed batch is decompressed and fully read on a helper thread. This
 //! is necessary because many clients write a max timestamp that does not match their records, and retention
 //! and timestamp searches rely on that field.
@@ -70,10 +70,10 @@ impl Default for ProduceLimits {
 /// for a small uncompressed batch, whose records are validated anyway. Also returns false for an unreadable
 /// batch, which validation rejects.
 ///
-/// `header_is_right` means that the producing client is known to write the records' true max timestamp into
+/// `is_header_trusted` means that the producing client is known to write the records' true max timestamp into
 /// the header.
 #[must_use]
-pub fn must_open(batch: &[u8], limits: &ProduceLimits, header_is_right: bool) -> bool {
+pub fn must_decompress(batch: &[u8], limits: &ProduceLimits, is_header_trusted: bool) -> bool {
     let Ok(info) = peek(batch) else { return false };
     if batch.len() > OFFLOAD_BYTES_MIN {
         return true;
@@ -88,10 +88,11 @@ pub fn must_open(batch: &[u8], limits: &ProduceLimits, header_is_right: bool) ->
         return false;
     }
     let is_single = info.record_count == 1;
-    let is_right = header_is_right || (is_single && info.max_timestamp == info.base_timestamp);
+    let is_max_timestamp_exact =
+        is_header_trusted || (is_single && info.max_timestamp == info.base_timestamp);
     // The header does not contain the smallest timestamp, and does not show which records are out of bounds.
-    let are_all_within = is_single || limits.timestamp_before_max_ms == i64::MAX;
-    !is_right || !are_all_within || timestamp_fault(info.max_timestamp, limits).is_some()
+    let is_lower_bound_met = is_single || limits.timestamp_before_max_ms == i64::MAX;
+    !is_max_timestamp_exact || !is_lower_bound_met || timestamp_error(info.max_timestamp, limits).is_some()
 }
 
 /// Validates the data that a producer sent for one partition: it must be exactly one complete, valid batch
@@ -108,7 +109,7 @@ pub fn validate_produced(batch: &[u8], limits: &ProduceLimits) -> Result<BatchIn
     validate_records(batch, info, limits)
 }
 
-/// Like [`validate_produced`], but trusts the header of a compressed batch (see [`must_open`]). The records
+/// Like [`validate_produced`], but trusts the header of a compressed batch (see [`must_decompress`]). The records
 /// of an uncompressed batch are still validated.
 ///
 /// # Errors
@@ -118,7 +119,7 @@ pub fn validate_trusting_header(batch: &[u8], limits: &ProduceLimits) -> Result<
     if info.compression()? == Compression::None {
         return validate_records(batch, info, limits);
     }
-    match timestamp_fault(info.max_timestamp, limits) {
+    match timestamp_error(info.max_timestamp, limits) {
         Some(reason) => Err(BatchError::InvalidTimestamp { reason, errors: Vec::new() }),
         None => Ok(info),
     }
@@ -201,11 +202,11 @@ fn validate_records(batch: &[u8], info: BatchInfo, limits: &ProduceLimits) -> Re
     if info.compression()? == Compression::None {
         for record in &Records::open(batch, &DecompressCaps::default())? {
             let record = record?;
-            validator.see(record.offset_delta, record.timestamp, record.key.is_some())?;
+            validator.check_record(record.offset_delta, record.timestamp, record.key.is_some())?;
         }
     } else {
         scan_records(batch, |record| {
-            validator.see(record.offset_delta, record.timestamp, record.has_key).map(|()| None::<()>)
+            validator.check_record(record.offset_delta, record.timestamp, record.has_key).map(|()| None::<()>)
         })?;
     }
     Ok(BatchInfo { max_timestamp: validator.finish()?, ..info })
@@ -217,15 +218,15 @@ struct Validator<'l> {
     index: i32,
     max_timestamp: i64,
     errors: Vec<RecordError>,
-    any_timestamp: bool,
+    has_timestamp_error: bool,
 }
 
 impl<'l> Validator<'l> {
     fn new(limits: &'l ProduceLimits) -> Self {
-        Self { limits, index: 0, max_timestamp: NO_TIMESTAMP, errors: Vec::new(), any_timestamp: false }
+        Self { limits, index: 0, max_timestamp: NO_TIMESTAMP, errors: Vec::new(), has_timestamp_error: false }
     }
 
-    fn see(&mut self, offset_delta: i32, timestamp: i64, has_key: bool) -> Result<(), BatchError> {
+    fn check_record(&mut self, offset_delta: i32, timestamp: i64, has_key: bool) -> Result<(), BatchError> {
         let index = self.index;
         if offset_delta != index {
             let reason = "offset deltas of a produced batch must count up from 0";
@@ -233,10 +234,10 @@ impl<'l> Validator<'l> {
         }
         self.index += 1;
         self.max_timestamp = self.max_timestamp.max(timestamp);
-        if let Some((is_timestamp, message)) = record_fault(timestamp, has_key, self.limits)
+        if let Some((is_timestamp_error, message)) = record_error(timestamp, has_key, self.limits)
             && self.errors.len() < RECORD_ERRORS_MAX
         {
-            self.any_timestamp |= is_timestamp;
+            self.has_timestamp_error |= is_timestamp_error;
             self.errors.push(RecordError { index, message });
         }
         Ok(())
@@ -248,7 +249,7 @@ impl<'l> Validator<'l> {
         match errors.first() {
             None => Ok(self.max_timestamp),
             // As in Kafka, one invalid timestamp makes the error for the whole batch INVALID_TIMESTAMP.
-            Some(first) if self.any_timestamp => {
+            Some(first) if self.has_timestamp_error => {
                 Err(BatchError::InvalidTimestamp { reason: first.message.clone(), errors })
             }
             Some(_) => Err(BatchError::RefusedRecords { errors }),
@@ -258,16 +259,16 @@ impl<'l> Validator<'l> {
 
 /// Returns `None` if the topic accepts this record. Otherwise returns whether the timestamp caused the
 /// rejection, and an error message.
-fn record_fault(timestamp: i64, has_key: bool, limits: &ProduceLimits) -> Option<(bool, String)> {
+fn record_error(timestamp: i64, has_key: bool, limits: &ProduceLimits) -> Option<(bool, String)> {
     if limits.key_required && !has_key {
         return Some((false, "a compacted topic cannot accept a record without a key".to_owned()));
     }
-    timestamp_fault(timestamp, limits).map(|message| (true, message))
+    timestamp_error(timestamp, limits).map(|message| (true, message))
 }
 
 /// Returns an error message if the timestamp is outside the topic's bounds. A record without a timestamp is
 /// accepted.
-fn timestamp_fault(timestamp: i64, limits: &ProduceLimits) -> Option<String> {
+fn timestamp_error(timestamp: i64, limits: &ProduceLimits) -> Option<String> {
     if limits.timestamp_type == TimestampType::LogAppendTime || timestamp == NO_TIMESTAMP {
         return None;
     }

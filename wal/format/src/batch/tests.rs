@@ -64,7 +64,7 @@ fn golden_headers_are_read() {
 }
 
 #[test]
-fn a_clients_control_batch_is_refused() {
+fn a_clients_control_batch_is_rejected() {
     let batch = golden("CONTROL");
     let info = peek(&batch).unwrap();
     assert!(info.is_control() && info.is_transactional());
@@ -74,7 +74,7 @@ fn a_clients_control_batch_is_refused() {
 }
 
 #[test]
-fn contradictory_headers_are_refused() {
+fn contradictory_headers_are_rejected() {
     assert!(validate_with(|_| ()).is_ok());
     let code = |change: fn(&mut BatchHeader)| validate_with(change).unwrap_err().kafka_code();
     assert_eq!(code(|header| header.base_offset.set(1)), 87);
@@ -210,7 +210,7 @@ fn a_wrong_max_timestamp_is_found_under_every_codec() {
             let mut batch = golden(name);
             produce::header_mut(&mut batch).max_timestamp.set(wrong);
             store_crc(&mut batch);
-            assert_eq!(must_open(&batch, &limits(), false), name != "none");
+            assert_eq!(must_decompress(&batch, &limits(), false), name != "none");
             let info = validate_produced(&batch, &limits()).unwrap();
             assert_eq!(
                 info.max_timestamp,
@@ -233,20 +233,20 @@ fn batch_is_not_decompressed_when_its_header_suffices() {
         store_crc(&mut batch);
         batch
     };
-    assert!(!must_open(&single(GOLDEN_MS, GOLDEN_MS), &limits(), false));
-    assert!(must_open(&single(GOLDEN_MS, NO_TIMESTAMP), &limits(), false));
+    assert!(!must_decompress(&single(GOLDEN_MS, GOLDEN_MS), &limits(), false));
+    assert!(must_decompress(&single(GOLDEN_MS, NO_TIMESTAMP), &limits(), false));
 
     let three = golden("gzip");
-    assert!(must_open(&three, &limits(), false), "the header is not known to be correct");
-    assert!(!must_open(&three, &limits(), true));
+    assert!(must_decompress(&three, &limits(), false), "the header is not known to be correct");
+    assert!(!must_decompress(&three, &limits(), true));
     let bounded = ProduceLimits { timestamp_before_max_ms: 1_000, ..limits() };
-    assert!(must_open(&three, &bounded, true), "the header has no minimum timestamp");
-    assert!(!must_open(&single(GOLDEN_MS, GOLDEN_MS), &bounded, false));
+    assert!(must_decompress(&three, &bounded, true), "the header has no minimum timestamp");
+    assert!(!must_decompress(&single(GOLDEN_MS, GOLDEN_MS), &bounded, false));
     let late = ProduceLimits { wall_ms: GOLDEN_MS - 7_200_000, ..limits() };
-    assert!(must_open(&three, &late, true), "the response must list the rejected records");
+    assert!(must_decompress(&three, &late, true), "the response must list the rejected records");
     let stamped = ProduceLimits { timestamp_type: TimestampType::LogAppendTime, ..bounded };
-    assert!(!must_open(&three, &stamped, false));
-    assert!(must_open(&three, &ProduceLimits { key_required: true, ..stamped }, true));
+    assert!(!must_decompress(&three, &stamped, false));
+    assert!(must_decompress(&three, &ProduceLimits { key_required: true, ..stamped }, true));
 }
 
 #[test]

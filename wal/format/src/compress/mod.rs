@@ -235,8 +235,8 @@ fn too_large(codec: Compression, input: &[u8], limit: usize) -> CompressError {
 
 /// Converts a decoder's I/O error into a `CompressError`.
 pub(crate) fn corrupt(codec: Compression, error: io::Error) -> CompressError {
-    let own = error.downcast::<CompressError>();
-    own.unwrap_or_else(|error| CompressError::Damaged { codec, reason: error.to_string() })
+    let downcast = error.downcast::<CompressError>();
+    downcast.unwrap_or_else(|error| CompressError::Damaged { codec, reason: error.to_string() })
 }
 
 /// Appends the compressed form of `input` to `output`.

@@ -64,16 +64,16 @@ fn truncated_payloads_and_trailing_bytes_are_corruption() {
     for codec in CODECS {
         let payload = compressed(codec, &input);
         for cut in [1, 2, 5, payload.len() / 2, payload.len() - 1] {
-            let cut_short = &payload[..payload.len() - cut];
-            let found = decompress(codec, cut_short, &DecompressCaps::default());
+            let truncated = &payload[..payload.len() - cut];
+            let found = decompress(codec, truncated, &DecompressCaps::default());
             assert!(
                 matches!(found, Err(CompressError::Damaged { .. })),
                 "{codec:?} with the last {cut} bytes removed"
             );
         }
-        let mut trailed = payload.clone();
-        trailed.extend_from_slice(b"tail");
-        let found = decompress(codec, &trailed, &DecompressCaps::default());
+        let mut with_trailing_bytes = payload.clone();
+        with_trailing_bytes.extend_from_slice(b"tail");
+        let found = decompress(codec, &with_trailing_bytes, &DecompressCaps::default());
         assert!(matches!(found, Err(CompressError::Damaged { .. })), "{codec:?} with trailing bytes");
     }
 }

@@ -44,13 +44,13 @@ pub fn write_records(batch: &[u8], out: &mut dyn Write) -> io::Result<()> {
 /// command is recognized by its content rather than by the file's path, because the file may have been copied
 /// anywhere.
 fn without_verifiers(value: String) -> String {
-    const BEFORE: &str = r#"_key\":\""#;
+    const SECRET_PREFIX: &str = r#"_key\":\""#;
     if !value.starts_with(r#""{\"version\":"#) || !value.contains(r#"\"stored_key\":"#) {
         return value;
     }
-    let mut parts = value.split(BEFORE);
+    let mut parts = value.split(SECRET_PREFIX);
     let first = parts.next().unwrap_or_default().to_owned();
-    parts.fold(first, |all, part| all + BEFORE + "[hidden]" + part.trim_start_matches(|c| c != '\\'))
+    parts.fold(first, |all, part| all + SECRET_PREFIX + "[hidden]" + part.trim_start_matches(|c| c != '\\'))
 }
 
 /// Quotes a value. In UTF-8 text, control characters are escaped; in other data, all non-ASCII bytes are too.

@@ -23,7 +23,7 @@ pub enum Retained {
     None,
 }
 
-/// Removes the records for which `stays` returns false.
+/// Removes the records for which `should_retain` returns false.
 ///
 /// The first time that a batch retains a tombstone, it gets the delete horizon `horizon_ms`: the time from
 /// which the tombstone may also be removed. The horizon replaces the base timestamp, to which the records'
@@ -35,35 +35,35 @@ pub fn retain(
     batch: &[u8],
     horizon_ms: i64,
     caps: &DecompressCaps,
-    stays: &mut dyn FnMut(&Record<'_>) -> bool,
+    should_retain: &mut dyn FnMut(&Record<'_>) -> bool,
 ) -> Result<Retained, BatchError> {
     let records = Records::open(batch, caps)?;
     let info = *records.info();
     let mut chosen = Vec::with_capacity(usize::try_from(info.record_count).unwrap_or(0));
-    let mut kept = Kept { count: 0, max_timestamp: NO_TIMESTAMP, is_marked: false };
+    let mut kept = Kept { count: 0, max_timestamp: NO_TIMESTAMP, sets_delete_horizon: false };
     let mut fits_horizon = true;
     for record in &records {
         let record = record?;
-        let record_stays = stays(&record);
-        chosen.push(record_stays);
-        if record_stays {
+        let is_retained = should_retain(&record);
+        chosen.push(is_retained);
+        if is_retained {
             kept.count += 1;
             kept.max_timestamp = kept.max_timestamp.max(record.timestamp);
-            kept.is_marked |= record.value.is_none();
+            kept.sets_delete_horizon |= record.value.is_none();
             fits_horizon &= record.timestamp.checked_sub(horizon_ms).is_some();
         }
     }
-    kept.is_marked &= fits_horizon && !info.has_delete_horizon();
+    kept.sets_delete_horizon &= fits_horizon && !info.has_delete_horizon();
     if kept.count == 0 {
         return Ok(Retained::None);
     }
-    if kept.count == info.record_count && !kept.is_marked {
+    if kept.count == info.record_count && !kept.sets_delete_horizon {
         return Ok(Retained::All);
     }
-    let base_timestamp = if kept.is_marked { horizon_ms } else { info.base_timestamp };
+    let base_timestamp = if kept.sets_delete_horizon { horizon_ms } else { info.base_timestamp };
     let mut plain = BytesMut::with_capacity(HEADER_BYTES + records.body().len());
     plain.put_bytes(0, HEADER_BYTES);
-    for (record, _) in records.iter().zip(&chosen).filter(|(_, record_stays)| **record_stays) {
+    for (record, _) in records.iter().zip(&chosen).filter(|(_, is_retained)| **is_retained) {
         let Record { timestamp, offset_delta, key, value, headers, .. } = record?;
         let deltas = (timestamp.wrapping_sub(base_timestamp), i64::from(offset_delta));
         put_record(&mut plain, deltas, key, value, headers.count, headers.bytes.len());
@@ -83,7 +83,7 @@ struct Kept {
     count: i32,
     max_timestamp: i64,
     /// Whether the batch gets a delete horizon.
-    is_marked: bool,
+    sets_delete_horizon: bool,
 }
 
 fn header(
@@ -95,7 +95,7 @@ fn header(
     let Ok((mut header, _)) = BatchHeader::read_from_prefix(batch) else {
         return Err(BatchError::Truncated { needed: HEADER_BYTES, have: batch.len() });
     };
-    let mark = if kept.is_marked { DELETE_HORIZON_BIT } else { 0 };
+    let mark = if kept.sets_delete_horizon { DELETE_HORIZON_BIT } else { 0 };
     header.attributes.set(info.attributes & !COMPRESSION_MASK | mark);
     header.base_timestamp.set(base_timestamp);
     header.record_count.set(kept.count);

@@ -205,7 +205,7 @@ fn size_is_known_before_building() {
 }
 
 #[test]
-fn overlong_varints_are_refused() {
+fn overlong_varints_are_rejected() {
     let read = |bytes: &[u8]| Reader::new(bytes).varint();
     assert_eq!(read(&[0xff, 0xff, 0xff, 0xff, 0x0f]), Some(i32::MIN));
     assert_eq!(read(&[0xff, 0xff, 0xff, 0xff, 0x1f]), None);

@@ -17,14 +17,14 @@ pub(super) const KEY_BYTES: usize = NUMBERS * size_of::<u64>();
 const LOAD_FACTOR_TENTHS: usize = 9;
 const SLOTS_MIN: usize = 64;
 
-pub(super) struct KeyMap {
+pub(super) struct OffsetMap {
     hasher: SipHasher13,
     /// The slots. Untouched slots cost no memory, because the kernel allocates pages on first write.
     slots: Vec<u64>,
     left: usize,
 }
 
-impl KeyMap {
+impl OffsetMap {
     /// Creates a table for `keys` keys, or for as many as fit in `bytes_max`.
     pub(super) fn new(keys: u64, bytes_max: usize) -> Self {
         let wanted = usize::try_from(keys).unwrap_or(usize::MAX) / LOAD_FACTOR_TENTHS;
@@ -39,7 +39,7 @@ impl KeyMap {
 
     /// Records the offset of a key. Offsets must be recorded in increasing order. Returns false if the key is
     /// new and the table is full.
-    pub(super) fn note(&mut self, key: &[u8], offset: KafkaOffset) -> bool {
+    pub(super) fn put(&mut self, key: &[u8], offset: KafkaOffset) -> bool {
         let (slot, hash) = self.find(key);
         if self.slots[slot + 2] == 0 {
             if self.left == 0 {
@@ -53,7 +53,7 @@ impl KeyMap {
     }
 
     /// Returns the newest recorded offset of a key.
-    pub(super) fn newest(&self, key: &[u8]) -> Option<KafkaOffset> {
+    pub(super) fn latest_offset(&self, key: &[u8]) -> Option<KafkaOffset> {
         let offset = self.slots[self.find(key).0 + 2].checked_sub(1)?;
         Some(KafkaOffset(offset.cast_signed()))
     }
@@ -84,11 +84,11 @@ mod tests {
 
     #[test]
     fn behaves_like_a_hash_map_until_full() {
-        let mut keys = KeyMap::new(u64::MAX, 1_000 * KEY_BYTES);
+        let mut keys = OffsetMap::new(u64::MAX, 1_000 * KEY_BYTES);
         let mut model = HashMap::new();
         for offset in 0..10_000_i64 {
             let key = (offset * 7_919 % 1_301).to_string();
-            let noted = keys.note(key.as_bytes(), KafkaOffset(offset));
+            let noted = keys.put(key.as_bytes(), KafkaOffset(offset));
             assert_eq!(noted, model.len() < 900 || model.contains_key(&key));
             if noted {
                 model.insert(key, offset);
@@ -96,15 +96,15 @@ mod tests {
         }
         for number in 0..1_301 {
             let key = number.to_string();
-            assert_eq!(keys.newest(key.as_bytes()).map(|offset| offset.0), model.get(&key).copied());
+            assert_eq!(keys.latest_offset(key.as_bytes()).map(|offset| offset.0), model.get(&key).copied());
         }
     }
 
     #[test]
     fn table_is_no_larger_than_needed() {
-        assert!(KeyMap::new(100, 128 << 20).slots.len() < 200 * NUMBERS);
-        let mut keys = KeyMap::new(0, 0);
-        assert!(keys.note(b"", KafkaOffset(0)), "even the smallest table has free slots");
-        assert_eq!((keys.newest(b""), keys.newest(b"a")), (Some(KafkaOffset(0)), None));
+        assert!(OffsetMap::new(100, 128 << 20).slots.len() < 200 * NUMBERS);
+        let mut keys = OffsetMap::new(0, 0);
+        assert!(keys.put(b"", KafkaOffset(0)), "even the smallest table has free slots");
+        assert_eq!((keys.latest_offset(b""), keys.latest_offset(b"a")), (Some(KafkaOffset(0)), None));
     }
 }

@@ -37,7 +37,7 @@ use crate::batch::BatchInfo;
 use crate::types::KafkaOffset;
 pub use rebuild::{SegmentBounds, SegmentRebuild};
 pub use replace::Replacement;
-pub(super) use replace::{Discard, FinalizeJob, ReplaceJob, finish_replacements};
+pub(super) use replace::{DiscardJob, FinalizeJob, ReplaceJob, finish_replacements};
 pub use round::{Compaction, CompactionStep};
 
 /// Limits on which segments a round may compact.
@@ -102,7 +102,7 @@ impl PartitionLog {
     #[must_use]
     pub fn compacted_to(&self) -> KafkaOffset {
         let mut end = KafkaOffset(i64::MAX);
-        for head in self.segments.iter().map(|segment| &segment.shape.head) {
+        for head in self.segments.iter().map(|segment| &segment.summary.header) {
             if head.base_offset >= end {
                 break;
             }
@@ -118,28 +118,30 @@ impl PartitionLog {
         let compacted_to = self.compacted_to();
         let mut found = Compactable::default();
         let older = self.segments.iter().take(self.segments.len().saturating_sub(1));
-        for shape in older.map(|segment| &segment.shape).take_while(|shape| self.may_compact(shape, limits)) {
+        for summary in
+            older.map(|segment| &segment.summary).take_while(|summary| self.may_compact(summary, limits))
+        {
             found.segments += 1;
-            if shape.next_offset <= compacted_to {
-                found.clean_bytes += shape.log_bytes;
+            if summary.next_offset <= compacted_to {
+                found.clean_bytes += summary.log_bytes;
                 continue;
             }
-            found.dirty_bytes += shape.log_bytes;
-            let first_ms = shape.first_timestamp.filter(|timestamp| *timestamp > 0);
-            found.dirty_since_ms.get_or_insert(first_ms.unwrap_or(shape.head.created_ms));
+            found.dirty_bytes += summary.log_bytes;
+            let first_ms = summary.first_timestamp.filter(|timestamp| *timestamp > 0);
+            found.dirty_since_ms.get_or_insert(first_ms.unwrap_or(summary.header.created_ms));
         }
         found
     }
 
-    fn may_compact(&self, shape: &SegmentSummary, limits: &CompactionLimits) -> bool {
-        let is_settled = limits.checkpoint.is_none_or(|checkpoint| {
-            shape.next_offset <= checkpoint && shape.last_index <= self.synced.index
+    fn may_compact(&self, summary: &SegmentSummary, limits: &CompactionLimits) -> bool {
+        let is_checkpointed = limits.checkpoint.is_none_or(|checkpoint| {
+            summary.next_offset <= checkpoint && summary.last_index <= self.synced.index
         });
         // With no minimum lag, skip the age check, so that records from clients whose clocks are ahead are
         // eligible too.
-        let age_ms = limits.wall_ms.saturating_sub(shape.retention_timestamp());
+        let age_ms = limits.wall_ms.saturating_sub(summary.retention_timestamp());
         let is_old = limits.min_lag_ms == 0 || age_ms >= limits.min_lag_ms;
-        is_settled && shape.next_offset <= limits.below && is_old
+        is_checkpointed && summary.next_offset <= limits.below && is_old
     }
 
     /// Starts a round over the compactable segments. Returns `None` if there are none.
@@ -157,8 +159,8 @@ impl PartitionLog {
     /// and are consecutive. Retention may have removed some of them.
     fn position_of(&self, ids: &[u64]) -> Option<usize> {
         let first = self.segments.iter().position(|segment| Some(&segment.files.id) == ids.first())?;
-        let there = self.segments.iter().skip(first).take(ids.len()).map(|segment| segment.files.id);
-        there.eq(ids.iter().copied()).then_some(first)
+        let current_ids = self.segments.iter().skip(first).take(ids.len()).map(|segment| segment.files.id);
+        current_ids.eq(ids.iter().copied()).then_some(first)
     }
 
     /// Returns a job that replaces the source segments with the compacted one. The source segments are
@@ -197,18 +199,18 @@ impl PartitionLog {
     /// # Panics
     /// If no replacement is pending.
     #[must_use]
-    pub fn settle_replacement(&mut self) -> FileJob {
-        let base = self.unsettled.take().expect("segments were replaced");
+    pub fn finalize_replacement(&mut self) -> FileJob {
+        let base = self.unfinalized_base.take().expect("segments were replaced");
         self.pending = Some(Pending::Finalize);
         FileJob(Work::Finalize(FinalizeJob { dir: self.dir.clone(), base }))
     }
 
     /// Replaces `count` segments at position `at` with the compacted segment.
-    pub(super) fn replaced(&mut self, at: usize, count: usize, new: Segment) {
+    pub(super) fn on_replaced(&mut self, at: usize, count: usize, new: Segment) {
         for old in self.segments.drain(at..at + count) {
             self.dirty.segments.retain(|dirty| dirty.files.id != old.files.id);
         }
-        self.unsettled = Some(new.files.base_offset);
+        self.unfinalized_base = Some(new.files.base_offset);
         self.segments.insert(at, new);
     }
 }

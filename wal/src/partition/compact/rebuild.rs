@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::replace::{Discard, Replacement};
+use super::replace::{DiscardJob, Replacement};
 use crate::batch::{check_crc, empty, peek};
 use crate::disk::Disk;
 use crate::entry::{EntryKind, LogEntry};
@@ -46,7 +46,7 @@ impl PartitionLog {
     #[must_use]
     pub fn segment_bounds(&self, offset: KafkaOffset) -> Option<SegmentBounds> {
         let segment = self.segments.get(self.segment_number(offset))?;
-        let SegmentSummary { head, next_offset, last_index, .. } = segment.shape;
+        let SegmentSummary { header: head, next_offset, last_index, .. } = segment.summary;
         Some(SegmentBounds {
             id: segment.files.id,
             base_offset: head.base_offset,
@@ -69,12 +69,12 @@ impl PartitionLog {
     #[must_use]
     pub fn rebuild(&self, offset: KafkaOffset, is_compacted: bool) -> Option<SegmentRebuild> {
         let old = self.view(self.segment_number(offset)).filter(|view| !view.active)?;
-        let version = if is_compacted { COMPACTED } else { old.shape.head.version };
-        let head = RaftFileHeader { version, ..old.shape.head };
+        let version = if is_compacted { COMPACTED } else { old.summary.header.version };
+        let head = RaftFileHeader { version, ..old.summary.header };
         let new = Replacement {
             files: SegmentFiles::compacted(old.cache.new_id(), &self.dir, head.base_offset),
-            shape: SegmentSummary::empty(head),
-            others: Vec::new(),
+            summary: SegmentSummary::empty(head),
+            non_batch_entries: Vec::new(),
             terms: Vec::new(),
             replaced: vec![old.files.id],
         };
@@ -110,7 +110,7 @@ impl SegmentRebuild {
     /// Returns the index of the next entry that is needed, or `None` if the segment is complete.
     #[must_use]
     pub fn next_index(&self) -> Option<RaftIndex> {
-        Some(self.next_index).filter(|index| *index <= self.old.shape.last_index)
+        Some(self.next_index).filter(|index| *index <= self.old.summary.last_index)
     }
 
     /// Returns the new segment.
@@ -126,7 +126,7 @@ impl SegmentRebuild {
     /// Returns a job that removes the unfinished files.
     #[must_use]
     pub fn abandon(self) -> FileJob {
-        FileJob(Work::Discard(Discard { cache: self.old.cache, files: self.new.files }))
+        FileJob(Work::Discard(DiscardJob { cache: self.old.cache, files: self.new.files }))
     }
 
     /// Appends the entries from [`Self::next_index`] on, up to the first one that does not fit. Each item is a
@@ -135,17 +135,17 @@ impl SegmentRebuild {
     /// # Errors
     /// If writing fails. The rebuild must then be abandoned.
     pub fn write(&mut self, disk: &dyn Disk, batches: Vec<Bytes>) -> Result<(), FilesError> {
-        let (cache, head, first) = (Arc::clone(&self.old.cache), self.new.shape.head, self.next_index);
-        let mut plan = Plan::of_one_segment(
+        let (cache, head, first) = (Arc::clone(&self.old.cache), self.new.summary.header, self.next_index);
+        let mut plan = Plan::single_segment(
             &cache,
             &self.new.files.dir,
             head.group,
             self.limits,
-            self.old.shape.appended_ms,
+            self.old.summary.appended_ms,
         );
         match first == head.first_index {
             true => plan.begin(Arc::clone(&self.new.files), head),
-            false => plan.resume(&self.new.files, self.new.shape),
+            false => plan.resume(&self.new.files, self.new.summary),
         }
         plan.held = std::mem::take(&mut self.held);
         for batch in batches {
@@ -162,11 +162,11 @@ impl SegmentRebuild {
         }
         plan.job(None, true).run(disk)?;
         let planned = plan.segments.pop().expect("the segment that is written");
-        self.new.shape = planned.shape;
-        self.new.others.extend(planned.new_others);
+        self.new.summary = planned.summary;
+        self.new.non_batch_entries.extend(planned.new_non_batch_entries);
         self.new.terms.extend(planned.new_terms);
         // Sync after each step, so that no WAL sync has to wait for a large flush.
-        let synced = cache.syncer(disk, &self.new.files, Part::Log).and_then(|file| file.fdatasync());
+        let synced = cache.sync_handle(disk, &self.new.files, Part::Log).and_then(|file| file.fdatasync());
         synced.map_err(|error| fatal(&self.new.files.path(Part::Log), "fdatasync", error))
     }
 
@@ -174,17 +174,18 @@ impl SegmentRebuild {
     fn entry_of(&self, mut data: Bytes) -> Option<LogEntry> {
         let (index, start, old) = (self.next_index()?, self.next_offset, &self.old);
         let other = old
-            .others
-            .get(old.others.partition_point(|other| other.entry.index < index))
+            .non_batch_entries
+            .get(old.non_batch_entries.partition_point(|other| other.entry.index < index))
             .map(|other| &other.entry);
         if let Some(entry) = other.filter(|entry| entry.index == index) {
             return Some(entry.clone()).filter(|entry| entry.base_offset >= start);
         }
         // The run of batches ends where the next non-batch entry, or the segment, does.
-        let (end_index, end) = other.map_or((old.shape.last_index.next(), old.shape.next_offset), |entry| {
-            (entry.index, entry.base_offset)
-        });
-        let (is_last, may_skip) = (index.next() == end_index, self.new.shape.head.version >= COMPACTED);
+        let (end_index, end) = other
+            .map_or((old.summary.last_index.next(), old.summary.next_offset), |entry| {
+                (entry.index, entry.base_offset)
+            });
+        let (is_last, may_skip) = (index.next() == end_index, self.new.summary.header.version >= COMPACTED);
         let term = old.term_where(|run| run.first_index <= index);
         if data.is_empty() {
             // The source has compacted the batch away. Its empty batch may lie beyond this run.
@@ -197,7 +198,7 @@ impl SegmentRebuild {
                     data,
                 });
             }
-            data = empty::in_place_of(start, end, term.leader_epoch());
+            data = empty::replacement_for(start, end, term.leader_epoch());
         }
         let info =
             peek(&data).ok().filter(|info| info.size_bytes == data.len() && check_crc(&data).is_ok())?;
@@ -208,7 +209,7 @@ impl SegmentRebuild {
         let fits = info.leader_epoch.term() == Some(term)
             && (base_offset == start || may_skip && base_offset > start)
             && info.next_offset() <= end
-            && (index < old.shape.last_index || info.next_offset() == end);
+            && (index < old.summary.last_index || info.next_offset() == end);
         fits.then_some(LogEntry { index, term, kind: EntryKind::Batch, base_offset, data })
     }
 }

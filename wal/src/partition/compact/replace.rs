@@ -23,8 +23,8 @@ use crate::types::{KafkaOffset, RaftIndex};
 /// A compacted segment that is written but has not replaced its sources yet.
 pub struct Replacement {
     pub(super) files: Arc<SegmentFiles>,
-    pub(super) shape: SegmentSummary,
-    pub(super) others: Vec<NonBatchEntry>,
+    pub(super) summary: SegmentSummary,
+    pub(super) non_batch_entries: Vec<NonBatchEntry>,
     pub(super) terms: Vec<TermRun>,
     /// Ids of the source segments, oldest first.
     pub(super) replaced: Vec<u64>,
@@ -40,26 +40,31 @@ impl Replacement {
     /// Returns the index of the last entry that this segment replaces.
     #[must_use]
     pub fn last_index(&self) -> RaftIndex {
-        self.shape.last_index
+        self.summary.last_index
     }
 
     pub(super) fn into_segment(self, id: u64) -> Segment {
         let files = SegmentFiles::new(id, &self.files.dir, self.files.base_offset);
-        Segment { files, shape: self.shape, others: Arc::new(self.others), terms: Arc::new(self.terms) }
+        Segment {
+            files,
+            summary: self.summary,
+            non_batch_entries: Arc::new(self.non_batch_entries),
+            terms: Arc::new(self.terms),
+        }
     }
 
     pub(super) fn discard(self, cache: Arc<FileCache>) -> FileJob {
-        FileJob(Work::Discard(Discard { cache, files: self.files }))
+        FileJob(Work::Discard(DiscardJob { cache, files: self.files }))
     }
 }
 
 /// Removes a compacted segment that will never be used.
-pub(in crate::partition) struct Discard {
+pub(in crate::partition) struct DiscardJob {
     pub(super) cache: Arc<FileCache>,
     pub(super) files: Arc<SegmentFiles>,
 }
 
-impl Discard {
+impl DiscardJob {
     /// Files that cannot be removed here are removed at the next startup.
     pub(in crate::partition) fn run(self, disk: &dyn Disk) {
         self.cache.forget(&self.files);
@@ -96,7 +101,7 @@ impl ReplaceJob {
     pub(in crate::partition) fn run(self, disk: &dyn Disk) -> Result<(), FilesError> {
         let (dir, base) = (&self.new.dir, self.new.base_offset);
         for part in Part::ALL {
-            let synced = self.cache.syncer(disk, &self.new, part).and_then(|file| file.fdatasync());
+            let synced = self.cache.sync_handle(disk, &self.new, part).and_then(|file| file.fdatasync());
             synced.map_err(|error| fatal(&self.new.path(part), "fdatasync", error))?;
         }
         sync_dir(disk, dir)?;
@@ -109,7 +114,7 @@ impl ReplaceJob {
         // job ends, so the remaining steps run as a separate job.
         self.old.iter().for_each(|files| self.cache.forget(files));
         self.cache.forget(&self.new);
-        take_names(disk, dir, base, &self.old_bases())
+        swap_in_files(disk, dir, base, &self.old_bases())
     }
 }
 
@@ -130,7 +135,7 @@ pub(in crate::partition) fn finish_replacements(disk: &dyn Disk, dir: &Path) -> 
     let entries = disk.list_dir(dir).map_err(|error| FilesError::read(dir, error))?;
     let names: Vec<(KafkaOffset, &str)> =
         entries.iter().filter_map(|entry| parse_name(&entry.name)).collect();
-    for (base, _) in names.iter().filter(|(_, ending)| *ending == "raft.swap") {
+    for (base, _) in names.iter().filter(|(_, suffix)| *suffix == "raft.swap") {
         let path = dir.join(file_name(*base, Part::Raft.extension()) + REPLACING);
         let bytes = disk::read_file(disk, &path, RAFT_FILE_BYTES_MAX);
         let file = RaftFile::decode(&path, bytes.map_err(|error| FilesError::read(&path, error))?, |_| true)?;
@@ -154,21 +159,26 @@ pub(in crate::partition) fn finish_replacements(disk: &dyn Disk, dir: &Path) -> 
         }
         let within = |other: &KafkaOffset| *base < *other && *other < seal.next_offset;
         let old: Vec<KafkaOffset> = names.iter().map(|(other, _)| *other).filter(within).collect();
-        take_names(disk, dir, *base, &old)?;
+        swap_in_files(disk, dir, *base, &old)?;
         finalize(disk, dir, *base)?;
     }
     Ok(())
 }
 
 /// Drops the old files and gives the new files their final names. Idempotent.
-fn take_names(disk: &dyn Disk, dir: &Path, base: KafkaOffset, old: &[KafkaOffset]) -> Result<(), FilesError> {
+fn swap_in_files(
+    disk: &dyn Disk,
+    dir: &Path,
+    base: KafkaOffset,
+    old: &[KafkaOffset],
+) -> Result<(), FilesError> {
     for path in old.iter().flat_map(|base| segment_paths(dir, *base)) {
-        rename_if_there(disk, &path, &deleted_path(&path))?;
+        rename_if_exists(disk, &path, &deleted_path(&path))?;
     }
     for part in [Part::Log, Part::Index] {
         let path = dir.join(file_name(base, part.extension()));
         let new = dir.join(file_name(base, part.extension()) + COMPACTED);
-        rename_if_there(disk, &new, &path)?;
+        rename_if_exists(disk, &new, &path)?;
     }
     Ok(())
 }
@@ -185,7 +195,7 @@ fn segment_paths(dir: &Path, base: KafkaOffset) -> [PathBuf; 3] {
     Part::ALL.map(|part| dir.join(file_name(base, part.extension())))
 }
 
-fn rename_if_there(disk: &dyn Disk, from: &Path, to: &Path) -> Result<(), FilesError> {
+fn rename_if_exists(disk: &dyn Disk, from: &Path, to: &Path) -> Result<(), FilesError> {
     destroy::rename(disk, from, to, Reason::Compacted)
         .map(drop)
         .map_err(|error| fatal(from, "renaming", error))

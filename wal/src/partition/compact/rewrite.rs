@@ -4,7 +4,7 @@
 use bytes::{Bytes, BytesMut};
 
 use super::CompactionPolicy;
-use super::keys::KeyMap;
+use super::keys::OffsetMap;
 use crate::batch::{BatchError, empty, leave_transaction, peek};
 use crate::compress::{CompressError, DecompressCaps};
 use crate::entry::{EntryKind, LogEntry};
@@ -18,8 +18,8 @@ const RUN_MAX: u64 = 10_000;
 
 /// Adds the keys of a batch's records at or above `from` to the key map. `from` may be inside the batch, if
 /// the previous round ended there. Returns the offset of the first record that did not fit in the key map.
-pub(super) fn note_keys(
-    keys: &mut KeyMap,
+pub(super) fn index_keys(
+    keys: &mut OffsetMap,
     batch: &[u8],
     from: KafkaOffset,
     policy: &CompactionPolicy,
@@ -36,7 +36,7 @@ pub(super) fn note_keys(
         let record = record?;
         if let Some(key) = record.key
             && record.offset >= from
-            && !keys.note(key, record.offset)
+            && !keys.put(key, record.offset)
         {
             return Ok(Some(record.offset));
         }
@@ -73,10 +73,10 @@ pub(super) struct Rewriter {
 impl Rewriter {
     /// Processes one entry, and calls `out` with each entry that is to be written. `keys` contains every key
     /// below `keys_end`.
-    pub(super) fn take(
+    pub(super) fn process_entry(
         &mut self,
         entry: LogEntry,
-        keys: &KeyMap,
+        keys: &OffsetMap,
         keys_end: KafkaOffset,
         policy: &CompactionPolicy,
         out: &mut dyn FnMut(&LogEntry),
@@ -129,7 +129,7 @@ impl Rewriter {
     fn filter_batch(
         &mut self,
         batch: &Bytes,
-        keys: &KeyMap,
+        keys: &OffsetMap,
         keys_end: KafkaOffset,
         policy: &CompactionPolicy,
     ) -> Result<Option<Bytes>, BatchError> {
@@ -140,8 +140,9 @@ impl Rewriter {
             return Ok(holds_state.then(|| batch.clone()));
         }
         if info.is_control() {
-            let is_settled = info.base_offset < policy.tombstones_end && Marker::read(batch).is_some();
-            return Ok((holds_state || !is_settled).then(|| batch.clone()));
+            let is_removable_marker =
+                info.base_offset < policy.tombstones_end && Marker::read(batch).is_some();
+            return Ok((holds_state || !is_removable_marker).then(|| batch.clone()));
         }
         if info.base_offset >= keys_end {
             return Ok(Some(batch.clone()));
@@ -150,11 +151,14 @@ impl Rewriter {
             return Ok(holds_state.then(|| empty::without_records(batch)));
         }
         let horizon_ms = policy.wall_ms.saturating_add(policy.delete_retention_ms);
-        let is_due = info.has_delete_horizon() && info.base_timestamp <= policy.wall_ms;
-        let tombstones_end =
-            if is_due && !self.has_oversized_batch { policy.tombstones_end } else { KafkaOffset(0) };
-        let mut stays = |record: &Record<'_>| stays(record, keys, keys_end, tombstones_end);
-        let retained = match retain(batch, horizon_ms, &DecompressCaps::default(), &mut stays) {
+        let is_past_delete_horizon = info.has_delete_horizon() && info.base_timestamp <= policy.wall_ms;
+        let tombstones_end = if is_past_delete_horizon && !self.has_oversized_batch {
+            policy.tombstones_end
+        } else {
+            KafkaOffset(0)
+        };
+        let mut is_retained = |record: &Record<'_>| should_retain(record, keys, keys_end, tombstones_end);
+        let retained = match retain(batch, horizon_ms, &DecompressCaps::default(), &mut is_retained) {
             Err(error) if is_too_large(&error) => {
                 self.has_oversized_batch = true;
                 Retained::All
@@ -190,7 +194,7 @@ impl Rewriter {
             data: Bytes::new(),
         };
         (run.first_index.0..run.last_index.0).for_each(|index| out(&empty(index, run.base_offset)));
-        let data = empty::in_place_of(run.base_offset, run.next_offset, run.term.leader_epoch());
+        let data = empty::replacement_for(run.base_offset, run.next_offset, run.term.leader_epoch());
         out(&LogEntry { kind: EntryKind::Batch, data, ..empty(run.last_index.0, run.base_offset) });
         let after = run.last_index.0 + 1..=run.last_index.0 + run.empty_after;
         after.for_each(|index| out(&empty(index, run.next_offset)));
@@ -199,13 +203,18 @@ impl Rewriter {
 
 /// Returns whether a record is kept. As in Kafka, the newest record of each key is kept, unless it is a
 /// tombstone below `tombstones_end`.
-fn stays(record: &Record<'_>, keys: &KeyMap, keys_end: KafkaOffset, tombstones_end: KafkaOffset) -> bool {
+fn should_retain(
+    record: &Record<'_>,
+    keys: &OffsetMap,
+    keys_end: KafkaOffset,
+    tombstones_end: KafkaOffset,
+) -> bool {
     if record.offset >= keys_end {
         return true;
     }
     // A record without a key was written before compaction was enabled for the topic.
     let Some(key) = record.key else { return false };
-    if keys.newest(key).is_some_and(|newest| newest > record.offset) {
+    if keys.latest_offset(key).is_some_and(|newest| newest > record.offset) {
         return false;
     }
     record.value.is_some() || record.offset >= tombstones_end

@@ -8,9 +8,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use super::CompactionPolicy;
-use super::keys::KeyMap;
-use super::replace::{Discard, Replacement};
-use super::rewrite::{Rewriter, note_keys};
+use super::keys::OffsetMap;
+use super::replace::{DiscardJob, Replacement};
+use super::rewrite::{Rewriter, index_keys};
 use crate::batch::BatchError;
 use crate::disk::Disk;
 use crate::entry::{EntryKind, LogEntry};
@@ -53,7 +53,7 @@ pub struct Compaction {
     sources: Vec<SegmentView>,
     /// The first offset that no earlier round has compacted.
     dirty_from: KafkaOffset,
-    keys: KeyMap,
+    keys: OffsetMap,
     /// The offset below which all keys are in the key map; `None` while the map is being built.
     keys_end: Option<KafkaOffset>,
     /// Index of the next entry to process.
@@ -69,8 +69,8 @@ pub struct Compaction {
 struct Output {
     sources: Range<usize>,
     files: Arc<SegmentFiles>,
-    shape: SegmentSummary,
-    others: Vec<NonBatchEntry>,
+    summary: SegmentSummary,
+    non_batch_entries: Vec<NonBatchEntry>,
     terms: Vec<TermRun>,
 }
 
@@ -93,8 +93,8 @@ impl fmt::Debug for CompactionStep {
 impl Compaction {
     pub(super) fn new(log: &PartitionLog, sources: Vec<SegmentView>, policy: CompactionPolicy) -> Self {
         let dirty_from = log.compacted_to();
-        let end = sources.last().map_or(dirty_from, |source| source.shape.next_offset);
-        let keys = KeyMap::new((end.0 - dirty_from.0).max(0).cast_unsigned(), policy.keys_bytes_max);
+        let end = sources.last().map_or(dirty_from, |source| source.summary.next_offset);
+        let keys = OffsetMap::new((end.0 - dirty_from.0).max(0).cast_unsigned(), policy.keys_bytes_max);
         Self {
             cache: Arc::clone(&log.store.cache),
             dir: log.dir.clone(),
@@ -122,25 +122,25 @@ impl Compaction {
     #[must_use]
     pub fn abandon(self) -> Option<FileJob> {
         let files = self.output?.files;
-        Some(FileJob(Work::Discard(Discard { cache: self.cache, files })))
+        Some(FileJob(Work::Discard(DiscardJob { cache: self.cache, files })))
     }
 
     pub(in crate::partition) fn step(&mut self, disk: &dyn Disk) -> Result<CompactionStep, FilesError> {
         match self.keys_end {
-            None => self.note_keys(disk),
+            None => self.build_offset_map(disk),
             Some(keys_end) => self.write(disk, keys_end),
         }
     }
 
     /// Records the newest offset of each key written since the last round.
-    fn note_keys(&mut self, disk: &dyn Disk) -> Result<CompactionStep, FilesError> {
+    fn build_offset_map(&mut self, disk: &dyn Disk) -> Result<CompactionStep, FilesError> {
         let mut bytes = 0;
         while bytes < STEP_BYTES {
             let is_next = |view: &&SegmentView| {
-                view.shape.last_index >= self.next && view.shape.next_offset > self.dirty_from
+                view.summary.last_index >= self.next && view.summary.next_offset > self.dirty_from
             };
             let Some(view) = self.sources.iter().find(is_next) else {
-                let end = self.sources.last().map_or(self.dirty_from, |source| source.shape.next_offset);
+                let end = self.sources.last().map_or(self.dirty_from, |source| source.summary.next_offset);
                 self.begin_writing(end);
                 break;
             };
@@ -153,7 +153,7 @@ impl Compaction {
                 self.next = entry.index.next();
                 bytes += entry.data.len();
                 if entry.kind == EntryKind::Batch && entry.next_offset() > self.dirty_from {
-                    let noted = note_keys(&mut self.keys, &entry.data, self.dirty_from, &self.policy);
+                    let noted = index_keys(&mut self.keys, &entry.data, self.dirty_from, &self.policy);
                     full = noted.map_err(|error| unreadable(view, &entry, &error))?;
                 }
             }
@@ -166,43 +166,43 @@ impl Compaction {
     }
 
     fn begin_writing(&mut self, keys_end: KafkaOffset) {
-        self.sources.retain(|source| source.shape.head.base_offset < keys_end);
+        self.sources.retain(|source| source.summary.header.base_offset < keys_end);
         self.keys_end = Some(keys_end);
         self.next = RaftIndex(0);
     }
 
     /// Returns the range of source segments, starting at `first`, that fit in one output segment.
-    fn joined(&self, first: usize) -> Range<usize> {
-        let head = &self.sources[first].shape.head;
+    fn segment_group(&self, first: usize) -> Range<usize> {
+        let head = &self.sources[first].summary.header;
         let (mut log_bytes, mut index_bytes, mut raft_bytes) = (0, 0, 0);
         let fits = |source: &&SegmentView| {
-            let shape = &source.shape;
-            log_bytes += shape.log_bytes;
-            index_bytes += u64::from(shape.index_count) * KAFKA_INDEX_ENTRY_BYTES;
-            raft_bytes += shape.raft_bytes;
+            let summary = &source.summary;
+            log_bytes += summary.log_bytes;
+            index_bytes += u64::from(summary.index_count) * KAFKA_INDEX_ENTRY_BYTES;
+            raft_bytes += summary.raft_bytes;
             log_bytes <= self.policy.segment_bytes
                 && index_bytes <= self.limits.index_bytes_max
                 && raft_bytes <= RAFT_FILE_ROLL_BYTES
-                && shape.next_offset.0 - head.base_offset.0 <= OFFSET_SPAN_MAX
-                && shape.last_index.0 - head.first_index.0 <= OFFSET_SPAN_MAX.cast_unsigned()
+                && summary.next_offset.0 - head.base_offset.0 <= OFFSET_SPAN_MAX
+                && summary.last_index.0 - head.first_index.0 <= OFFSET_SPAN_MAX.cast_unsigned()
         };
         first..first + self.sources[first..].iter().take_while(fits).count().max(1)
     }
 
     /// Continues writing the current output segment, or starts the next one.
     fn write(&mut self, disk: &dyn Disk, keys_end: KafkaOffset) -> Result<CompactionStep, FilesError> {
-        let first = self.sources.iter().position(|source| source.shape.last_index >= self.next);
+        let first = self.sources.iter().position(|source| source.summary.last_index >= self.next);
         let Some(first) = first else { return Ok(CompactionStep::Done) };
         let joined = match &self.output {
             Some(output) => output.sources.clone(),
-            None => self.joined(first),
+            None => self.segment_group(first),
         };
-        let (cache, last) = (Arc::clone(&self.cache), self.sources[joined.end - 1].shape);
-        let mut plan = Plan::of_one_segment(&cache, &self.dir, self.group, self.limits, last.appended_ms);
+        let (cache, last) = (Arc::clone(&self.cache), self.sources[joined.end - 1].summary);
+        let mut plan = Plan::single_segment(&cache, &self.dir, self.group, self.limits, last.appended_ms);
         match &self.output {
-            Some(output) => plan.resume(&output.files, output.shape),
+            Some(output) => plan.resume(&output.files, output.summary),
             None => {
-                let head = self.sources[joined.start].shape.head;
+                let head = self.sources[joined.start].summary.header;
                 let files = SegmentFiles::compacted(cache.new_id(), &self.dir, head.base_offset);
                 plan.begin(files, RaftFileHeader { version: COMPACTED, compacted_to: keys_end, ..head });
             }
@@ -210,7 +210,7 @@ impl Compaction {
         plan.held = std::mem::take(&mut self.held);
         let mut bytes = 0;
         while bytes < STEP_BYTES && self.next <= last.last_index {
-            let view = self.sources[joined.clone()].iter().find(|view| view.shape.last_index >= self.next);
+            let view = self.sources[joined.clone()].iter().find(|view| view.summary.last_index >= self.next);
             let view = view.expect("a segment that ends at or above the next entry");
             let mut walk = EntryWalk::new(view, disk, self.next)?;
             while bytes < STEP_BYTES
@@ -220,7 +220,7 @@ impl Compaction {
                 bytes += entry.data.len();
                 let at = LogEntry { data: bytes::Bytes::new(), ..entry.clone() };
                 let mut add = |entry: &LogEntry| plan.add(entry, &mut |_| None);
-                let taken = self.rewriter.take(entry, &self.keys, keys_end, &self.policy, &mut add);
+                let taken = self.rewriter.process_entry(entry, &self.keys, keys_end, &self.policy, &mut add);
                 taken.map_err(|error| unreadable(view, &at, &error))?;
             }
         }
@@ -235,21 +235,21 @@ impl Compaction {
         let output = self.output.get_or_insert_with(|| Output {
             sources: joined,
             files: planned.files,
-            shape: planned.shape,
-            others: Vec::new(),
+            summary: planned.summary,
+            non_batch_entries: Vec::new(),
             terms: Vec::new(),
         });
-        output.shape = planned.shape;
-        output.others.extend(planned.new_others);
+        output.summary = planned.summary;
+        output.non_batch_entries.extend(planned.new_non_batch_entries);
         output.terms.extend(planned.new_terms);
         job.run(disk)?;
         // Sync after each step, so that no WAL sync has to wait for a large flush.
-        let synced = cache.syncer(disk, &output.files, Part::Log).and_then(|file| file.fdatasync());
+        let synced = cache.sync_handle(disk, &output.files, Part::Log).and_then(|file| file.fdatasync());
         synced.map_err(|error| fatal(&output.files.path(Part::Log), "fdatasync", error))?;
         match self.output.take_if(|_| is_whole) {
-            Some(Output { sources, files, shape, others, terms }) => {
+            Some(Output { sources, files, summary, non_batch_entries: others, terms }) => {
                 let replaced = self.sources[sources].iter().map(|source| source.files.id).collect();
-                let new = Replacement { files, shape, others, terms, replaced };
+                let new = Replacement { files, summary, non_batch_entries: others, terms, replaced };
                 Ok(CompactionStep::Replace(Box::new(new), bytes))
             }
             None => Ok(CompactionStep::Read(bytes)),

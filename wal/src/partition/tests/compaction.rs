@@ -9,15 +9,15 @@ use proptest::prelude::*;
 use super::*;
 use crate::batch::{BatchInfo, batches, empty, peek};
 use crate::compress::DecompressCaps;
-use crate::disk::sim::Survival;
+use crate::disk::sim::CrashPolicy;
 use crate::records::Records;
 
 const DAY_MS: i64 = 86_400_000;
 
 /// Offset, timestamp, key and value of a record.
-type Written = (i64, i64, Vec<u8>, Option<Vec<u8>>);
+type WrittenRecord = (i64, i64, Vec<u8>, Option<Vec<u8>>);
 
-fn records(log: &[u8]) -> Vec<Written> {
+fn records(log: &[u8]) -> Vec<WrittenRecord> {
     let of_batch = |(info, batch): (BatchInfo, &[u8])| {
         crate::batch::check_crc(batch).unwrap();
         assert!(info.last_offset_delta >= 0);
@@ -43,7 +43,7 @@ fn keyed(generator: &mut EntryGenerator, keys: &[(u8, Option<u8>)]) -> LogEntry 
         builder.push(generator.clock_ms, Some(&[*key]), value.as_deref());
     }
     let data = builder.build().unwrap().freeze();
-    let entry = LogEntry { data, ..generator.other(EntryKind::Batch, &[]) };
+    let entry = LogEntry { data, ..generator.non_batch(EntryKind::Batch, &[]) };
     generator.offset += keys.len() as i64;
     entry
 }
@@ -81,7 +81,7 @@ impl Rig {
                 CompactionStep::Replace(new, _) => {
                     let job = self.log.replace(new, 0, 0).expect("nothing was dropped meanwhile");
                     self.run(job)?;
-                    let job = self.log.settle_replacement();
+                    let job = self.log.finalize_replacement();
                     self.run(job)?;
                 }
                 CompactionStep::Done => return Ok(true),
@@ -101,7 +101,7 @@ struct Model {
 }
 
 impl Model {
-    fn records(&self) -> Vec<Written> {
+    fn records(&self) -> Vec<WrittenRecord> {
         records(&batch_bytes(&self.entries))
     }
 
@@ -110,7 +110,7 @@ impl Model {
         let end = rig.log.written();
         let (first, last) = (rig.log.start().index.0 as usize, end.index.0 as usize);
         let begins = rig.log.start().base_offset.0;
-        let all: Vec<Written> = self
+        let all: Vec<WrittenRecord> = self
             .records()
             .into_iter()
             .filter(|record| (begins..end.next_offset.0).contains(&record.0))
@@ -120,7 +120,7 @@ impl Model {
         for record in &all {
             newest.insert(record.2.clone(), record.clone());
         }
-        let by_offset: BTreeMap<i64, &Written> = all.iter().map(|record| (record.0, record)).collect();
+        let by_offset: BTreeMap<i64, &WrittenRecord> = all.iter().map(|record| (record.0, record)).collect();
         for record in &left {
             assert_eq!(by_offset.get(&record.0), Some(&record), "a retained record is unchanged");
             newest.remove(&record.2).filter(|newest| newest.0 != record.0).into_iter().for_each(|missing| {
@@ -131,7 +131,7 @@ impl Model {
         assert!(lost.is_empty(), "the newest values of some keys are gone: {lost:?}");
         // A read from any offset, even a removed one, returns all remaining records.
         for from in (begins..end.next_offset.0).step_by(3) {
-            let rest: Vec<Written> = left.iter().filter(|record| record.0 >= from).cloned().collect();
+            let rest: Vec<WrittenRecord> = left.iter().filter(|record| record.0 >= from).cloned().collect();
             let mut read = records(&rig.read_all(from));
             read.retain(|record| record.0 >= from);
             assert_eq!(read, rest, "from offset {from}");
@@ -182,7 +182,7 @@ fn received(entry: &LogEntry, end: KafkaOffset) -> LogEntry {
 enum Action {
     Batch(Vec<(u8, Option<u8>)>),
     Election,
-    Other,
+    NonBatch,
     Compact,
     CompactWithFewKeys,
     Wait,
@@ -195,7 +195,7 @@ fn action() -> impl Strategy<Value = Action> {
     prop_oneof![
         12 => prop::collection::vec(record, 1..4).prop_map(Action::Batch),
         1 => Just(Action::Election),
-        1 => Just(Action::Other),
+        1 => Just(Action::NonBatch),
         2 => Just(Action::Compact),
         1 => Just(Action::CompactWithFewKeys),
         1 => Just(Action::Wait),
@@ -228,7 +228,7 @@ proptest! {
             match action {
                 Action::Batch(keys) => model.entries.push(keyed(&mut maker, &keys)),
                 Action::Election => model.entries.push(maker.election()),
-                Action::Other => model.entries.push(maker.other(EntryKind::ConfChange, b"peers")),
+                Action::NonBatch => model.entries.push(maker.non_batch(EntryKind::ConfChange, b"peers")),
                 Action::Compact => {
                     rig.append(&model.entries[written..]);
                     rig.compact();
@@ -287,26 +287,26 @@ fn tombstone_outlives_the_deleted_value_and_is_removed_on_expiry() {
     let mut rig = compacted_rig(400);
     let mut generator = EntryGenerator::new();
     let mut model = Model { entries: vec![keyed(&mut generator, &[(1, Some(1)), (2, Some(2))])] };
-    let mut go_on = |rig: &mut Rig, model: &mut Model, first: &[(u8, Option<u8>)]| {
+    let mut append_more = |rig: &mut Rig, model: &mut Model, first: &[(u8, Option<u8>)]| {
         model.entries.push(keyed(&mut generator, first));
         (0..9).for_each(|number| model.entries.push(keyed(&mut generator, &[(9, Some(number))])));
         rig.append(&model.entries[rig.log.written().index.0 as usize..]);
     };
     let has = |rig: &Rig, offset: i64| records(&rig.read_all(0)).iter().any(|record| record.0 == offset);
-    go_on(&mut rig, &mut model, &[(1, None)]);
+    append_more(&mut rig, &mut model, &[(1, None)]);
     assert!(rig.compact());
     assert!(!has(&rig, 0) && has(&rig, 1) && has(&rig, 2), "the value is gone, its tombstone is there");
     rig.wall_ms += DAY_MS - 1;
-    go_on(&mut rig, &mut model, &[(3, Some(3))]);
+    append_more(&mut rig, &mut model, &[(3, Some(3))]);
     assert!(rig.compact());
     assert!(has(&rig, 2), "the tombstone has not expired, so it is kept");
     rig.wall_ms += 1;
-    go_on(&mut rig, &mut model, &[(4, Some(4))]);
+    append_more(&mut rig, &mut model, &[(4, Some(4))]);
     rig.sync();
-    let unsure = CompactionPolicy { tombstones_end: KafkaOffset(2), ..policy(&rig) };
-    assert!(rig.try_compact(unsure).unwrap());
+    let keeps_tombstones = CompactionPolicy { tombstones_end: KafkaOffset(2), ..policy(&rig) };
+    assert!(rig.try_compact(keeps_tombstones).unwrap());
     assert!(has(&rig, 2), "the tombstone is kept, because a replica may still have the value");
-    go_on(&mut rig, &mut model, &[(5, Some(5))]);
+    append_more(&mut rig, &mut model, &[(5, Some(5))]);
     assert!(rig.compact());
     assert!(!has(&rig, 2) && has(&rig, 1));
     model.check(&rig);
@@ -412,7 +412,7 @@ fn a_round_survives_a_crash_at_every_step() {
         let (mut rig, point) = begin(&disk);
         disk.crash_after(step);
         let _ = rig.try_compact(joining(&rig));
-        for crash_policy in [Survival::SyncedOnly, Survival::All, Survival::Random] {
+        for crash_policy in [CrashPolicy::SyncedOnly, CrashPolicy::All, CrashPolicy::Random] {
             let mut rig = Rig::at(Arc::new(disk.crash(crash_policy)), store());
             rig.policy = RollPolicy { segment_bytes: 400, is_compacted: true, ..POLICY };
             for _ in 0..2 {
@@ -538,8 +538,10 @@ fn batch_too_large_to_decompress_is_kept() {
         .leader_epoch(Term(1).leader_epoch())
         .compression(crate::compress::Compression::Zstd, Default::default());
     large.push(1, Some(&[3]), Some(&vec![7; 150 << 20]));
-    entries
-        .push(LogEntry { data: large.build().unwrap().freeze(), ..generator.other(EntryKind::Batch, &[]) });
+    entries.push(LogEntry {
+        data: large.build().unwrap().freeze(),
+        ..generator.non_batch(EntryKind::Batch, &[])
+    });
     generator.offset += 1;
     entries.push(keyed(&mut generator, &[(3, None)]));
     entries.extend((0..30).map(|number| keyed(&mut generator, &[(5, Some(number))])));
@@ -561,7 +563,7 @@ fn batch_too_large_to_decompress_is_kept() {
 fn transactional(generator: &mut EntryGenerator, data: bytes::BytesMut) -> LogEntry {
     let mut data = data;
     crate::batch::assign(&mut data, KafkaOffset(generator.offset), Term(generator.term).leader_epoch());
-    let entry = LogEntry { data: data.freeze(), ..generator.other(EntryKind::Batch, &[]) };
+    let entry = LogEntry { data: data.freeze(), ..generator.non_batch(EntryKind::Batch, &[]) };
     generator.offset += 1;
     entry
 }

@@ -28,15 +28,15 @@ fn lost_or_corrupt_index_is_rebuilt() {
     let paths = names(&disk, &rig, ".sidx");
     let good: Vec<_> = paths.iter().map(|path| disk.contents(path).unwrap()).collect();
     assert!(good.iter().filter(|bytes| bytes.len() > 64).count() >= 3);
-    type Harm = fn(&SimDisk, &PathBuf);
-    let harms: [Harm; 4] = [
+    type Corruption = fn(&SimDisk, &PathBuf);
+    let corruptions: [Corruption; 4] = [
         |disk, path| disk.remove_file(path).unwrap(),
         |disk, path| disk.plant(path, Vec::new()),
         |disk, path| disk.flip_bit(path, 3, 1),
         |disk, path| disk.flip_bit(path, disk.contents(path).unwrap().len() as u64 - 10, 1),
     ];
-    for harm in harms {
-        paths.iter().for_each(|path| harm(&disk, path));
+    for corrupt in corruptions {
+        paths.iter().for_each(|path| corrupt(&disk, path));
         rig.reopen(point, LogStart::default());
         for (path, good) in paths.iter().zip(&good) {
             assert_eq!(&disk.contents(path).unwrap(), good, "{}", path.display());
@@ -147,7 +147,7 @@ fn a_missing_segment_is_reported() {
 }
 
 #[test]
-fn a_newer_format_is_refused() {
+fn a_newer_format_is_rejected() {
     let disk = Arc::new(SimDisk::new(1));
     let (mut rig, _, point) = filled(&disk);
     let path = names(&disk, &rig, ".raft").remove(0);

@@ -2,7 +2,7 @@
 //! must end exactly there and accept further appends.
 
 use super::*;
-use crate::disk::sim::Survival;
+use crate::disk::sim::CrashPolicy;
 
 /// The state that the shard's WAL would hold when the machine stops.
 #[derive(Clone, Copy, Default)]
@@ -12,7 +12,7 @@ struct Durable {
 }
 
 /// Runs a workload on a partition until the disk fails. Returns the state that was durable at that point.
-fn live(rig: &mut Rig, entries: &[LogEntry]) -> Durable {
+fn run_workload(rig: &mut Rig, entries: &[LogEntry]) -> Durable {
     let mut durable = Durable::default();
     let mut rest = entries;
     let mut round = 0;
@@ -76,7 +76,7 @@ fn check_after_crash(entries: &[LogEntry], disk: SimDisk, durable: Durable, what
 
 #[test]
 fn the_log_up_to_the_checkpoint_survives_a_crash_at_every_step() {
-    crash_everywhere(&EntryGenerator::new().mixed(90), RaftIndex(30));
+    crash_at_every_step(&EntryGenerator::new().mixed(90), RaftIndex(30));
 }
 
 /// The workload has no term change, so only the roll can trigger the sync of the new directory entries.
@@ -84,29 +84,29 @@ fn the_log_up_to_the_checkpoint_survives_a_crash_at_every_step() {
 fn a_roll_survives_a_crash_at_every_step() {
     let mut generator = EntryGenerator::new();
     let entries: Vec<_> = (0..50).map(|_| generator.batch(2, 60)).collect();
-    crash_everywhere(&entries, RaftIndex(5));
+    crash_at_every_step(&entries, RaftIndex(5));
 }
 
 /// Crashes the workload at each step. The workload must drop the entries at or below `dropped`.
-fn crash_everywhere(entries: &[LogEntry], dropped: RaftIndex) {
+fn crash_at_every_step(entries: &[LogEntry], dropped: RaftIndex) {
     let steps = {
         let disk = Arc::new(SimDisk::new(0));
         let mut rig = Rig::at(disk.clone(), store());
         rig.policy.segment_bytes = 1200;
         let before = disk.steps();
-        live(&mut rig, entries);
+        run_workload(&mut rig, entries);
         assert!(rig.log.start().index > dropped, "the run drops segments");
         disk.steps() - before
     };
     for step in 1..=steps {
-        let survivals = [Survival::SyncedOnly, Survival::All, Survival::Random];
+        let crash_policies = [CrashPolicy::SyncedOnly, CrashPolicy::All, CrashPolicy::Random];
         let disk = Arc::new(SimDisk::new(step));
         let mut rig = Rig::at(disk.clone(), store());
         crate::disk::sync_parent(&*disk, &rig.store.data_dir).unwrap();
         rig.policy.segment_bytes = 1200;
         disk.crash_after(step);
-        let durable = live(&mut rig, entries);
-        for crash_policy in survivals {
+        let durable = run_workload(&mut rig, entries);
+        for crash_policy in crash_policies {
             let what = format!("step {step} of {steps}, {crash_policy:?}");
             check_after_crash(entries, disk.crash(crash_policy), durable, &what);
         }
@@ -125,19 +125,19 @@ fn opening_may_be_interrupted_anywhere() {
     rig.append(&entries[30..]);
     let durable = Durable { checkpoint, start: LogStart::default() };
     for step in 1.. {
-        let left = disk.crash(Survival::All);
+        let left = disk.crash(CrashPolicy::All);
         left.crash_after(step);
         let opened = PartitionLog::open(
             &left,
             &store(),
             identity(),
             checkpoint,
-            PlacedBehind::default(),
+            PendingDirectBatches::default(),
             durable.start,
             LIMITS,
         );
         let finished = opened.is_ok() && !left.has_crashed();
-        for crash_policy in [Survival::SyncedOnly, Survival::Random, Survival::All] {
+        for crash_policy in [CrashPolicy::SyncedOnly, CrashPolicy::Random, CrashPolicy::All] {
             let what = format!("opening, step {step}, {crash_policy:?}");
             check_after_crash(&entries, left.crash(crash_policy), durable, &what);
         }

@@ -29,7 +29,7 @@ fn writes_to_a_displaced_file_never_count_as_synced() {
             rig.append(&generator.mixed(3));
             change(&path, &older);
             while is_evicted && !rig.store.cache.is_empty() {
-                rig.store.cache.make_room();
+                rig.store.cache.evict_half();
             }
             let result = rig.try_append(&generator.mixed(3 * usize::from(appends))).and_then(|()| {
                 let job = rig.log.sync().unwrap();

@@ -76,7 +76,7 @@ impl EntryGenerator {
         }
     }
 
-    fn other(&mut self, kind: EntryKind, data: &[u8]) -> LogEntry {
+    fn non_batch(&mut self, kind: EntryKind, data: &[u8]) -> LogEntry {
         self.index += 1;
         LogEntry {
             index: RaftIndex(self.index),
@@ -88,19 +88,19 @@ impl EntryGenerator {
     }
 
     fn log_start(&mut self, offset: i64) -> LogEntry {
-        self.other(EntryKind::LogStart, &offset.to_le_bytes())
+        self.non_batch(EntryKind::LogStart, &offset.to_le_bytes())
     }
 
     fn election(&mut self) -> LogEntry {
         self.term += 1;
-        self.other(EntryKind::Empty, &[])
+        self.non_batch(EntryKind::Empty, &[])
     }
 
     /// Returns `count` entries: batches of three records, with an occasional election.
     fn mixed(&mut self, count: usize) -> Vec<LogEntry> {
         let entry = |generator: &mut Self, number: usize| match number % 7 {
             0 => generator.election(),
-            5 => generator.other(EntryKind::ConfChange, b"peers"),
+            5 => generator.non_batch(EntryKind::ConfChange, b"peers"),
             _ => generator.batch(3, 20 + number % 50),
         };
         (0..count).map(|number| entry(self, number)).collect()
@@ -229,7 +229,7 @@ impl Rig {
             &self.store,
             identity(),
             checkpoint,
-            PlacedBehind::default(),
+            PendingDirectBatches::default(),
             start,
             LIMITS,
         )

@@ -8,7 +8,7 @@ use super::*;
 enum Action {
     Batch { count: i64, value_bytes: usize, clock_step: i64 },
     Election,
-    Other(usize),
+    NonBatch(usize),
     LogStart(i64),
     Flush,
     Sync,
@@ -22,7 +22,7 @@ fn action() -> impl Strategy<Value = Action> {
         8 => (1..6_i64, 0..200_usize, -300..500_i64)
             .prop_map(|(count, value_bytes, clock_step)| Action::Batch { count, value_bytes, clock_step }),
         1 => Just(Action::Election),
-        1 => (0..40_usize).prop_map(Action::Other),
+        1 => (0..40_usize).prop_map(Action::NonBatch),
         1 => (0..200_i64).prop_map(Action::LogStart),
         3 => Just(Action::Flush),
         2 => Just(Action::Sync),
@@ -50,8 +50,8 @@ impl Model {
                 self.entries.push(entry);
             }
             Action::Election => self.entries.push(self.generator.election()),
-            Action::Other(bytes) => {
-                let entry = self.generator.other(EntryKind::ConfChangeV2, &vec![7; *bytes]);
+            Action::NonBatch(bytes) => {
+                let entry = self.generator.non_batch(EntryKind::ConfChangeV2, &vec![7; *bytes]);
                 self.entries.push(entry);
             }
             Action::LogStart(offset) => {

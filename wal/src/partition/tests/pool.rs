@@ -4,9 +4,9 @@
 //! All batches have the same length, so each stale header is exactly where a new one is expected.
 
 use super::*;
-use crate::direct_write::{Place, Placed};
+use crate::direct_write::{BatchLocation, DirectBatch};
 use crate::disk::OsDisk;
-use crate::disk::sim::{SimFaults, Survival};
+use crate::disk::sim::{CrashPolicy, SimFaults};
 use crate::frame::BLOCK;
 use crate::planted::{Bug, plant};
 
@@ -50,7 +50,7 @@ fn with_pooled_file(disk: &SimDisk) -> Rig {
 }
 
 /// Whether a tool that follows the length fields, as `kafka-dump-log` does, reaches a deleted batch.
-fn shows_stale_batch(mut file: &[u8]) -> bool {
+fn exposes_stale_batch(mut file: &[u8]) -> bool {
     let number = |file: &[u8], at: usize| Some(u32::from_be_bytes(*file.get(at..)?.first_chunk()?) as usize);
     while let Some(len @ 1..) = number(file, 8) {
         if number(file, 12) == Some(STALE_TERM as usize) {
@@ -62,9 +62,9 @@ fn shows_stale_batch(mut file: &[u8]) -> bool {
 }
 
 /// Crashes at every write to a reused segment. Returns whether a deleted batch was ever visible.
-fn any_crash_shows_stale_batch() -> bool {
+fn any_crash_exposes_stale_batch() -> bool {
     let entries = batches(2, 36);
-    let mut shows = false;
+    let mut is_exposed = false;
     for step in 1.. {
         let disk = SimDisk::new(step);
         let mut rig = with_pooled_file(&disk);
@@ -79,16 +79,18 @@ fn any_crash_shows_stale_batch() -> bool {
             }
             is_done
         });
-        for crash_policy in [Survival::All, Survival::SyncedOnly].into_iter().chain([Survival::Random; 6]) {
+        for crash_policy in
+            [CrashPolicy::All, CrashPolicy::SyncedOnly].into_iter().chain([CrashPolicy::Random; 6])
+        {
             let after = disk.crash(crash_policy);
             let mut read = |disk: &SimDisk| {
-                shows |= shows_stale_batch(&disk.contents(&rig.first_log()).unwrap_or_default());
+                is_exposed |= exposes_stale_batch(&disk.contents(&rig.first_log()).unwrap_or_default());
             };
             read(&after);
             let mut again = Rig::at(Arc::new(after.clone()), store());
             again.log = again.try_reopen(checkpoint, LogStart::default()).unwrap().log;
             again.append(&entries[again.log.written().index.0 as usize..][..1]);
-            read(&after.crash(Survival::Random));
+            read(&after.crash(CrashPolicy::Random));
             again.append(&entries[again.log.written().index.0 as usize..]);
             assert_eq!(again.read_all(0), batch_bytes(&entries), "step {step}, {crash_policy:?}");
         }
@@ -96,12 +98,12 @@ fn any_crash_shows_stale_batch() -> bool {
             break;
         }
     }
-    shows
+    is_exposed
 }
 
 #[test]
 fn no_crash_exposes_a_deleted_batch() {
-    assert!(!any_crash_shows_stale_batch());
+    assert!(!any_crash_exposes_stale_batch());
 }
 
 #[cfg(debug_assertions)]
@@ -109,7 +111,7 @@ fn no_crash_exposes_a_deleted_batch() {
 fn crash_test_detects_a_missing_or_unsynced_end_mark() {
     for bug in [Bug::StaleBytesExposed, Bug::EndMarkNotSynced] {
         plant(Some(bug));
-        assert!(any_crash_shows_stale_batch(), "{bug:?}");
+        assert!(any_crash_exposes_stale_batch(), "{bug:?}");
     }
 }
 
@@ -129,10 +131,10 @@ fn stale_bytes_are_truncated_on_roll_or_release() {
             rig.policy.segment_bytes = rig.log.bytes();
             rig.append(&entries[3..]);
         } else {
-            let job = rig.log.give_back_ahead().unwrap();
+            let job = rig.log.release_preallocated().unwrap();
             rig.run(job).unwrap();
         }
-        let file = disk.crash(Survival::SyncedOnly).contents(&rig.first_log());
+        let file = disk.crash(CrashPolicy::SyncedOnly).contents(&rig.first_log());
         assert_eq!(file, Some(batch_bytes(&entries[..3])));
     }
 }
@@ -143,16 +145,16 @@ fn startup_keeps_only_directly_written_blocks_beyond_the_checkpoint() {
     let mut rig = with_pooled_file(&disk);
     rig.append(&batches(2, 3));
     let point = rig.sync();
-    let location = Place { segment_base: KafkaOffset(0), position: 20_000, len: 15_000 };
+    let location = BatchLocation { segment_base: KafkaOffset(0), position: 20_000, len: 15_000 };
     let middle = location.middle().start as usize..location.middle().end as usize;
     let mut expected = disk.contents(&rig.first_log()).unwrap();
     expected.truncate(location.end() as usize);
     expected[point.position as usize..middle.start].fill(0);
     expected[middle.end..].fill(0);
-    let direct = PlacedBehind::new(vec![Placed { index: RaftIndex(9), place: location }], 0);
+    let direct = PendingDirectBatches::new(vec![DirectBatch { index: RaftIndex(9), place: location }], 0);
     PartitionLog::open(&disk, &store(), identity(), Some(point), direct, LogStart::default(), LIMITS)
         .unwrap();
-    assert_eq!(disk.crash(Survival::SyncedOnly).contents(&rig.first_log()), Some(expected));
+    assert_eq!(disk.crash(CrashPolicy::SyncedOnly).contents(&rig.first_log()), Some(expected));
 }
 
 #[test]

@@ -143,7 +143,7 @@ fn bytes_outlive_the_segment_that_they_come_from() {
 /// reads. A read must return the same bytes whether it uses a read buffer or the mapping.
 fn large_reads(mut rig: Rig) -> Rig {
     rig.policy.segment_bytes = 6 << 20;
-    rig.log.set_past_cache(true);
+    rig.log.set_bypasses_page_cache(true);
     let mut generator = EntryGenerator::new();
     let entries: Vec<_> = (0..200_usize)
         .map(|number| generator.batch(2, if number % 67 == 40 { 700_000 } else { number * 7_919 % 45_000 }))
@@ -174,9 +174,9 @@ fn large_reads(mut rig: Rig) -> Rig {
 #[test]
 fn large_uncached_reads_bypass_the_page_cache_twice() {
     let rig = large_reads(Rig::new(SimDisk::new(1)));
-    let out = |rig: &Rig| rig.store.cache.buffers.out();
+    let out = |rig: &Rig| rig.store.cache.buffers.in_use();
     let forget =
-        |rig: &Rig| rig.log.segments.iter().for_each(|segment| rig.store.cache.let_go(&segment.files));
+        |rig: &Rig| rig.log.segments.iter().for_each(|segment| rig.store.cache.evict_segment(&segment.files));
     forget(&rig);
     assert_eq!(out(&rig), 0, "every buffer was returned");
     // After reopening, earlier reads are forgotten.
@@ -206,8 +206,8 @@ fn a_batch_that_the_read_ahead_cuts_off_still_bypasses_the_page_cache() {
         rig.policy.segment_bytes = 64 << 20;
         rig.append(&(0..8).map(|_| generator.batch(1, batch_bytes)).collect::<Vec<_>>());
         let segment = &rig.log.segments[0];
-        let map = rig.store.cache.map(&*rig.disk, &segment.files, segment.shape.log_bytes, true).unwrap();
-        let mapped = map.hold(0..segment.shape.log_bytes as usize).as_ref().as_ptr_range();
+        let map = rig.store.cache.map(&*rig.disk, &segment.files, segment.summary.log_bytes, true).unwrap();
+        let mapped = map.hold(0..segment.summary.log_bytes as usize).as_ref().as_ptr_range();
         let mut next = 0;
         while let Some(read) = rig.try_read(next, 1 << 20, true).map(Result::unwrap) {
             assert!(!mapped.contains(&read.data.as_ptr()), "batch {next} of {batch_bytes} bytes");
@@ -255,7 +255,7 @@ fn more_partitions_than_descriptors_are_written_and_read() {
             let identity = PartitionIdentity { partition, ..identity() };
             rig.log = PartitionLog::new(&store, identity, LogStart::default(), LIMITS);
             // Bypass the page cache, so that each `.log` file is opened a second time, with O_DIRECT.
-            rig.log.set_past_cache(true);
+            rig.log.set_bypasses_page_cache(true);
             rig
         })
         .collect();
@@ -273,7 +273,7 @@ fn more_partitions_than_descriptors_are_written_and_read() {
         assert_eq!(rig.read_all(0), batch_bytes(&rounds));
         assert!(descriptors_in(&store.data_dir) <= 20);
     }
-    store.cache.make_room();
+    store.cache.evict_half();
     assert!(descriptors_in(&store.data_dir) <= 10 && !store.cache.is_empty());
 }
 

@@ -2,7 +2,7 @@
 //! entries, and must open like any other partition log.
 
 use super::*;
-use crate::disk::sim::Survival;
+use crate::disk::sim::CrashPolicy;
 use crate::partition::names::METADATA_FILE;
 
 /// Creates a synced partition of at least four segments. Also returns its entries and checkpoint.
@@ -42,9 +42,9 @@ fn valid_files_are_kept_whole() {
     for to in [SalvageTo::Checkpoint(point), SalvageTo::End] {
         let salvaged = salvage(&disk, to);
         assert_eq!((salvaged.end, &salvaged.damage), (Some(point), &None));
-        assert_eq!(opened(disk.crash(Survival::All), &salvaged), entries);
+        assert_eq!(opened(disk.crash(CrashPolicy::All), &salvaged), entries);
         let mut bytes = Vec::new();
-        PartitionLog::visit_salvaged(&*disk, &store(), &identity(), &salvaged, &mut |_, batch| {
+        PartitionLog::for_each_salvaged(&*disk, &store(), &identity(), &salvaged, &mut |_, batch| {
             bytes.extend_from_slice(batch);
         })
         .unwrap();
@@ -58,7 +58,7 @@ fn an_older_copy_that_lacks_only_elections_keeps_every_batch() {
     let later = FlushPoint { index: point.index.next().next(), ..point };
     let salvaged = salvage(&disk, SalvageTo::Checkpoint(later));
     assert!(salvaged.damage.is_some());
-    assert_eq!(opened(disk.crash(Survival::All), &salvaged), entries);
+    assert_eq!(opened(disk.crash(CrashPolicy::All), &salvaged), entries);
 }
 
 #[test]
@@ -68,7 +68,7 @@ fn any_flipped_bit_leaves_a_run_of_the_original_entries() {
     for path in ["log", "raft"].iter().flat_map(|extension| paths(&disk, &dir, extension)) {
         let len = disk.contents(&path).unwrap().len() as u64;
         for position in (0..len).step_by(61) {
-            let corrupt = disk.crash(Survival::All);
+            let corrupt = disk.crash(CrashPolicy::All);
             corrupt.flip_bit(&path, position, 2);
             let salvaged = salvage(&corrupt, SalvageTo::Checkpoint(point));
             let location = format!("{} at {position}: {salvaged:?}", path.display());
@@ -100,7 +100,7 @@ fn corrupt_batch_loses_only_the_data_from_there_on() {
     disk.flip_bit(second, position as u64 + 65, 1);
     let salvaged = salvage(&disk, SalvageTo::Checkpoint(point));
     assert_eq!(salvaged.end.unwrap().next_offset, batches[2].base_offset);
-    let kept = opened(disk.crash(Survival::All), &salvaged);
+    let kept = opened(disk.crash(CrashPolicy::All), &salvaged);
     assert_eq!(kept, entries[..batches[2].index.0 as usize - 1]);
 }
 
@@ -115,7 +115,7 @@ fn without_its_oldest_segment_the_log_begins_at_the_next() {
     assert_eq!(salvaged.start.base_offset, KafkaOffset(base));
     assert_eq!(salvaged.end, Some(point));
     assert!(salvaged.damage.as_ref().unwrap().contains("is missing"), "{salvaged:?}");
-    let kept = opened(disk.crash(Survival::All), &salvaged);
+    let kept = opened(disk.crash(CrashPolicy::All), &salvaged);
     assert_eq!(kept, entries[salvaged.start.index.0 as usize..]);
 }
 
@@ -126,7 +126,7 @@ fn lost_partition_metadata_is_rewritten_and_a_foreign_one_is_rejected() {
     disk.remove_file(&name).unwrap();
     let salvaged = salvage(&disk, SalvageTo::Checkpoint(point));
     assert!(salvaged.unnamed && salvaged.end == Some(point));
-    assert_eq!(opened(disk.crash(Survival::All), &salvaged), entries);
+    assert_eq!(opened(disk.crash(CrashPolicy::All), &salvaged), entries);
     let other = PartitionIdentity { topic_id: [1; 16], ..identity() };
     disk.plant(&name, other.metadata_text().into_bytes());
     let to = SalvageTo::Checkpoint(point);
@@ -142,7 +142,7 @@ fn batch_with_a_corrupt_base_offset_is_never_returned() {
     let position = batches[0].data.len() as u64;
     let path = &paths(&disk, &dir, "log")[0];
     for (byte, bit) in [(7, 2), (7, 3), (5, 0), (1, 6)] {
-        let disk = disk.crash(Survival::All);
+        let disk = disk.crash(CrashPolicy::All);
         disk.flip_bit(path, position + byte, bit);
         let mut rig = Rig::at(Arc::new(disk), store());
         rig.reopen(point, LogStart::default());

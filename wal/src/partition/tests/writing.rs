@@ -62,7 +62,7 @@ fn segments_roll_by_the_time_of_their_first_batch() {
     rig.append(&(0..10).map(|_| generator.batch(1, 1)).collect::<Vec<_>>());
     assert_eq!(rig.log.segment_count(), 1);
     rig.wall_ms += 1_000_000;
-    rig.append(&[generator.other(EntryKind::Empty, &[])]);
+    rig.append(&[generator.non_batch(EntryKind::Empty, &[])]);
     assert_eq!(
         rig.log.segment_count(),
         1,
@@ -128,7 +128,7 @@ fn full_disk_changes_nothing_and_appends_resume_when_space_returns() {
 }
 
 #[test]
-fn without_file_descriptors_writing_waits_and_reading_is_refused() {
+fn without_file_descriptors_writing_waits_and_reading_is_rejected() {
     let disk = Arc::new(SimDisk::new(5));
     let store = FileStore { cache: Arc::new(FileCache::new(4)), ..store() };
     let mut rig = Rig::at(disk.clone(), store);
@@ -231,7 +231,7 @@ fn any_other_error_is_fatal() {
 
 #[test]
 #[should_panic(expected = "entries follow one another")]
-fn a_gap_is_refused() {
+fn a_gap_is_rejected() {
     let mut rig = Rig::new(SimDisk::new(1));
     let mut generator = EntryGenerator::new();
     generator.batch(1, 1);
@@ -292,7 +292,7 @@ fn deletion_renames_at_once_and_the_sweep_finishes_it() {
         &rig.store,
         PartitionIdentity { topic_id: [8; 16], ..identity() },
         Some(point),
-        PlacedBehind::default(),
+        PendingDirectBatches::default(),
         LogStart::default(),
         LIMITS,
     );

@@ -57,7 +57,7 @@ fn offsets(from: i64, next: i64) -> std::ops::Range<KafkaOffset> {
 }
 
 #[test]
-fn an_audit_tells_lost_objects_from_orphans_and_from_uploads_in_progress() {
+fn an_audit_distinguishes_lost_objects_from_orphans_and_from_uploads_in_progress() {
     let mut stored = Stored::with(10);
     assert_eq!(stored.audit(), Audit { present: stored.audit().present, ..Audit::default() });
     assert_eq!(stored.audit().present.len(), 10);

@@ -113,11 +113,11 @@ pub fn drain(view: &View, node: i32, shrink: bool) -> Drain {
     let mut drain = Drain::default();
     for partition in view.partitions.iter().filter(|partition| partition.target().contains(&node)) {
         let before = partition.target();
-        let stays: Vec<i32> = before.iter().copied().filter(|other| *other != node).collect();
-        let mut after = stays.clone();
-        match load.least_loaded(&stays) {
-            Some(taker) => after.push(taker),
-            None if shrink && !stays.is_empty() => {}
+        let remaining: Vec<i32> = before.iter().copied().filter(|other| *other != node).collect();
+        let mut after = remaining.clone();
+        match load.least_loaded(&remaining) {
+            Some(destination) => after.push(destination),
+            None if shrink && !remaining.is_empty() => {}
             None => {
                 drain.stuck.push(partition.name());
                 continue;
@@ -127,7 +127,7 @@ pub fn drain(view: &View, node: i32, shrink: bool) -> Drain {
         if before.first() == Some(&node) {
             // Prefer a replica that already has the records as the next leader. The new replica becomes the
             // preferred leader only if the partition has no other replica.
-            let may_lead = if stays.is_empty() { after.clone() } else { stays };
+            let may_lead = if remaining.is_empty() { after.clone() } else { remaining };
             after = load.with_least_loaded_leader(after, &may_lead);
         }
         load.count(&after, 1);
@@ -152,17 +152,17 @@ pub(super) fn rebalance_shards(view: &View, layout: &Layout) -> Vec<Move> {
     let mut assignments: Vec<Vec<i32>> = view.partitions.iter().map(Partition::target).collect();
     // Balancing the shards can make a further move between nodes possible, so the two kinds of move
     // alternate. No move makes the nodes less balanced, so both loops terminate.
-    even_replicas(&mut load, &mut assignments);
+    balance_replicas(&mut load, &mut assignments);
     loop {
-        shards::even(shards::Role::Replica, view, layout, &mut load, &mut assignments);
-        if !even_replicas(&mut load, &mut assignments) {
+        shards::balance(shards::Role::Replica, view, layout, &mut load, &mut assignments);
+        if !balance_replicas(&mut load, &mut assignments) {
             break;
         }
     }
-    even_leaders(&mut load, &mut assignments);
+    balance_leaders(&mut load, &mut assignments);
     loop {
-        shards::even(shards::Role::Leader, view, layout, &mut load, &mut assignments);
-        if !even_leaders(&mut load, &mut assignments) {
+        shards::balance(shards::Role::Leader, view, layout, &mut load, &mut assignments);
+        if !balance_leaders(&mut load, &mut assignments) {
             break;
         }
     }
@@ -173,7 +173,7 @@ pub(super) fn rebalance_shards(view: &View, layout: &Layout) -> Vec<Move> {
 
 /// Moves one replica at a time from the node with the most replicas to the node with the fewest. Returns
 /// whether any replica moved.
-fn even_replicas(load: &mut Load, assignments: &mut [Vec<i32>]) -> bool {
+fn balance_replicas(load: &mut Load, assignments: &mut [Vec<i32>]) -> bool {
     let mut has_changed = false;
     let mut by_node: BTreeMap<i32, BTreeSet<usize>> = BTreeMap::new();
     for (at, replicas) in assignments.iter().enumerate() {
@@ -199,7 +199,7 @@ fn next_replica(
     by_node: &BTreeMap<i32, BTreeSet<usize>>,
     assignments: &[Vec<i32>],
 ) -> Option<(i32, i32, usize)> {
-    for (from, to) in uneven(&load.replicas) {
+    for (from, to) in unbalanced_pairs(&load.replicas) {
         let Some(held) = by_node.get(&from) else { continue };
         if let Some(at) = held.iter().find(|at| load.may_move(&assignments[**at], from, to)) {
             return Some((from, to, *at));
@@ -210,7 +210,7 @@ fn next_replica(
 
 /// Moves one preferred leadership at a time from the node that has the most to the node that has the fewest,
 /// among the nodes with a replica of the partition. Returns whether any leadership moved.
-fn even_leaders(load: &mut Load, assignments: &mut [Vec<i32>]) -> bool {
+fn balance_leaders(load: &mut Load, assignments: &mut [Vec<i32>]) -> bool {
     let mut has_changed = false;
     while let Some((to, at)) = next_leader(load, assignments) {
         load.count(&assignments[at], -1);
@@ -223,7 +223,7 @@ fn even_leaders(load: &mut Load, assignments: &mut [Vec<i32>]) -> bool {
 }
 
 fn next_leader(load: &Load, assignments: &[Vec<i32>]) -> Option<(i32, usize)> {
-    uneven(&load.leaders).into_iter().find_map(|(from, to)| {
+    unbalanced_pairs(&load.leaders).into_iter().find_map(|(from, to)| {
         let fits = |replicas: &&Vec<i32>| replicas.first() == Some(&from) && replicas.contains(&to);
         let at = assignments.iter().position(|replicas| fits(&replicas))?;
         Some((to, at))
@@ -231,7 +231,7 @@ fn next_leader(load: &Load, assignments: &[Vec<i32>]) -> Option<(i32, usize)> {
 }
 
 /// Returns the pairs of nodes whose counts differ by more than one, largest difference first.
-fn uneven(counts: &BTreeMap<i32, usize>) -> Vec<(i32, i32)> {
+fn unbalanced_pairs(counts: &BTreeMap<i32, usize>) -> Vec<(i32, i32)> {
     let mut pairs = Vec::new();
     for (from, more) in counts {
         for (to, fewer) in counts {
@@ -255,14 +255,14 @@ pub fn replicate(view: &View, topic: &str, replicas: usize) -> Vec<Move> {
         let mut after = before.clone();
         while after.len() > replicas.max(1) {
             let lags = after.iter().rposition(|node| !partition.in_sync.contains(node));
-            let follows = || after.iter().rposition(|node| partition.leader != Some(*node));
-            let Some(goes) = lags.or_else(follows) else { break };
-            after.remove(goes);
+            let last_follower = || after.iter().rposition(|node| partition.leader != Some(*node));
+            let Some(removed_index) = lags.or_else(last_follower) else { break };
+            after.remove(removed_index);
         }
         while after.len() < replicas
-            && let Some(taker) = load.least_loaded(&after)
+            && let Some(destination) = load.least_loaded(&after)
         {
-            after.push(taker);
+            after.push(destination);
         }
         if after != before {
             load.count(&before, -1);
@@ -284,9 +284,9 @@ pub fn grow_internal(view: &View, most: usize) -> Vec<Move> {
         let before = partition.target();
         let mut after = before.clone();
         while after.len() < wanted
-            && let Some(taker) = load.least_loaded(&after)
+            && let Some(destination) = load.least_loaded(&after)
         {
-            after.push(taker);
+            after.push(destination);
         }
         if after.len() > before.len() {
             load.count(&before, -1);

@@ -40,7 +40,13 @@ struct Search<'a> {
 }
 
 /// Rebalances `assignments`, the replica lists of the view's partitions, and updates `load` to match.
-pub(super) fn even(role: Role, view: &View, layout: &Layout, load: &mut Load, assignments: &mut [Vec<i32>]) {
+pub(super) fn balance(
+    role: Role,
+    view: &View,
+    layout: &Layout,
+    load: &mut Load,
+    assignments: &mut [Vec<i32>],
+) {
     let nodes: Vec<i32> =
         load.replicas.keys().copied().filter(|node| layout.shard_count(*node) > 0).collect();
     if nodes.iter().all(|node| layout.shard_count(*node) == 1) {
@@ -94,12 +100,12 @@ impl Search<'_> {
     fn candidates(&self, range: std::ops::Range<usize>, from: i32, to: i32) -> Candidates {
         let mut found = Candidates::new();
         for at in range.filter(|at| self.holders(*at).contains(&from)) {
-            let may_go = match self.role {
+            let can_move = match self.role {
                 Role::Replica => self.load.may_move(&self.assignments[at], from, to),
                 Role::Leader => self.assignments[at].contains(&to),
             };
             let shards = self.partitions[at]
-                .filter(|_| may_go)
+                .filter(|_| can_move)
                 .and_then(|(_, group)| self.layout.shard(from, group).zip(self.layout.shard(to, group)));
             shards.into_iter().for_each(|shards| found.entry(shards).or_default().push(at));
         }

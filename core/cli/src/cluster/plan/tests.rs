@@ -40,8 +40,8 @@ fn after(view: &View, moves: &[Move]) -> View {
 
 fn spread(view: &View) -> (usize, usize) {
     let counts: Vec<(usize, usize)> = view.up().into_iter().map(|node| view.counts(node)).collect();
-    let of = |figure: fn(&(usize, usize)) -> usize| {
-        let all = || counts.iter().map(figure);
+    let of = |metric: fn(&(usize, usize)) -> usize| {
+        let all = || counts.iter().map(metric);
         all().max().unwrap_or(0) - all().min().unwrap_or(0)
     };
     (of(|counts| counts.0), of(|counts| counts.1))
@@ -163,7 +163,7 @@ proptest! {
 }
 
 #[test]
-fn a_topic_gets_as_many_replicas_as_are_asked_for() {
+fn a_topic_gets_as_many_replicas_as_requested() {
     let view = view_of(&[None; 3], &[&[1], &[1], &[2, 3]]);
     let moves = replicate(&view, "t", 2);
     assert_eq!(moves.len(), 2, "one partition already has two replicas");

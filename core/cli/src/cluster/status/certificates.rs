@@ -10,16 +10,20 @@ use super::Responses;
 use crate::cluster::view::View;
 
 /// Returns a warning for each responding node whose certificate expires soon. Empty for plaintext listeners.
-pub(in crate::cluster) fn ending(view: &View, responses: &Responses, access: &Access) -> Vec<String> {
+pub(in crate::cluster) fn expiry_warnings(
+    view: &View,
+    responses: &Responses,
+    access: &Access,
+) -> Vec<String> {
     let now_s = jiff::Timestamp::now().as_second();
-    let answering = view.nodes.iter().filter(|(id, _)| responses.get(id).is_some_and(Result::is_ok));
-    answering
-        .filter_map(|(id, node)| warning(&format!("node {id}"), end_s(&node.address, access)?, now_s))
+    let responding = view.nodes.iter().filter(|(id, _)| responses.get(id).is_some_and(Result::is_ok));
+    responding
+        .filter_map(|(id, node)| warning(&format!("node {id}"), expiry_s(&node.address, access)?, now_s))
         .collect()
 }
 
 /// Performs a TLS handshake only to read the certificate's expiry time.
-fn end_s(address: &str, access: &Access) -> Option<i64> {
+fn expiry_s(address: &str, access: &Access) -> Option<i64> {
     let tls = access.tls.as_ref()?;
     match &Transport::open(connect(address).ok()?, host_of(address), Some(tls)).ok()? {
         Transport::Tls(stream) => expires_at_s(stream.conn.peer_certificates()?.first()?),

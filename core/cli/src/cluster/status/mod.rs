@@ -11,7 +11,7 @@ use chronik_text::terminal::printable;
 use kafka_protocol::messages::MetadataResponse;
 use serde_json::{Value, json};
 
-use super::layout::{Layout, ShardUse};
+use super::layout::{Layout, ShardUsage};
 use super::view::{DENIED, Node, Partition, View, all_topics};
 use super::{Outcome, table};
 
@@ -23,7 +23,7 @@ pub(super) mod policy;
 const NAMED_MAX: usize = 10;
 
 /// Time within which all nodes learn of a new leader.
-const SETTLE_TIME: Duration = Duration::from_secs(2);
+const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// `cluster status`.
 pub(super) fn status(view: &View, layout: &Layout) -> Outcome {
@@ -40,15 +40,15 @@ pub(super) fn status(view: &View, layout: &Layout) -> Outcome {
         view.moving().count(),
     );
     let row = |(id, node): (&i32, &Node)| {
-        let (leads, holds) = view.counts(*id);
+        let (leader_count, replica_count) = view.counts(*id);
         vec![
             id.to_string(),
             state(view, *id, node),
             node.address.clone(),
             node.rack.clone().unwrap_or_else(|| "-".to_owned()),
             quorum_role(view, *id, node),
-            leads.to_string(),
-            holds.to_string(),
+            leader_count.to_string(),
+            replica_count.to_string(),
         ]
     };
     let rows: Vec<Vec<String>> = view.nodes.iter().map(row).collect();
@@ -58,9 +58,9 @@ pub(super) fn status(view: &View, layout: &Layout) -> Outcome {
     let mut rows = Vec::new();
     for (at, id) in view.nodes.keys().enumerate() {
         let shards = layout.shards_of(view, *id);
-        let shown = |(number, shard): (usize, &ShardUse)| json!({ "shard": number, "leads": shard.leaders, "holds": shard.replicas, "size_bytes": shard.bytes });
+        let shown = |(number, shard): (usize, &ShardUsage)| json!({ "shard": number, "leads": shard.leaders, "holds": shard.replicas, "size_bytes": shard.bytes });
         json["nodes"][at]["shards"] = shards.iter().enumerate().map(shown).collect();
-        let each = |cell: fn(&ShardUse) -> String| shards.iter().map(cell).collect::<Vec<_>>().join(" ");
+        let each = |cell: fn(&ShardUsage) -> String| shards.iter().map(cell).collect::<Vec<_>>().join(" ");
         rows.extend((shards.len() > 1).then(|| {
             let sizes = each(|shard| shard.bytes.div_ceil(1 << 20).to_string());
             vec![id.to_string(), each(|shard| shard.leaders.to_string()), sizes]
@@ -99,7 +99,7 @@ fn quorum_role(view: &View, id: i32, node: &Node) -> String {
 
 fn json(view: &View) -> Value {
     let node = |(id, node): (&i32, &Node)| {
-        let (leads, holds) = view.counts(*id);
+        let (leader_count, replica_count) = view.counts(*id);
         json!({
             "node": id,
             "up": node.is_up,
@@ -111,8 +111,8 @@ fn json(view: &View) -> Value {
                 "lag": member.lag,
                 "raft": member.raft,
             })),
-            "leads": leads,
-            "holds": holds,
+            "leads": leader_count,
+            "holds": replica_count,
         })
     };
     let names = |partitions: &mut dyn Iterator<Item = &Partition>| -> Vec<String> {
@@ -152,18 +152,18 @@ fn query_each_node(view: &View, access: &Access) -> Responses {
 /// after an election or the creation of a topic. Partitions that appear meanwhile are ignored.
 pub(super) fn query_until_agreed(mut view: View, access: &Access) -> (View, Responses) {
     let known: BTreeSet<String> = view.partitions.iter().map(Partition::name).collect();
-    let deadline = Instant::now() + SETTLE_TIME;
+    let deadline = Instant::now() + CONVERGENCE_TIMEOUT;
     loop {
         let mut responses = query_each_node(&view, access);
         for topic in responses.values_mut().flatten().flat_map(|response| &mut response.topics) {
             let name = topic.name.as_ref().map_or("", |name| name.as_str());
             topic.partitions.retain(|row| known.contains(&format!("{name}-{}", row.partition_index)));
         }
-        let is_unsettled = view.offline().next().is_some() || !disagreements(&responses).is_empty();
-        if !is_unsettled || view.quorum_error.is_some() || Instant::now() >= deadline {
+        let is_converging = view.offline().next().is_some() || !disagreements(&responses).is_empty();
+        if !is_converging || view.quorum_error.is_some() || Instant::now() >= deadline {
             return (view, responses);
         }
-        std::thread::sleep(SETTLE_TIME / 10);
+        std::thread::sleep(CONVERGENCE_TIMEOUT / 10);
         let Ok(newer) = View::read(&mut Client::new(access)) else { return (view, responses) };
         view = newer;
         view.partitions.retain(|partition| known.contains(&partition.name()));
@@ -204,7 +204,7 @@ fn problems(view: &View, responses: &Responses, reported: &conditions::Reported)
     let mut problems = Vec::new();
     if view.is_denied {
         problems.push(format!("the metadata quorum cannot be checked: {DENIED}"));
-    } else if let Some(id) = view.quorum_error.as_ref().and_then(|_| cut_off_node(view, responses)) {
+    } else if let Some(id) = view.quorum_error.as_ref().and_then(|_| isolated_node(view, responses)) {
         problems.push(format!("the queried node reaches no leader of the metadata quorum, and node {id} is cut off from a majority of the nodes"));
     } else if view.quorum_error.is_some() && conditions::majority_has_controller(view, reported) {
         problems.push(
@@ -247,7 +247,7 @@ fn problems(view: &View, responses: &Responses, reported: &conditions::Reported)
 }
 
 /// Returns a node that responds to this machine, but that a majority of the nodes no longer lists.
-fn cut_off_node(view: &View, responses: &Responses) -> Option<i32> {
+fn isolated_node(view: &View, responses: &Responses) -> Option<i32> {
     let omissions = |id| {
         responses
             .values()

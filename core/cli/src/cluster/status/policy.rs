@@ -15,12 +15,12 @@ use super::listed;
 use crate::cluster::view::View;
 
 /// Kafka's resource type of a broker.
-const BROKER: i8 = 4;
+const BROKER_RESOURCE: i8 = 4;
 
 /// Settings that should be the same on all nodes, because otherwise the behaviour depends on which node is
 /// the active controller or a partition's leader. The broker defaults of topic configs are also compared, but
 /// are not listed here.
-const SHARED: [&str; 10] = [
+const CLUSTER_WIDE_CONFIGS: [&str; 10] = [
     "auto.create.topics.enable",
     "auto.leader.rebalance.enable",
     "default.replication.factor",
@@ -39,12 +39,12 @@ pub(in crate::cluster) type Values = BTreeMap<String, BTreeMap<String, Vec<i32>>
 /// Queries every node that is up for its effective settings. Nodes that do not respond are omitted.
 pub(in crate::cluster) fn read(view: &View, access: &Access) -> Values {
     let defaults = topic_configs().iter().filter_map(|config| config.server_default);
-    let names = defaults.flat_map(broker_synonyms).map(|(name, _)| name).chain(SHARED);
+    let names = defaults.flat_map(broker_synonyms).map(|(name, _)| name).chain(CLUSTER_WIDE_CONFIGS);
     let names: Vec<StrBytes> = names.map(StrBytes::from_static_str).collect();
     let mut values = Values::new();
     for (id, node) in view.nodes.iter().filter(|(_, node)| node.is_up) {
         let resource = DescribeConfigsResource::default()
-            .with_resource_type(BROKER)
+            .with_resource_type(BROKER_RESOURCE)
             .with_resource_name(StrBytes::from_string(id.to_string()))
             .with_configuration_keys(Some(names.clone()));
         let request = DescribeConfigsRequest::default().with_resources(vec![resource]);

@@ -37,7 +37,7 @@ fn client(node: &Node, properties: &str) -> Client {
 }
 
 fn send(client: &mut Client) -> Result<MetadataResponse, Error> {
-    client.ask(ApiKey::Metadata, &MetadataRequest::default())
+    client.send(ApiKey::Metadata, &MetadataRequest::default())
 }
 
 /// Returns the reason why the node rejects this client. Checks that it is one line, begins with the address,
@@ -136,11 +136,12 @@ fn certificate_errors_are_explained() {
 
 #[test]
 fn expiring_session_is_renewed_on_the_same_connection() {
-    let demands = SecurityRequirements {
+    let requirements = SecurityRequirements {
         reauthenticate_ms: 1_300,
         ..SecurityRequirements::new(Protocol::SaslPlaintext)
     };
-    let node = Node::start(SecurityRequirements { mechanism: Mechanism::ScramSha256, ..demands }, metadata);
+    let node =
+        Node::start(SecurityRequirements { mechanism: Mechanism::ScramSha256, ..requirements }, metadata);
     let login = SCRAM.replace("512", "256");
     let mut client = client(&node, &format!("security.protocol=SASL_PLAINTEXT\n{login}"));
     // The second pause is longer than the session lifetime.

@@ -10,7 +10,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use bytes::{Bytes, BytesMut};
 use chronik_core_metadata::security::{SecurityState, UserKey};
-use chronik_core_security::Gate;
+use chronik_core_security::ListenerSecurityContext;
 use chronik_core_security::authentication::{Admission, Client, Progress};
 use chronik_net_codec::{ApiKey, ApiVersionRange, SUPPORTED};
 use chronik_security::client::Protocol;
@@ -57,36 +57,37 @@ pub(crate) struct Node {
     pub(crate) connections: Arc<AtomicUsize>,
 }
 
-struct Serving {
+struct MockServer {
     tls: Option<Arc<ServerConfig>>,
-    gate: Arc<Gate>,
+    gate: Arc<ListenerSecurityContext>,
     users: SecurityState,
     responder: Responder,
 }
 
 impl Node {
-    pub(crate) fn start(demands: SecurityRequirements, response: Responder) -> Self {
+    pub(crate) fn start(requirements: SecurityRequirements, response: Responder) -> Self {
         let authority = Authority::new("Test CA", 10).unwrap();
-        let tls = demands.protocol.has_tls().then(|| configuration(&authority, demands.client_auth));
+        let tls =
+            requirements.protocol.has_tls().then(|| configuration(&authority, requirements.client_auth));
         let mut users = SecurityState::default();
-        let key = UserKey { user: USER.0.to_owned(), mechanism: demands.mechanism };
-        users.set_credential(&key, Some(&Credential::of_password(demands.mechanism, USER.1, 4096)));
-        let gate = Arc::new(Gate {
-            protocol: demands.protocol,
-            mechanisms: vec![demands.mechanism],
-            reauthenticate_ms: demands.reauthenticate_ms,
-            ..Gate::default()
+        let key = UserKey { user: USER.0.to_owned(), mechanism: requirements.mechanism };
+        users.set_credential(&key, Some(&Credential::of_password(requirements.mechanism, USER.1, 4096)));
+        let gate = Arc::new(ListenerSecurityContext {
+            protocol: requirements.protocol,
+            mechanisms: vec![requirements.mechanism],
+            reauthenticate_ms: requirements.reauthenticate_ms,
+            ..ListenerSecurityContext::default()
         });
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = format!("{HOST}:{}", listener.local_addr().unwrap().port());
         let connections = Arc::new(AtomicUsize::new(0));
-        let (count, serving) =
-            (connections.clone(), Arc::new(Serving { tls, gate, users, responder: response }));
+        let (count, mock_server) =
+            (connections.clone(), Arc::new(MockServer { tls, gate, users, responder: response }));
         thread::spawn(move || {
             for stream in listener.incoming() {
                 count.fetch_add(1, Ordering::Relaxed);
-                let (serving, stream) = (serving.clone(), stream.unwrap());
-                thread::spawn(move || serving.accept(stream));
+                let (mock_server, stream) = (mock_server.clone(), stream.unwrap());
+                thread::spawn(move || mock_server.accept(stream));
             }
         });
         Self { address, authority, connections }
@@ -118,7 +119,7 @@ fn configuration(authority: &Authority, client_auth: ClientAuth) -> Arc<ServerCo
     server(&TlsSettings { files, client_auth, ..TlsSettings::default() }).unwrap().config
 }
 
-impl Verifiers for Serving {
+impl Verifiers for MockServer {
     fn credential(&self, mechanism: Mechanism, user: &str) -> Option<Credential> {
         self.users.credential(user, mechanism).cloned()
     }
@@ -128,7 +129,7 @@ impl Verifiers for Serving {
     }
 }
 
-impl Serving {
+impl MockServer {
     /// Serves one connection. Like a real node, silently disconnects a plaintext client if TLS is required.
     fn accept(&self, stream: TcpStream) {
         let Some(tls) = &self.tls else { return self.serve(stream) };
@@ -142,7 +143,7 @@ impl Serving {
     fn serve(&self, mut stream: impl Read + Write) {
         let mut client = Client::new(Some(self.gate.clone()));
         if !self.gate.protocol.has_sasl() {
-            client.certified(chronik_core_security::identity::Identity::anonymous());
+            client.set_tls_identity(chronik_core_security::identity::Identity::anonymous());
         }
         loop {
             let mut length = [0; 4];
@@ -154,7 +155,7 @@ impl Serving {
             if length > frame.len() || stream.read_exact(&mut frame).is_err() {
                 return;
             }
-            let Some(response) = self.take(&mut client, frame.into()) else { return };
+            let Some(response) = self.handle_frame(&mut client, frame.into()) else { return };
             let length = u32::try_from(response.len()).unwrap().to_be_bytes();
             if stream.write_all(&[&length[..], &response].concat()).and_then(|()| stream.flush()).is_err() {
                 return;
@@ -162,7 +163,7 @@ impl Serving {
         }
     }
 
-    fn take(&self, client: &mut Client, mut frame: Bytes) -> Option<BytesMut> {
+    fn handle_frame(&self, client: &mut Client, mut frame: Bytes) -> Option<BytesMut> {
         let now_ms = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_millis() as u64;
         let key = i16::from_be_bytes(*frame.first_chunk().unwrap());
         let version = i16::from_be_bytes([frame[2], frame[3]]);
@@ -177,12 +178,12 @@ impl Serving {
         let body = match verification {
             Admission::Close(_) | Admission::Token => return None,
             _ if api == ApiKey::ApiVersions => {
-                client.told_versions();
+                client.on_api_versions();
                 versions()
             }
             Admission::Handshake => {
                 let request = SaslHandshakeRequest::decode(&mut frame, version).unwrap();
-                let (error, names) = client.choose(&request.mechanism, version, now_ms);
+                let (error, names) = client.handle_sasl_handshake(&request.mechanism, version, now_ms);
                 let names = names.into_iter().map(StrBytes::from_static_str).collect();
                 let response =
                     SaslHandshakeResponse::default().with_error_code(error.code()).with_mechanisms(names);
@@ -191,7 +192,8 @@ impl Serving {
             Admission::Authenticate => {
                 let request = SaslAuthenticateRequest::decode(&mut frame, version).unwrap();
                 let response = SaslAuthenticateResponse::default();
-                let response = match client.take_token(&request.auth_bytes, self, &self.users, now_ms) {
+                let response = match client.handle_sasl_token(&request.auth_bytes, self, &self.users, now_ms)
+                {
                     Some(Progress::More(token)) => response.with_auth_bytes(token.into()),
                     Some(Progress::Known(token, lifetime_ms)) => response
                         .with_auth_bytes(token.into())

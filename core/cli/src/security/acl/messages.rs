@@ -11,7 +11,7 @@ use kafka_protocol::protocol::StrBytes;
 /// The filter code that matches any value.
 const ANY: i8 = 1;
 
-pub(super) fn creation(binding: &Binding) -> AclCreation {
+pub(super) fn acl_creation(binding: &Binding) -> AclCreation {
     AclCreation::default()
         .with_resource_type(binding.resource.code())
         .with_resource_name(text(&binding.name))
@@ -22,7 +22,7 @@ pub(super) fn creation(binding: &Binding) -> AclCreation {
         .with_permission_type(binding.permission.code())
 }
 
-pub(super) fn description(filter: &Filter) -> DescribeAclsRequest {
+pub(super) fn describe_request(filter: &Filter) -> DescribeAclsRequest {
     DescribeAclsRequest::default()
         .with_resource_type_filter(filter.resource.map_or(ANY, ResourceType::code))
         .with_resource_name_filter(filter.name.as_deref().map(text))
@@ -33,7 +33,7 @@ pub(super) fn description(filter: &Filter) -> DescribeAclsRequest {
         .with_permission_type(filter.permission.map_or(ANY, Permission::code))
 }
 
-pub(super) fn deletion(filter: &Filter) -> DeleteAclsFilter {
+pub(super) fn delete_filter(filter: &Filter) -> DeleteAclsFilter {
     DeleteAclsFilter::default()
         .with_resource_type_filter(filter.resource.map_or(ANY, ResourceType::code))
         .with_resource_name_filter(filter.name.as_deref().map(text))

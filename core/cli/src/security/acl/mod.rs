@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::process::ExitCode;
 
 use chronik_net_client::client::Client;
-use chronik_net_client::error::said;
+use chronik_net_client::error::error_text;
 use chronik_net_codec::ApiKey;
 use chronik_security::acl::{Binding, Filter, PatternFilter};
 use kafka_protocol::error::ResponseError;
@@ -19,12 +19,12 @@ use serde_json::json;
 
 use super::args::{AclArgs, AclCommand};
 use crate::cluster::change::progress;
-use crate::cluster::{Failure, Outcome, access, table, tell};
+use crate::cluster::{Failure, Outcome, access, print_outcome, table};
 
 /// Runs one command.
 #[must_use]
 pub fn run(args: &AclArgs) -> ExitCode {
-    tell(args.client.json, execute(args))
+    print_outcome(args.client.json, execute(args))
 }
 
 pub(super) fn execute(args: &AclArgs) -> Result<Outcome, Failure> {
@@ -39,7 +39,7 @@ pub(super) fn execute(args: &AclArgs) -> Result<Outcome, Failure> {
             if bindings.is_empty() {
                 progress("there is no matching ACL");
             }
-            let text = if bindings.is_empty() { String::new() } else { shown(&bindings) };
+            let text = if bindings.is_empty() { String::new() } else { format_bindings(&bindings) };
             Ok(Outcome::done(text, json!({ "acls": bindings })))
         }
         AclCommand::Delete { principal, rule } => {
@@ -51,8 +51,8 @@ pub(super) fn execute(args: &AclArgs) -> Result<Outcome, Failure> {
 
 fn add(client: &mut Client, bindings: &[Binding]) -> Result<Outcome, Failure> {
     let request =
-        CreateAclsRequest::default().with_creations(bindings.iter().map(messages::creation).collect());
-    let response: CreateAclsResponse = client.ask(ApiKey::CreateAcls, &request)?;
+        CreateAclsRequest::default().with_creations(bindings.iter().map(messages::acl_creation).collect());
+    let response: CreateAclsResponse = client.send(ApiKey::CreateAcls, &request)?;
     let (mut added, mut rejected) = (Vec::new(), Vec::new());
     for (binding, row) in bindings.iter().zip(&response.results) {
         match row.error_code {
@@ -64,7 +64,7 @@ fn add(client: &mut Client, bindings: &[Binding]) -> Result<Outcome, Failure> {
             }
         }
     }
-    let text = if added.is_empty() { String::new() } else { shown(&added) };
+    let text = if added.is_empty() { String::new() } else { format_bindings(&added) };
     let is_ok = added.len() == bindings.len();
     Ok(Outcome { text, json: json!({ "added": added, "refused": rejected }), is_ok })
 }
@@ -74,12 +74,12 @@ fn find(client: &mut Client, filters: &[Filter]) -> Result<Vec<Binding>, Failure
     let mut found = BTreeSet::new();
     for filter in filters {
         let response: DescribeAclsResponse =
-            client.ask(ApiKey::DescribeAcls, &messages::description(filter))?;
+            client.send(ApiKey::DescribeAcls, &messages::describe_request(filter))?;
         if response.error_code != 0 {
             let reason = explain(response.error_code, response.error_message.as_ref());
             return Err(Failure::Refused(format!("cannot list ACLs: {reason}")));
         }
-        found.extend(messages::described(&response).ok_or_else(newer)?);
+        found.extend(messages::described(&response).ok_or_else(unknown_code_error)?);
     }
     Ok(found.into_iter().collect())
 }
@@ -99,8 +99,9 @@ pub(super) fn count_of(client: &mut Client, principal: &str) -> usize {
 }
 
 fn delete(client: &mut Client, filters: &[Filter]) -> Result<Outcome, Failure> {
-    let request = DeleteAclsRequest::default().with_filters(filters.iter().map(messages::deletion).collect());
-    let response: DeleteAclsResponse = client.ask(ApiKey::DeleteAcls, &request)?;
+    let request =
+        DeleteAclsRequest::default().with_filters(filters.iter().map(messages::delete_filter).collect());
+    let response: DeleteAclsResponse = client.send(ApiKey::DeleteAcls, &request)?;
     let mut deleted = BTreeSet::new();
     let mut rejected = Vec::new();
     for result in &response.filter_results {
@@ -109,7 +110,7 @@ fn delete(client: &mut Client, filters: &[Filter]) -> Result<Outcome, Failure> {
         }
         for row in &result.matching_acls {
             match row.error_code {
-                0 => deleted.extend([messages::deleted(row).ok_or_else(newer)?]),
+                0 => deleted.extend([messages::deleted(row).ok_or_else(unknown_code_error)?]),
                 code => rejected.push(explain(code, row.error_message.as_ref())),
             }
         }
@@ -122,12 +123,13 @@ fn delete(client: &mut Client, filters: &[Filter]) -> Result<Outcome, Failure> {
             "there is no matching ACL; chronik-server acl list shows all ACLs".to_owned(),
         ));
     }
-    let text = if deleted.is_empty() { String::new() } else { format!("deleted:\n{}", shown(&deleted)) };
+    let text =
+        if deleted.is_empty() { String::new() } else { format!("deleted:\n{}", format_bindings(&deleted)) };
     let is_ok = rejected.is_empty();
     Ok(Outcome { text, json: json!({ "deleted": deleted, "refused": rejected }), is_ok })
 }
 
-fn newer() -> Failure {
+fn unknown_code_error() -> Failure {
     Failure::Refused("the cluster has ACLs of a kind that this version does not support".to_owned())
 }
 
@@ -142,11 +144,11 @@ fn explain(code: i16, message: Option<&StrBytes>) -> String {
              requires Describe"
                 .to_owned()
         }
-        _ => said(code, message),
+        _ => error_text(code, message),
     }
 }
 
-fn shown(bindings: &[Binding]) -> String {
+fn format_bindings(bindings: &[Binding]) -> String {
     let row = |binding: &Binding| {
         let Binding { resource, pattern, name, principal, host, operation, permission } = binding;
         vec![

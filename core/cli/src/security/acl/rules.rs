@@ -16,7 +16,7 @@ const CONSUMER: [Operation; 2] = [Operation::Read, Operation::Describe];
 type Resource<'a> = (ResourceType, &'a str);
 
 /// Principal, host and permission; `None` matches any.
-type Who<'a> = (Option<&'a str>, Option<&'a str>, Option<Permission>);
+type AccessEntry<'a> = (Option<&'a str>, Option<&'a str>, Option<Permission>);
 
 /// Returns the bindings to add.
 ///
@@ -38,7 +38,7 @@ pub(super) fn bindings(args: &RuleArgs) -> Result<Vec<Binding>, String> {
                 "--producer or --consumer needs no permission on {resource} '{name}': remove this resource"
             ));
         }
-        for (principal, host, permission) in who(args) {
+        for (principal, host, permission) in access_entries(args) {
             for operation in operations.iter().copied() {
                 let binding = Binding {
                     resource,
@@ -64,23 +64,23 @@ pub(super) fn bindings(args: &RuleArgs) -> Result<Vec<Binding>, String> {
 /// # Errors
 /// If no flag is given, which would match every ACL.
 pub(super) fn filters(principals: &[String], args: &RuleArgs) -> Result<Vec<Filter>, String> {
-    let mut who = who(args);
-    who.extend(principals.iter().map(|principal| (Some(principal.as_str()), None, None)));
+    let mut entries = access_entries(args);
+    entries.extend(principals.iter().map(|principal| (Some(principal.as_str()), None, None)));
     let resources = resources(&args.resources);
-    if who.is_empty() && resources.is_empty() && args.operation.is_empty() {
+    if entries.is_empty() && resources.is_empty() && args.operation.is_empty() {
         return Err(
             "specify which ACLs to delete with --principal, --topic or the flags given to acl add".to_owned()
         );
     }
-    if who.is_empty() {
-        who.push((None, None, None));
+    if entries.is_empty() {
+        entries.push((None, None, None));
     }
     let mut filters = Vec::new();
-    for who in who {
+    for entries in entries {
         if resources.is_empty() {
             let operations = args.operation.iter().copied().map(Some);
             let operations = operations.chain(args.operation.is_empty().then_some(None));
-            filters.extend(operations.map(|operation| filter(who, None, PatternFilter::Any, operation)));
+            filters.extend(operations.map(|operation| filter(entries, None, PatternFilter::Any, operation)));
         }
         for (resource, name) in &resources {
             let pattern = match args.resources.prefixed && *resource != ResourceType::Cluster {
@@ -90,7 +90,7 @@ pub(super) fn filters(principals: &[String], args: &RuleArgs) -> Result<Vec<Filt
             let found = operations(args, *resource);
             let is_any = found.is_empty() && !args.producer && !args.consumer;
             let operations = found.into_iter().map(Some).chain(is_any.then_some(None));
-            let of = |operation| filter(who, Some((*resource, *name)), pattern, operation);
+            let of = |operation| filter(entries, Some((*resource, *name)), pattern, operation);
             filters.extend(operations.map(of));
         }
     }
@@ -101,25 +101,25 @@ pub(super) fn filters(principals: &[String], args: &RuleArgs) -> Result<Vec<Filt
 /// these prefixes. Without resources, matches all ACLs.
 pub(super) fn listing(principals: &[String], args: &ResourceArgs) -> Vec<Filter> {
     let principals = principals.iter().map(|principal| (Some(principal.as_str()), None, None));
-    let mut who: Vec<Who<'_>> = principals.collect();
-    if who.is_empty() {
-        who.push((None, None, None));
+    let mut entries: Vec<AccessEntry<'_>> = principals.collect();
+    if entries.is_empty() {
+        entries.push((None, None, None));
     }
     let resources = resources(args);
     let pattern = if args.prefixed { PatternFilter::Prefixed } else { PatternFilter::Match };
     let mut filters = Vec::new();
-    for who in who {
+    for entries in entries {
         if resources.is_empty() {
             let all = if args.prefixed { PatternFilter::Prefixed } else { PatternFilter::Any };
-            filters.push(filter(who, None, all, None));
+            filters.push(filter(entries, None, all, None));
         }
-        filters.extend(resources.iter().map(|resource| filter(who, Some(*resource), pattern, None)));
+        filters.extend(resources.iter().map(|resource| filter(entries, Some(*resource), pattern, None)));
     }
     filters
 }
 
 fn filter(
-    (principal, host, permission): Who<'_>,
+    (principal, host, permission): AccessEntry<'_>,
     resource: Option<Resource<'_>>,
     pattern: PatternFilter,
     operation: Option<Operation>,
@@ -135,7 +135,7 @@ fn filter(
     }
 }
 
-fn who(args: &RuleArgs) -> Vec<Who<'_>> {
+fn access_entries(args: &RuleArgs) -> Vec<AccessEntry<'_>> {
     let sides = [
         (&args.allow_principal, &args.allow_host, Permission::Allow),
         (&args.deny_principal, &args.deny_host, Permission::Deny),
@@ -190,8 +190,8 @@ fn operations(args: &RuleArgs, resource: ResourceType) -> Vec<Operation> {
 /// wildcard, and no topic name contains it.
 fn check_star(resource: ResourceType, name: &str) -> Result<(), String> {
     match name.strip_suffix('*') {
-        Some(beginning) if !beginning.is_empty() => Err(format!(
-            "'{name}' is not a pattern: to match every {} with this prefix, use '{beginning}' with \
+        Some(name_prefix) if !name_prefix.is_empty() => Err(format!(
+            "'{name}' is not a pattern: to match every {} with this prefix, use '{name_prefix}' with \
              --prefixed",
             resource.name().to_lowercase().replace('_', " ")
         )),

@@ -5,7 +5,7 @@ use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
-use super::nodes::{NodeAddresses, joined, listed, node_id};
+use super::nodes::{NodeAddresses, listed, merge_nodes, node_id};
 use crate::security::files::read;
 
 /// The CA certificate.
@@ -65,7 +65,7 @@ pub(super) fn read_directory(directory: &Path) -> Result<Option<Found>, String> 
         let text = read(&file)?;
         let nodes = listed(&text).map_err(|problem| format!("{}: {problem}", file.display()))?;
         found.nodes =
-            joined(&found.nodes, &nodes).map_err(|problem| format!("{}: {problem}", file.display()))?;
+            merge_nodes(&found.nodes, &nodes).map_err(|problem| format!("{}: {problem}", file.display()))?;
         found.existing.extend(node_id(&text).map(|id| (id, file)));
         if found.users.is_none() && folder.join(USERS).exists() {
             found.users = Some(read(&folder.join(USERS))?);

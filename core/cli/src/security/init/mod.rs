@@ -27,12 +27,12 @@ use rustls::pki_types::pem::PemObject as _;
 use serde_json::Value;
 
 use self::directory::{CA, CA_KEY, Found, NODE_FILE, USERS};
-use self::nodes::{Address, BindAddresses, NodeAddresses, NodeName, joined};
+use self::nodes::{Address, BindAddresses, NodeAddresses, NodeName, merge_nodes};
 use super::args::InitArgs;
 use super::files;
 use super::properties::ClientProperties;
 use super::user::ITERATIONS;
-use crate::cluster::{Failure, Outcome, tell};
+use crate::cluster::{Failure, Outcome, print_outcome};
 
 /// The first administrator's name.
 const ADMIN: &str = "admin";
@@ -45,7 +45,7 @@ const DAYS: u32 = 3_650;
 /// Runs the command.
 #[must_use]
 pub fn run(args: &InitArgs) -> ExitCode {
-    tell(false, execute(args).map_err(Failure::Refused))
+    print_outcome(false, execute(args).map_err(Failure::Refused))
 }
 
 fn execute(args: &InitArgs) -> Result<Outcome, String> {
@@ -77,11 +77,11 @@ fn plan(args: &InitArgs, found: Option<Found>, now_s: i64) -> Result<Plan, Strin
         (named, _) => named.to_vec(),
     };
     let new = named.iter().map(|name| addresses_of(args, name)).collect::<Result<Vec<_>, _>>()?;
-    let is_alone = found.is_none() && matches!(named[..], [NodeName::Id(_)]);
-    if let Some(twice) =
+    let is_single_node = found.is_none() && matches!(named[..], [NodeName::Id(_)]);
+    if let Some(duplicate) =
         (1..new.len()).find(|index| new[..*index].iter().any(|other| other.id == new[*index].id))
     {
-        return Err(format!("two nodes have the id {}", new[twice].id));
+        return Err(format!("two nodes have the id {}", new[duplicate].id));
     }
     let existing = found.iter().flat_map(|found| &found.existing);
     if let Some((id, file)) = existing.into_iter().find(|(id, _)| new.iter().any(|node| node.id == **id)) {
@@ -97,35 +97,35 @@ fn plan(args: &InitArgs, found: Option<Found>, now_s: i64) -> Result<Plan, Strin
             // would make TLS errors less informative.
             let tag: String = random_text().chars().take(8).collect();
             let authority = Authority::new(&format!("chronik CA {tag}"), DAYS).map_err(text)?;
-            let all = joined(&[], &new)?;
+            let all = merge_nodes(&[], &new)?;
             let users = administrator(&authority, &all, &mut files)?;
             (authority, all, Some(users))
         }
         Some(found) => {
-            check_end(&args.dir.join(CA), &found.ca, now_s)?;
+            check_expiry(&args.dir.join(CA), &found.ca, now_s)?;
             let authority = Authority::load(&found.ca, &found.ca_key)
                 .map_err(|error| format!("{}: {error}", args.dir.join(CA_KEY).display()))?;
-            (authority, joined(&found.nodes, &new)?, found.users.clone())
+            (authority, merge_nodes(&found.nodes, &new)?, found.users.clone())
         }
     };
     for (node, name) in new.iter().zip(&named) {
-        let folder = if is_alone { PathBuf::new() } else { folder(node) };
-        let listens = match name {
+        let folder = if is_single_node { PathBuf::new() } else { folder(node) };
+        let bind_addresses = match name {
             NodeName::WithAddresses(_) => BindAddresses::default(),
             NodeName::Id(_) => BindAddresses { kafka: Some(&args.kafka), raft: args.raft.as_ref() },
         };
         let data_dir = data_dir(args, node, &all, &folder)?;
-        let mut of_node = vec![(NODE_FILE, nodes::file(node, &all, &data_dir, &listens)?)];
+        let mut node_files = vec![(NODE_FILE, nodes::file(node, &all, &data_dir, &bind_addresses)?)];
         let certificate = certificate(args, node, &authority)?;
-        of_node.extend([("node.pem", certificate.certificate_pem), ("node.key", certificate.key_pem)]);
-        if !is_alone {
-            of_node.push((CA, authority.certificate_pem()));
+        node_files.extend([("node.pem", certificate.certificate_pem), ("node.key", certificate.key_pem)]);
+        if !is_single_node {
+            node_files.push((CA, authority.certificate_pem()));
         }
         let users = users.clone().unwrap_or_else(|| "# The cluster already has its users.\n".to_owned());
-        of_node.push((USERS, users));
-        files.extend(of_node.into_iter().map(|(name, text)| (folder.join(name), text)));
+        node_files.push((USERS, users));
+        files.extend(node_files.into_iter().map(|(name, text)| (folder.join(name), text)));
     }
-    Ok(Plan { files, summary: summarize(args, &new, found.is_some(), is_alone) })
+    Ok(Plan { files, summary: summarize(args, &new, found.is_some(), is_single_node) })
 }
 
 fn addresses_of(args: &InitArgs, name: &NodeName) -> Result<NodeAddresses, String> {
@@ -149,10 +149,10 @@ fn folder(node: &NodeAddresses) -> PathBuf {
 }
 
 /// Rejects an expired CA.
-fn check_end(path: &Path, pem: &str, now_s: i64) -> Result<(), String> {
+fn check_expiry(path: &Path, pem: &str, now_s: i64) -> Result<(), String> {
     let certificate = CertificateDer::from_pem_slice(pem.as_bytes()).ok();
     match certificate.as_ref().and_then(expires_at_s) {
-        Some(end_s) if end_s <= now_s => Err(format!(
+        Some(expiry_s) if expiry_s <= now_s => Err(format!(
             "{} has expired, and so has every certificate that it signed: generate new files in another \
              directory, and distribute them to the nodes",
             path.display()
@@ -173,7 +173,7 @@ fn administrator(
     let (password, salt) = (random_text(), random_text().into_bytes());
     let bootstrap: Vec<String> = all.iter().map(|node| Address(&node.kafka).to_string()).collect();
     let mechanism = Mechanism::ScramSha512;
-    let way_in = ClientProperties {
+    let client_properties = ClientProperties {
         bootstrap: &bootstrap.join(","),
         protocol: Protocol::SaslSsl,
         mechanism,
@@ -182,7 +182,7 @@ fn administrator(
         trusted: Some(&ca),
         verify_host: true,
     };
-    let properties = way_in.to_string();
+    let properties = client_properties.to_string();
     let certificate = authority.client(ADMIN_CERTIFICATE, DAYS).map_err(text)?;
     let own = [
         (CA, ca),
@@ -222,18 +222,18 @@ fn data_dir(
     all: &[NodeAddresses],
     own: &Path,
 ) -> Result<PathBuf, String> {
-    let is_alone = all.iter().filter(|other| other.kafka.host == node.kafka.host).count() == 1;
+    let is_single_node = all.iter().filter(|other| other.kafka.host == node.kafka.host).count() == 1;
     let addresses = match &args.data_dir {
         None => args.dir.join(own).join("data"),
-        Some(data_dir) if is_alone => data_dir.clone(),
+        Some(data_dir) if is_single_node => data_dir.clone(),
         Some(data_dir) => data_dir.join(folder(node)),
     };
     std::path::absolute(&addresses).map_err(|error| format!("{}: {error}", addresses.display()))
 }
 
-fn summarize(args: &InitArgs, new: &[NodeAddresses], is_added: bool, is_alone: bool) -> String {
+fn summarize(args: &InitArgs, new: &[NodeAddresses], is_added: bool, is_single_node: bool) -> String {
     let directory = args.dir.display();
-    let mut text = match is_alone {
+    let mut text = match is_single_node {
         true => format!("{directory} is ready. Start the node:\n"),
         false => {
             format!(
@@ -242,7 +242,7 @@ fn summarize(args: &InitArgs, new: &[NodeAddresses], is_added: bool, is_alone: b
         }
     };
     for node in new {
-        let folder = if is_alone { PathBuf::new() } else { folder(node) };
+        let folder = if is_single_node { PathBuf::new() } else { folder(node) };
         let file = args.dir.join(folder).join(NODE_FILE);
         text.push_str(&format!("  chronik-server start --config {}\n", file.display()));
     }

@@ -63,8 +63,8 @@ impl NodeAddresses {
             id.trim().parse().ok().filter(|id| *id >= 0).ok_or("the id must be a whole number, 0 or more")?;
         let address = |text: &str| {
             let found = parse_endpoint(text).ok_or_else(form)?;
-            let is_nowhere = found.port == 0 || matches!(found.host.as_str(), "0.0.0.0" | "::");
-            match is_nowhere {
+            let is_unconnectable = found.port == 0 || matches!(found.host.as_str(), "0.0.0.0" | "::");
+            match is_unconnectable {
                 true => Err(format!("{text} cannot be connected to; specify a concrete host and port")),
                 false => Ok(found),
             }
@@ -96,8 +96,8 @@ impl NodeAddresses {
             return Err("specify the ports with --kafka and --raft: clients and other nodes must know them"
                 .to_owned());
         }
-        let reached = |port| Endpoint { host: host.to_owned(), port };
-        Ok(Self { id, kafka: reached(kafka.port), raft: reached(port) })
+        let advertised_endpoint = |port| Endpoint { host: host.to_owned(), port };
+        Ok(Self { id, kafka: advertised_endpoint(kafka.port), raft: advertised_endpoint(port) })
     }
 }
 
@@ -141,7 +141,10 @@ pub(super) fn node_id(text: &str) -> Option<i32> {
 ///
 /// # Errors
 /// If two nodes would have the same address.
-pub(super) fn joined(known: &[NodeAddresses], new: &[NodeAddresses]) -> Result<Vec<NodeAddresses>, String> {
+pub(super) fn merge_nodes(
+    known: &[NodeAddresses],
+    new: &[NodeAddresses],
+) -> Result<Vec<NodeAddresses>, String> {
     let mut all = known.to_vec();
     for node in new {
         match all.iter_mut().find(|other| other.id == node.id) {
@@ -173,7 +176,7 @@ pub(super) fn file(
     node: &NodeAddresses,
     all: &[NodeAddresses],
     data_dir: &Path,
-    listens: &BindAddresses<'_>,
+    bind_addresses: &BindAddresses<'_>,
 ) -> Result<String, String> {
     let NodeAddresses { id, kafka, raft } = node;
     let data_dir = data_dir.to_str().ok_or_else(|| format!("{} is not valid UTF-8", data_dir.display()))?;
@@ -227,8 +230,8 @@ super_users = ["User:{ADMIN}", "User:CN={ADMIN_CERTIFICATE}"]
 first = "users"
 
 # Initial addresses of the nodes.{peers}"#,
-        raft_bind = Address(&listens.raft.cloned().unwrap_or_else(|| bind(raft))),
-        kafka_bind = Address(&listens.kafka.cloned().unwrap_or_else(|| bind(kafka))),
+        raft_bind = Address(&bind_addresses.raft.cloned().unwrap_or_else(|| bind(raft))),
+        kafka_bind = Address(&bind_addresses.kafka.cloned().unwrap_or_else(|| bind(kafka))),
         advertise = Address(kafka),
     ))
 }
@@ -288,9 +291,9 @@ mod tests {
         );
         assert!(file(2).contains("min_insync_replicas = 2"));
         assert_eq!(listed(&file(2)), Ok(all.clone()), "the peer list must parse back to the same nodes");
-        let twice = joined(&all, &nodes(&["4=b:9094,b:5001"])).unwrap_err();
-        assert_eq!(twice, "node 4 has the address b:5001, which node 3 already uses");
-        let moved = joined(&all, &nodes(&["2=c:1,c:2"])).unwrap();
+        let duplicate = merge_nodes(&all, &nodes(&["4=b:9094,b:5001"])).unwrap_err();
+        assert_eq!(duplicate, "node 4 has the address b:5001, which node 3 already uses");
+        let moved = merge_nodes(&all, &nodes(&["2=c:1,c:2"])).unwrap();
         assert_eq!((moved.len(), moved[1].kafka.host.as_str()), (3, "c"));
     }
 

@@ -9,7 +9,7 @@ use chronik_core_config::server::resolve;
 use chronik_core_config::server::security::LinksMode;
 use chronik_core_metadata::initial_users;
 use chronik_security::client::{ClientLogin, ClientSecurity, Protocol};
-use chronik_security::tls::{Files, TlsSettings, client_of, is_for_host, links, server};
+use chronik_security::tls::{Files, TlsSettings, client_of, is_for_host, peer_configs, server};
 
 use super::*;
 
@@ -47,7 +47,7 @@ fn a_new_cluster_has_all_that_it_needs() {
         let users = initial_users::parse(&users).unwrap();
         assert!(users.len() == 1 && users[0].key.user == user);
         let credential = users[0].credential.as_ref().unwrap();
-        assert!(credential.is_password(Mechanism::ScramSha512, password.as_bytes()));
+        assert!(credential.verify_password(Mechanism::ScramSha512, password.as_bytes()));
         let settings = TlsSettings { files: files(&args, node), ..TlsSettings::default() };
         assert!(server(&settings).is_ok_and(|identity| identity.serves("kafka.example")));
         let path = args.dir.join(node).join(NODE_FILE).display().to_string();
@@ -63,13 +63,13 @@ fn a_new_cluster_has_all_that_it_needs() {
             assert!(!text.contains(&password) && !text.contains("ca.key"), "{text}");
         }
     }
-    assert!(links(&files(&args, "node-1")).is_ok());
+    assert!(peer_configs(&files(&args, "node-1")).is_ok());
     let pem = fs::read(args.dir.join("node-1/node.pem")).unwrap();
     let certificate = CertificateDer::from_pem_slice(&pem).unwrap();
-    for (host, is_its) in
+    for (host, should_match) in
         [("a.example", true), ("a.internal", true), ("127.0.0.1", true), ("b.internal", false)]
     {
-        assert_eq!(is_for_host(&certificate, host), is_its, "{host}");
+        assert_eq!(is_for_host(&certificate, host), should_match, "{host}");
     }
 }
 
@@ -110,8 +110,8 @@ fn single_node_file_is_next_to_admin_properties() {
     let listener = &config.listeners["CLIENTS"];
     assert_eq!((&*listener.bind.host, &*listener.advertise.host), ("0.0.0.0", "kafka.example"));
     assert_eq!(config.raft.unwrap().advertise.port, 5_001);
-    let way_in = fs::read_to_string(args.dir.join("admin.properties")).unwrap();
-    assert!(way_in.contains("\nbootstrap.servers=kafka.example:9093\n"), "{way_in}");
+    let client_properties = fs::read_to_string(args.dir.join("admin.properties")).unwrap();
+    assert!(client_properties.contains("\nbootstrap.servers=kafka.example:9093\n"), "{client_properties}");
 
     let more = InitArgs { node: vec![NodeName::Id(2)], host: vec!["two.example".to_owned()], ..args };
     execute(&more).unwrap();

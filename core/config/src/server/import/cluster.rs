@@ -14,7 +14,7 @@ const MEMBERSHIP: [&str; 3] =
     ["controller.quorum.voters", "controller.quorum.bootstrap.servers", "zookeeper.connect"];
 
 /// The properties that secure the connections between Kafka's servers.
-const BETWEEN_SERVERS: [&str; 4] = [
+const INTER_BROKER_CONFIGS: [&str; 4] = [
     "inter.broker.listener.name",
     "security.inter.broker.protocol",
     "sasl.mechanism.inter.broker.protocol",
@@ -150,13 +150,17 @@ impl Layout {
 /// Rejects brokers that have no ZooKeeper server or controller in common.
 fn check_one_cluster(brokers: &[Broker]) -> Result<(), String> {
     fn servers(broker: &Broker) -> BTreeSet<&str> {
-        MEMBERSHIP.iter().filter_map(|name| broker.left.get(*name)).flat_map(|list| items(list)).collect()
+        MEMBERSHIP
+            .iter()
+            .filter_map(|name| broker.remaining.get(*name))
+            .flat_map(|list| items(list))
+            .collect()
     }
     let first = servers(&brokers[0]);
-    let is_apart = |other: &&Broker| {
+    let is_other_cluster = |other: &&Broker| {
         !first.is_empty() && !servers(other).is_empty() && servers(other).is_disjoint(&first)
     };
-    match brokers.iter().find(is_apart) {
+    match brokers.iter().find(is_other_cluster) {
         Some(other) => Err(format!(
             "{} and {} belong to different clusters; pass the files of one cluster",
             brokers[0].origin, other.origin
@@ -167,7 +171,7 @@ fn check_one_cluster(brokers: &[Broker]) -> Result<(), String> {
 
 impl Broker {
     fn voters(&self) -> Vec<(u32, String)> {
-        let voters = items(self.left.get(MEMBERSHIP[0]).map_or("", String::as_str))
+        let voters = items(self.remaining.get(MEMBERSHIP[0]).map_or("", String::as_str))
             .filter_map(|voter| voter.split_once('@'));
         voters.filter_map(|(id, address)| Some((id.parse().ok()?, address.to_owned()))).collect()
     }
@@ -178,9 +182,11 @@ impl Broker {
 
     fn take_membership(&mut self, peer_count: usize, controller_count: usize, is_complete: bool) {
         let is_unreplicated =
-            self.left.get("offsets.topic.replication.factor").is_some_and(|factor| factor == "1");
+            self.remaining.get("offsets.topic.replication.factor").is_some_and(|factor| factor == "1");
         for name in MEMBERSHIP {
-            let Some(count) = self.left.get(name).map(|servers| items(servers).count()) else { continue };
+            let Some(count) = self.remaining.get(name).map(|servers| items(servers).count()) else {
+                continue;
+            };
             let has_all_nodes = match self.controller {
                 Some(_) => count <= peer_count.max(1) + controller_count,
                 None => is_complete || is_unreplicated,
@@ -207,12 +213,12 @@ impl Broker {
             .chain(&self.controller)
             .find(|one| listens && one.protocol != "PLAINTEXT");
         let Some(listener) = secured.cloned() else {
-            return BETWEEN_SERVERS
+            return INTER_BROKER_CONFIGS
                 .iter()
                 .for_each(|name| self.ignore(name, "nodes connect to each other at [bind] raft"));
         };
-        let own = |config: &str| self.left.get(&(listener.prefix() + config)).cloned();
-        if !self.left.contains_key(STORE_CONFIGS[0]) {
+        let own = |config: &str| self.remaining.get(&(listener.prefix() + config)).cloned();
+        if !self.remaining.contains_key(STORE_CONFIGS[0]) {
             self.implied.extend(
                 STORE_CONFIGS
                     .into_iter()
@@ -220,18 +226,20 @@ impl Broker {
                     .collect::<Vec<_>>(),
             );
         }
-        let has = |config| self.left.contains_key(config) || self.implied.contains_key(config);
+        let has = |config| self.remaining.contains_key(config) || self.implied.contains_key(config);
         if listener.protocol.ends_with("SSL") && has(STORE_CONFIGS[0]) && has(STORE_CONFIGS[3]) {
             self.write(format_args!("\n[tls]\nlinks = \"require\""));
-            return BETWEEN_SERVERS.iter().for_each(|name| drop(self.take(&[name], "[tls] links")));
+            return INTER_BROKER_CONFIGS.iter().for_each(|name| drop(self.take(&[name], "[tls] links")));
         }
         self.implied.clear();
         let is_controller =
             self.controller.as_ref().is_some_and(|controller| controller.name == listener.name);
-        let stated = BETWEEN_SERVERS.into_iter().find(|name| !is_controller && self.left.contains_key(*name));
+        let stated = INTER_BROKER_CONFIGS
+            .into_iter()
+            .find(|name| !is_controller && self.remaining.contains_key(*name));
         let reason = stated.unwrap_or(if is_controller { "controller.listener.names" } else { "listeners" });
         self.reject(reason, "nodes authenticate each other only with certificates: set [tls] links, or firewall the raft port");
-        BETWEEN_SERVERS
+        INTER_BROKER_CONFIGS
             .iter()
             .for_each(|name| self.ignore(name, "nodes connect to each other at [bind] raft"));
     }

@@ -11,7 +11,7 @@ pub(super) const PLACEHOLDER_REMEDY: &str =
     "the value has a placeholder: write the real value into the node file";
 
 /// Endings of configs that only tune Java's TLS library or Kafka's own connections.
-const OF_JAVA: [&str; 6] = [
+const JAVA_ONLY_SUFFIXES: [&str; 6] = [
     "ssl.endpoint.identification.algorithm",
     "ssl.keymanager.algorithm",
     "ssl.protocol",
@@ -21,7 +21,7 @@ const OF_JAVA: [&str; 6] = [
 ];
 
 /// Prefixes of properties that Kafka 4 does not know, but that have an effect in older versions or in an image.
-const FORMER: [(&str, &str); 9] = [
+const LEGACY_PREFIXES: [(&str, &str); 9] = [
     (
         "certificate.password",
         "set ssl.keystore.location, ssl.truststore.location and their passwords under [kafka]",
@@ -52,7 +52,7 @@ impl Broker {
         let matters = |name: &str| {
             name.starts_with("listener.name.") || broker_config(name).is_ok() || name.ends_with("users")
         };
-        let found = self.left.iter().filter(|(name, value)| value.contains("${") && matters(name));
+        let found = self.remaining.iter().filter(|(name, value)| value.contains("${") && matters(name));
         // Any authorizer enables [authorization], and the property is then rejected as unknown.
         for name in found
             .map(|(name, _)| name.clone())
@@ -102,11 +102,11 @@ impl Broker {
         }
         self.write(format_args!("\n[kafka]"));
         for (name, value) in std::mem::take(&mut self.implied) {
-            if !self.left.contains_key(name) {
+            if !self.remaining.contains_key(name) {
                 self.write(format_args!("{} = {}", quoted(name), quoted(&value)));
             }
         }
-        for (name, value) in self.left.clone() {
+        for (name, value) in self.remaining.clone() {
             if name.ends_with("replication.factor") && value == "2" {
                 warnings.push(format!(
                     "{name} is 2, but two replicas are unavailable while either is down: use 3"
@@ -127,7 +127,7 @@ impl Broker {
         if let Some(reason) = self.is_unused(name) {
             return Conversion::Ignore(reason.to_owned());
         }
-        if let Some((_, remedy)) = FORMER.iter().find(|(prefix, _)| name.starts_with(prefix)) {
+        if let Some((_, remedy)) = LEGACY_PREFIXES.iter().find(|(prefix, _)| name.starts_with(prefix)) {
             return Conversion::Reject((*remedy).to_owned());
         }
         if name.ends_with("ssl.enabled.protocols") {
@@ -179,7 +179,7 @@ impl Broker {
         if name.starts_with("config.providers") {
             return Some("each value that needs a config provider is listed as not supported");
         }
-        if OF_JAVA.iter().any(|ending| name.ends_with(ending)) {
+        if JAVA_ONLY_SUFFIXES.iter().any(|ending| name.ends_with(ending)) {
             return Some("it tunes Java's TLS library");
         }
         if !name.starts_with("listener.name.") {

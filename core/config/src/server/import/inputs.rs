@@ -12,7 +12,7 @@ use crate::tables::broker_config;
 type Variables = BTreeMap<String, String>;
 
 /// A container is a broker or a controller if it sets one of these.
-const OF_BROKERS: [&str; 5] =
+const BROKER_MARKER_CONFIGS: [&str; 5] =
     ["listeners", "advertised.listeners", "advertised.host.name", "process.roles", "zookeeper.connect"];
 
 /// The directory in which the images of Confluent and Apache Kafka look for key stores.
@@ -98,7 +98,7 @@ impl Inputs {
         }
         self.brokers.push(Broker {
             origin,
-            left,
+            remaining: left,
             host_name: host_name.to_owned(),
             is_container,
             ..Broker::default()
@@ -147,7 +147,10 @@ impl Inputs {
                 command.flat_map(|words| one_or_many(words)).filter_map(scalar).collect();
             properties.extend(overrides(&interpolate(&words.join(" "), &variables)));
             // Containers that only run Kafka's tools conventionally set these variables to "ignored".
-            if OF_BROKERS.iter().any(|name| properties.get(*name).is_some_and(|value| value != "ignored")) {
+            if BROKER_MARKER_CONFIGS
+                .iter()
+                .any(|name| properties.get(*name).is_some_and(|value| value != "ignored"))
+            {
                 let host_name = service.get("hostname").and_then(|host| scalar(host)).unwrap_or(name.clone());
                 self.add_server(format!("service {name}"), &host_name, properties, true);
             }

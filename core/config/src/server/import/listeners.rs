@@ -61,8 +61,8 @@ impl Broker {
     fn listener_lists(&mut self) -> (String, String) {
         let bound = self.take_address("listeners", "[bind] and [listeners.NAME]");
         let advertised = self.take_address("advertised.listeners", "[advertise] and [listeners.NAME]");
-        let has_legacy_advertised =
-            advertised.is_none() && LEGACY_ADDRESSES[2..].iter().any(|name| self.left.contains_key(*name));
+        let has_legacy_advertised = advertised.is_none()
+            && LEGACY_ADDRESSES[2..].iter().any(|name| self.remaining.contains_key(*name));
         let is_used = [bound.is_none() || has_legacy_advertised, has_legacy_advertised];
         let [host, port, advertised_host, advertised_port] = [0, 1, 2, 3].map(|index| {
             let name = LEGACY_ADDRESSES[index];
@@ -128,8 +128,8 @@ impl Broker {
                 self.listeners.push(listener);
             }
         }
-        let named =
-            ["inter.broker.listener.name", "security.inter.broker.protocol"].map(|name| self.left.get(name));
+        let named = ["inter.broker.listener.name", "security.inter.broker.protocol"]
+            .map(|name| self.remaining.get(name));
         self.inter_broker =
             named.into_iter().flatten().next().map_or(DEFAULT_LISTENER, |name| name).to_ascii_uppercase();
     }
@@ -151,7 +151,7 @@ impl Broker {
                 quoted(protocol)
             ));
             let config = "sasl.enabled.mechanisms";
-            let mechanisms = self.left.get(&(listener.prefix() + config)).or(self.left.get(config));
+            let mechanisms = self.remaining.get(&(listener.prefix() + config)).or(self.remaining.get(config));
             let has = |wanted: &str| {
                 mechanisms
                     .is_some_and(|list| items(list).any(|one| one.to_ascii_uppercase().starts_with(wanted)))

@@ -62,7 +62,7 @@ struct Broker {
     /// The file or the Compose service, for messages.
     origin: String,
     /// The properties that have not been handled yet.
-    left: BTreeMap<String, String>,
+    remaining: BTreeMap<String, String>,
     /// The host that Kafka advertises if a listener names none.
     host_name: String,
     /// Whether the properties come from the variables of a container.
@@ -160,7 +160,7 @@ impl Broker {
 
     /// Takes the first of several equivalent properties that is set, and reports it as converted to `location`.
     fn take(&mut self, names: &[&str], location: &str) -> Option<String> {
-        let (name, value) = names.iter().find_map(|name| self.left.remove_entry(*name))?;
+        let (name, value) = names.iter().find_map(|name| self.remaining.remove_entry(*name))?;
         self.import.converted.insert(name.clone(), location.to_owned());
         names.iter().for_each(|other| self.ignore(other, &format!("{name} takes precedence")));
         Some(value)
@@ -168,13 +168,13 @@ impl Broker {
 
     /// Reports a property as having no effect, if it is set and has not been handled.
     fn ignore(&mut self, name: &str, reason: &str) {
-        if self.left.remove(name).is_some() {
+        if self.remaining.remove(name).is_some() {
             self.import.without_effect.insert(name.to_owned(), reason.to_owned());
         }
     }
 
     fn reject(&mut self, name: &str, remedy: &str) {
-        self.left.remove(name);
+        self.remaining.remove(name);
         self.import.converted.remove(name);
         self.import.unsupported.insert(name.to_owned(), remedy.to_owned());
     }

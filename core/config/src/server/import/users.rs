@@ -15,7 +15,7 @@ use super::{Broker, items};
 const LOCATION: &str = "the file of [users] first";
 
 /// Pairs of variables in Bitnami's image, with names and passwords.
-const OF_BITNAMI: [[&str; 2]; 2] =
+const BITNAMI_USER_CONFIGS: [[&str; 2]; 2] =
     [["client.users", "client.passwords"], ["inter.broker.user", "inter.broker.password"]];
 
 /// The password of each user.
@@ -30,11 +30,11 @@ impl Users {
     /// Takes the users of a broker's client listeners.
     pub(super) fn take_from(&mut self, broker: &mut Broker, has_jaas_file: bool) {
         let prefixes: Vec<String> = broker.listeners.iter().map(|listener| listener.prefix()).collect();
-        let is_of_clients = |name: &&String| {
+        let is_client_config = |name: &&String| {
             name.ends_with(".sasl.jaas.config") && prefixes.iter().any(|prefix| name.starts_with(prefix))
         };
-        for name in broker.left.keys().filter(is_of_clients).cloned().collect::<Vec<_>>() {
-            match self.add_module(&broker.left[&name]) {
+        for name in broker.remaining.keys().filter(is_client_config).cloned().collect::<Vec<_>>() {
+            match self.add_module(&broker.remaining[&name]) {
                 Ok(0) => broker.ignore(&name, "it names no user"),
                 Ok(_) => drop(broker.take(&[&name], LOCATION)),
                 Err(reason) => broker.reject(&name, &reason),
@@ -47,9 +47,9 @@ impl Users {
         if !broker.is_container {
             return;
         }
-        for names in OF_BITNAMI
+        for names in BITNAMI_USER_CONFIGS
             .iter()
-            .filter(|names| names.iter().all(|name| broker.left.contains_key(*name)))
+            .filter(|names| names.iter().all(|name| broker.remaining.contains_key(*name)))
             .collect::<Vec<_>>()
         {
             let [users, passwords] = names.map(|name| broker.take(&[name], LOCATION).unwrap_or_default());
@@ -61,7 +61,7 @@ impl Users {
         }
         if !has_jaas_file
             && broker
-                .left
+                .remaining
                 .get("opts")
                 .is_some_and(|options| options.contains("java.security.auth.login.config"))
         {

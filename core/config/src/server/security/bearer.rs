@@ -5,7 +5,7 @@ use chronik_security::sasl::bearer;
 
 use super::kafka::keys_anywhere;
 use crate::server::ServerConfigError;
-use crate::server::settings::{Settings, shown};
+use crate::server::settings::{Settings, display_key};
 
 /// Default clock skew, in seconds, as in Kafka.
 const SKEW_S: u64 = 30;
@@ -32,7 +32,7 @@ impl Settings {
         let missing = [(JWKS, jwks.is_none()), (ISSUER, issuer.is_none())];
         let missing: Vec<&str> = missing.into_iter().filter(|(_, is)| *is).map(|(keys, _)| keys[0]).collect();
         let (Some(jwks), Some(issuer)) = (jwks, issuer) else {
-            let there = self.values.keys().find(|key| key.starts_with("oauth."));
+            let existing_key = self.values.keys().find(|key| key.starts_with("oauth."));
             let requested =
                 [&format!("listeners.{listener}.sasl_mechanisms"), "kafka.sasl.enabled.mechanisms"];
             let requested = requested.into_iter().find(|key| self.text(key).is_some()).unwrap_or_default();
@@ -40,7 +40,7 @@ impl Settings {
                 "listener {listener} enables OAUTHBEARER, but token verification is not configured: add {}",
                 missing.join(", ")
             );
-            return Err(self.error(there.map_or(requested, String::as_str), problem));
+            return Err(self.error(existing_key.map_or(requested, String::as_str), problem));
         };
         Ok(bearer::Settings {
             jwks,
@@ -60,7 +60,7 @@ impl Settings {
     ) -> Result<Option<T>, ServerConfigError> {
         let mut keys = vec![own.to_owned()];
         keys.extend(keys_anywhere(self.values.keys(), config));
-        Ok(self.agreed(&keys, read)?.map(|(_, value)| value))
+        Ok(self.consistent_value(&keys, read)?.map(|(_, value)| value))
     }
 
     /// Returns the JWKS location, which must be an https URL or a file. With any other scheme, an attacker on
@@ -79,6 +79,7 @@ impl Settings {
             return Ok(Some(text.to_owned()));
         }
         // Omit the value from the error: it may contain a password.
-        Err(self.error(key, format!("{}: must be an https URL without a password, or a file", shown(key))))
+        Err(self
+            .error(key, format!("{}: must be an https URL without a password, or a file", display_key(key))))
     }
 }

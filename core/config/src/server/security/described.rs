@@ -20,9 +20,9 @@ pub(in crate::server) fn rows(config: &SecurityConfig) -> Vec<(&'static str, Str
         row("ssl.truststore.location", Some(trusted.display().to_string()));
         row("ssl.truststore.type", Some(store_type(trusted)));
     }
-    let of_tls =
+    let common_tls_value =
         |value: fn(&TlsSettings) -> String| common(config, |listener| listener.tls.as_ref().map(value));
-    row("ssl.client.auth", of_tls(|tls| client_auth(tls.client_auth).to_owned()));
+    row("ssl.client.auth", common_tls_value(|tls| client_auth(tls.client_auth).to_owned()));
     let is_named = |listener: &ListenerSecurity| listener.protocol == Protocol::Ssl;
     let mapping = common(config, |listener| is_named(listener).then(|| listener.mapping.clone()));
     row("ssl.principal.mapping.rules", mapping);

@@ -6,9 +6,9 @@ use std::path::PathBuf;
 use chronik_security::tls::{Files, Passwords, TlsSettings};
 
 use super::kafka::PASSWORDS;
-use super::values::{SWITCH, VERSIONS};
+use super::values::{BOOLEANS, VERSIONS};
 use crate::server::ServerConfigError;
-use crate::server::settings::{Settings, shown};
+use crate::server::settings::{Settings, display_key};
 
 /// A scope in which files can be configured: the node, or one listener.
 pub(super) struct Level {
@@ -29,11 +29,11 @@ pub(super) struct Named {
 }
 
 impl Level {
-    pub(super) fn of_node() -> Self {
+    pub(super) fn for_node() -> Self {
         Self { table: "tls".to_owned(), kafka: "kafka.".to_owned() }
     }
 
-    pub(super) fn of_listener(name: &str) -> Self {
+    pub(super) fn for_listener(name: &str) -> Self {
         let lower = name.to_ascii_lowercase();
         Self { table: format!("listeners.{name}"), kafka: format!("kafka.listener.name.{lower}.") }
     }
@@ -66,7 +66,7 @@ impl Settings {
             }
             if named.trusted.is_none() {
                 let keys = [level.own("trusted"), level.kafka("ssl.truststore.location")];
-                named.trusted = self.agreed(&keys, |key| Ok(self.path(key)))?.map(|(_, path)| path);
+                named.trusted = self.consistent_value(&keys, |key| Ok(self.path(key)))?.map(|(_, path)| path);
             }
             named.revoked = named.revoked.or_else(|| self.path(&level.own("revoked")));
         }
@@ -101,12 +101,12 @@ impl Settings {
             let keys = levels.iter().map(|level| level.kafka(config));
             keys.into_iter().find(|key| self.text(key).is_some()).unwrap_or_default()
         };
-        let usual = TlsSettings::default();
+        let defaults = TlsSettings::default();
         Ok(TlsSettings {
-            versions: self.words(&key("ssl.enabled.protocols"), VERSIONS)?.unwrap_or(usual.versions),
+            versions: self.keywords(&key("ssl.enabled.protocols"), VERSIONS)?.unwrap_or(defaults.versions),
             ciphers: self.list(&key("ssl.cipher.suites")).unwrap_or_default(),
-            allow_dn_changes: self.word(&key("ssl.allow.dn.changes"), SWITCH)?.unwrap_or(false),
-            allow_san_changes: self.word(&key("ssl.allow.san.changes"), SWITCH)?.unwrap_or(false),
+            allow_dn_changes: self.keyword(&key("ssl.allow.dn.changes"), BOOLEANS)?.unwrap_or(false),
+            allow_san_changes: self.keyword(&key("ssl.allow.san.changes"), BOOLEANS)?.unwrap_or(false),
             ..TlsSettings::default()
         })
     }
@@ -118,20 +118,22 @@ impl Settings {
             [Some(certificate), Some(key)] => Some((certificate, key)),
             [None, None] => None,
             [certificate, _] => {
-                let [there, missing] = match certificate {
+                let [present, missing] = match certificate {
                     Some(_) => [&names[0], &names[1]],
                     None => [&names[1], &names[0]],
                 };
-                let problem =
-                    format!("{there} cannot be used alone: add {missing} = FILE, which may be the same file");
-                return Err(self.error(there, problem));
+                let problem = format!(
+                    "{present} cannot be used alone: add {missing} = FILE, which may be the same file"
+                );
+                return Err(self.error(present, problem));
             }
         };
         let store_key = level.kafka("ssl.keystore.location");
         let store = self.path(&store_key).map(|store| (store.clone(), store));
         match (pair, store) {
             (Some(pair), Some(store)) if pair != store => {
-                let problem = format!("{} contradicts {}: remove one of them", shown(&store_key), names[0]);
+                let problem =
+                    format!("{} contradicts {}: remove one of them", display_key(&store_key), names[0]);
                 Err(self.error(&store_key, problem))
             }
             (pair, store) => Ok(pair.or(store)),

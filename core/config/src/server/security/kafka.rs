@@ -9,16 +9,16 @@ use crate::suggest::nearest;
 use crate::tables::broker_config;
 
 pub(super) const SUPER_USERS: &str = "super.users";
-pub(super) const OPEN_WITHOUT_ACL: &str = "allow.everyone.if.no.acl.found";
+pub(super) const ALLOW_EVERYONE_IF_NO_ACL: &str = "allow.everyone.if.no.acl.found";
 /// Configs of Kafka's authorizer, which are not in its table of broker configs.
-const OF_AUTHORIZER: [&str; 2] = [SUPER_USERS, OPEN_WITHOUT_ACL];
+const AUTHORIZER_CONFIGS: [&str; 2] = [SUPER_USERS, ALLOW_EVERYONE_IF_NO_ACL];
 
 /// Configs that are kept out of the node's broker configs, so that they are never reported.
 pub(super) const PASSWORDS: [&str; 3] =
     ["ssl.keystore.password", "ssl.key.password", "ssl.truststore.password"];
 
 /// Configs that can be set per listener.
-const OF_LISTENER: [&str; 16] = [
+const LISTENER_CONFIGS: [&str; 16] = [
     "max.connection.creation.rate",
     "max.connections",
     "sasl.enabled.mechanisms",
@@ -37,7 +37,7 @@ const OF_LISTENER: [&str; 16] = [
     "ssl.truststore.type",
 ];
 /// Configs that can be set per listener and per mechanism.
-const OF_MECHANISM: [&str; 6] = [
+const MECHANISM_CONFIGS: [&str; 6] = [
     "connections.max.reauth.ms",
     "sasl.oauthbearer.clock.skew.seconds",
     "sasl.oauthbearer.expected.audience",
@@ -60,7 +60,7 @@ pub(in crate::server) fn check(
     value: &str,
     listeners: &[String],
 ) -> Result<Option<String>, String> {
-    if OF_AUTHORIZER.contains(&name) || PASSWORDS.contains(&name) {
+    if AUTHORIZER_CONFIGS.contains(&name) || PASSWORDS.contains(&name) {
         return Ok(None);
     }
     let Some(rest) = name.strip_prefix("listener.name.") else {
@@ -83,9 +83,9 @@ pub(in crate::server) fn check(
     check_static(config, value).map_err(|error| format!("{name}: {error}"))?;
     let is_unsupported = broker_config(config).is_ok_and(|known| known.support == Support::Unsupported);
     match mechanism {
-        _ if is_unsupported || OF_MECHANISM.contains(&config) => Ok(None),
-        None if OF_LISTENER.contains(&config) => Ok(None),
-        Some(mechanism) if OF_LISTENER.contains(&config) => {
+        _ if is_unsupported || MECHANISM_CONFIGS.contains(&config) => Ok(None),
+        None if LISTENER_CONFIGS.contains(&config) => Ok(None),
+        Some(mechanism) if LISTENER_CONFIGS.contains(&config) => {
             Err(format!("{name}: remove '{mechanism}.': this config cannot be set per mechanism"))
         }
         _ => Err(format!("{name}: this config cannot be set per listener: write {config}")),
@@ -95,7 +95,7 @@ pub(in crate::server) fn check(
 /// Returns all keys, with any listener or mechanism prefix, that set a node-wide config.
 pub(super) fn keys_anywhere<'a>(keys: impl Iterator<Item = &'a String>, config: &str) -> Vec<String> {
     let (whole, end) = (format!("kafka.{config}"), format!(".{config}"));
-    let is_one =
+    let is_match =
         |key: &&String| **key == whole || (key.starts_with("kafka.listener.name.") && key.ends_with(&end));
-    keys.filter(is_one).cloned().collect()
+    keys.filter(is_match).cloned().collect()
 }

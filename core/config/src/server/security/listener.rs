@@ -9,9 +9,9 @@ use chronik_security::tls::{ClientAuth, MappingRules, TlsSettings};
 
 use super::ListenerSecurity;
 use super::files::Level;
-use super::values::{CLIENT_AUTH, MECHANISMS, PROTOCOLS, SWITCH, meaning};
+use super::values::{BOOLEANS, CLIENT_AUTH, MECHANISMS, PROTOCOLS, parse_keyword};
 use crate::definition::split_list;
-use crate::server::settings::{Settings, shown};
+use crate::server::settings::{Settings, display_key};
 use crate::server::{DEFAULT_LISTENER, ServerConfigError};
 use crate::suggest::nearest;
 
@@ -19,10 +19,10 @@ use crate::suggest::nearest;
 const PROTOCOL_MAP: &str = "kafka.listener.security.protocol.map";
 
 /// Listener keys that apply only with TLS.
-const OF_TLS: [&str; 6] =
+const TLS_KEYS: [&str; 6] =
     ["ssl_client_auth", "ssl_principal_mapping_rules", "certificate", "key", "trusted", "revoked"];
 /// Listener keys that apply only with SASL.
-const OF_SASL: [&str; 2] = ["sasl_mechanisms", "allow_plain_without_tls"];
+const SASL_KEYS: [&str; 2] = ["sasl_mechanisms", "allow_plain_without_tls"];
 
 impl Settings {
     /// Returns the security protocol of each listener in `[listeners]`.
@@ -33,15 +33,15 @@ impl Settings {
             let own = format!("listeners.{name}.security_protocol");
             let read = |key: &str| match key == PROTOCOL_MAP {
                 true => Ok(map.iter().find(|(of, _)| of.eq_ignore_ascii_case(&name)).map(|(_, is)| *is)),
-                false => self.word(key, PROTOCOLS),
+                false => self.keyword(key, PROTOCOLS),
             };
-            match self.agreed(&[own, PROTOCOL_MAP.to_owned()], read)? {
+            match self.consistent_value(&[own, PROTOCOL_MAP.to_owned()], read)? {
                 Some((_, protocol)) => Ok((name, protocol)),
                 None if map.is_empty() => Ok((name, Protocol::Plaintext)),
                 None => {
                     let problem = format!(
                         "{} has no entry for listener {name}: add {name}:SASL_SSL, or another protocol",
-                        shown(PROTOCOL_MAP)
+                        display_key(PROTOCOL_MAP)
                     );
                     Err(self.error(PROTOCOL_MAP, problem))
                 }
@@ -57,14 +57,15 @@ impl Settings {
     fn protocol_map(&self, names: &[String]) -> Result<Vec<(String, Protocol)>, ServerConfigError> {
         let mut map = Vec::new();
         for item in split_list(self.text(PROTOCOL_MAP).unwrap_or_default()) {
-            let wrong =
-                |problem: String| self.error(PROTOCOL_MAP, format!("{}: {problem}", shown(PROTOCOL_MAP)));
+            let wrong = |problem: String| {
+                self.error(PROTOCOL_MAP, format!("{}: {problem}", display_key(PROTOCOL_MAP)))
+            };
             let Some((name, protocol)) = item.split_once(':') else {
                 return Err(wrong(format!("'{item}' is not of the form NAME:PROTOCOL")));
             };
-            let protocol = meaning(protocol, PROTOCOLS).map_err(wrong)?;
-            let is_there = names.iter().any(|known| known.eq_ignore_ascii_case(name));
-            if !is_there && protocol != Protocol::Plaintext && protocol.name() != name {
+            let protocol = parse_keyword(protocol, PROTOCOLS).map_err(wrong)?;
+            let is_defined = names.iter().any(|known| known.eq_ignore_ascii_case(name));
+            if !is_defined && protocol != Protocol::Plaintext && protocol.name() != name {
                 let hint = match nearest(name, names.iter().map(String::as_str)) {
                     Some(suggestion) => format!("did you mean {suggestion}?"),
                     None if name == DEFAULT_LISTENER => {
@@ -87,7 +88,7 @@ impl Settings {
         protocol: Protocol,
     ) -> Result<ListenerSecurity, ServerConfigError> {
         let listener = ListenerView { settings: self, name, protocol };
-        listener.check_fit()?;
+        listener.check_applicable()?;
         let mechanisms = if protocol.has_sasl() { listener.mechanisms()? } else { Vec::new() };
         Ok(ListenerSecurity {
             protocol,
@@ -123,22 +124,22 @@ impl ListenerView<'_> {
         config: &str,
         read: impl Fn(&str) -> Result<Option<T>, ServerConfigError>,
     ) -> Result<Option<(String, T)>, ServerConfigError> {
-        match self.settings.agreed(&[self.own(own), self.kafka(config)], &read)? {
+        match self.settings.consistent_value(&[self.own(own), self.kafka(config)], &read)? {
             Some(found) => Ok(Some(found)),
             // As in Kafka, the node-wide `ssl.client.auth` does not apply to SASL listeners.
             None if config == "ssl.client.auth" && self.protocol.has_sasl() => Ok(None),
-            None => self.settings.agreed(&[format!("kafka.{config}")], &read),
+            None => self.settings.consistent_value(&[format!("kafka.{config}")], &read),
         }
     }
 
     /// Rejects settings that do not apply to this protocol.
-    fn check_fit(&self) -> Result<(), ServerConfigError> {
+    fn check_applicable(&self) -> Result<(), ServerConfigError> {
         let (name, protocol) = (self.name, self.protocol);
         let kinds: [(bool, &[&str], &str, &str); 2] = [
-            (protocol.has_tls(), &OF_TLS, "ssl.", "SSL or SASL_SSL"),
-            (protocol.has_sasl(), &OF_SASL, "sasl.", "SASL_SSL"),
+            (protocol.has_tls(), &TLS_KEYS, "ssl.", "SSL or SASL_SSL"),
+            (protocol.has_sasl(), &SASL_KEYS, "sasl.", "SASL_SSL"),
         ];
-        for (_, own, kafka, fitting) in kinds.into_iter().filter(|(has, ..)| !has) {
+        for (_, own, kafka, applicable_protocols) in kinds.into_iter().filter(|(has, ..)| !has) {
             let own = own.iter().map(|key| self.own(key)).find(|key| self.settings.text(key).is_some());
             let prefix = self.kafka(kafka);
             let found =
@@ -146,8 +147,8 @@ impl ListenerView<'_> {
             if let Some(key) = found {
                 let problem = format!(
                     "{} has no effect, because listener {name} uses {}: set its security_protocol to \
-                     {fitting}, or remove the setting",
-                    shown(&key),
+                     {applicable_protocols}, or remove the setting",
+                    display_key(&key),
                     protocol.name()
                 );
                 return Err(self.settings.error(&key, problem));
@@ -157,7 +158,7 @@ impl ListenerView<'_> {
     }
 
     /// Creates an error located at the key that sets the protocol.
-    fn unfit(&self, problem: &str) -> ServerConfigError {
+    fn inapplicable_error(&self, problem: &str) -> ServerConfigError {
         let own = self.own("security_protocol");
         let key = if self.settings.text(&own).is_some() { &own } else { PROTOCOL_MAP };
         let (name, protocol) = (self.name, self.protocol.name());
@@ -166,16 +167,17 @@ impl ListenerView<'_> {
 
     fn mechanisms(&self) -> Result<Vec<Mechanism>, ServerConfigError> {
         let config = "sasl.enabled.mechanisms";
-        let found = self.find("sasl_mechanisms", config, |key| self.settings.words(key, MECHANISMS))?;
+        let found = self.find("sasl_mechanisms", config, |key| self.settings.keywords(key, MECHANISMS))?;
         let Some((key, mechanisms)) = found.filter(|(_, mechanisms)| !mechanisms.is_empty()) else {
-            return Err(self.unfit("but has no SASL mechanism: add sasl_mechanisms = [\"SCRAM-SHA-512\"]"));
+            return Err(self
+                .inapplicable_error("but has no SASL mechanism: add sasl_mechanisms = [\"SCRAM-SHA-512\"]"));
         };
-        let allowed = self.settings.word(&self.own("allow_plain_without_tls"), SWITCH)?.unwrap_or(false);
+        let allowed = self.settings.keyword(&self.own("allow_plain_without_tls"), BOOLEANS)?.unwrap_or(false);
         if mechanisms.contains(&Mechanism::Plain) && !self.protocol.has_tls() && !allowed {
             let problem = format!(
                 "{}: PLAIN sends passwords unencrypted, and listener {} has no TLS: set its \
                  security_protocol to SASL_SSL, or allow_plain_without_tls = true",
-                shown(&key),
+                display_key(&key),
                 self.name
             );
             return Err(self.settings.error(&key, problem));
@@ -185,12 +187,14 @@ impl ListenerView<'_> {
 
     fn tls(&self) -> Result<TlsSettings, ServerConfigError> {
         let settings = self.settings;
-        let levels = [Level::of_listener(self.name), Level::of_node()];
+        let levels = [Level::for_listener(self.name), Level::for_node()];
         let Some(files) = settings.named_files(&levels)?.files() else {
-            return Err(self.unfit("but there is no certificate: add certificate and key to [tls]"));
+            return Err(
+                self.inapplicable_error("but there is no certificate: add certificate and key to [tls]")
+            );
         };
         let client_auth =
-            self.find("ssl_client_auth", "ssl.client.auth", |key| settings.word(key, CLIENT_AUTH))?;
+            self.find("ssl_client_auth", "ssl.client.auth", |key| settings.keyword(key, CLIENT_AUTH))?;
         if let Some((key, requested)) = &client_auth
             && *requested != ClientAuth::None
             && files.trusted.is_none()
@@ -198,7 +202,7 @@ impl ListenerView<'_> {
             let problem = format!(
                 "{} requests client certificates on listener {}, but no CA is trusted: add tls.trusted = \
                  FILE",
-                shown(key),
+                display_key(key),
                 self.name
             );
             return Err(settings.error(key, problem));
@@ -212,7 +216,7 @@ impl ListenerView<'_> {
         let Some((key, rules)) = found else { return Ok("DEFAULT".to_owned()) };
         match MappingRules::parse(&rules) {
             Ok(_) => Ok(rules),
-            Err(problem) => Err(self.settings.error(&key, format!("{}: {problem}", shown(&key)))),
+            Err(problem) => Err(self.settings.error(&key, format!("{}: {problem}", display_key(&key)))),
         }
     }
 
@@ -221,19 +225,20 @@ impl ListenerView<'_> {
     fn reauthenticate_ms(&self, mechanisms: &[Mechanism]) -> Result<u64, ServerConfigError> {
         let config = "connections.max.reauth.ms";
         let read = |key: &str| self.settings.number(key, i64::MIN, i64::MAX);
-        let of_all = value(self.find("", config, read)?);
+        let default_ms = value(self.find("", config, read)?);
         let key_of = |mechanism: &Mechanism| {
             self.kafka(&format!("{}.{config}", mechanism.name().to_ascii_lowercase()))
         };
         let keys: Vec<String> = mechanisms.iter().map(key_of).collect();
-        let times: Result<Vec<i64>, _> = keys.iter().map(|key| Ok(read(key)?.unwrap_or(of_all))).collect();
+        let times: Result<Vec<i64>, _> =
+            keys.iter().map(|key| Ok(read(key)?.unwrap_or(default_ms))).collect();
         let times = times?;
         if times.iter().any(|time| *time != times[0]) {
             let set = keys.iter().find(|key| self.settings.text(key).is_some()).unwrap_or(&keys[0]);
             let problem = format!(
                 "all mechanisms of a listener must have the same {config}: write {}, or use a separate \
                  listener per mechanism",
-                shown(&self.kafka(config))
+                display_key(&self.kafka(config))
             );
             return Err(self.settings.error(set, problem));
         }

@@ -8,12 +8,12 @@ use chronik_security::sasl::Mechanism;
 use chronik_security::tls::{ClientAuth, Passwords, TlsSettings};
 
 use super::files::{Level, Named};
-use super::kafka::{OPEN_WITHOUT_ACL, SUPER_USERS};
-use super::values::{LINKS, SWITCH};
+use super::kafka::{ALLOW_EVERYONE_IF_NO_ACL, SUPER_USERS};
+use super::values::{BOOLEANS, PEER_TLS_MODES};
 use super::{AuthorizationConfig, LinksConfig, LinksMode, ListenerLimits, SecurityConfig};
 use crate::server::DEFAULT_LISTENER;
 use crate::server::ServerConfigError;
-use crate::server::settings::{Settings, shown};
+use crate::server::settings::{Settings, display_key};
 
 /// Prefix of every principal.
 const USER: &str = "User:";
@@ -31,24 +31,24 @@ impl Settings {
             listeners.insert(name.clone(), self.listener_security(name, *protocol)?);
         }
         listeners.retain(|_, listener| listener.protocol != Protocol::Plaintext);
-        let takes_tokens = listeners.iter().find(|(_, of)| of.mechanisms.contains(&Mechanism::OauthBearer));
-        let bearer = takes_tokens.map(|(name, _)| self.bearer(name)).transpose()?;
-        let named = self.named_files(&[Level::of_node()])?;
+        let oauth_listener = listeners.iter().find(|(_, of)| of.mechanisms.contains(&Mechanism::OauthBearer));
+        let bearer = oauth_listener.map(|(name, _)| self.bearer(name)).transpose()?;
+        let named = self.named_files(&[Level::for_node()])?;
         let mut passwords = Passwords::default();
-        self.add_passwords(&[Level::of_node()], &mut passwords)?;
+        self.add_passwords(&[Level::for_node()], &mut passwords)?;
         for name in listeners.keys() {
-            self.add_passwords(&[Level::of_listener(name), Level::of_node()], &mut passwords)?;
+            self.add_passwords(&[Level::for_listener(name), Level::for_node()], &mut passwords)?;
         }
         Ok(SecurityConfig {
             passwords,
-            links: self.links(&named)?,
+            links: self.peer_security(&named)?,
             admin: self.http_tls("tls.admin", &named)?,
             console: self.http_tls("tls.console", &named)?,
             authorization: self.authorization()?,
             bearer,
             first_users: self.path("users.first"),
             token_secret: self.path("users.token_secret"),
-            sets_users_without_tls: self.word("users.set_without_tls", SWITCH)?.unwrap_or(false),
+            sets_users_without_tls: self.keyword("users.set_without_tls", BOOLEANS)?.unwrap_or(false),
             limits: protocols
                 .keys()
                 .map(String::as_str)
@@ -64,7 +64,7 @@ impl Settings {
     /// Returns a listener's own connection limits. Non-numeric values are rejected when the `[kafka]` configs
     /// are validated.
     fn limits(&self, listener: &str) -> Option<(String, ListenerLimits)> {
-        let prefix = Level::of_listener(listener).kafka;
+        let prefix = Level::for_listener(listener).kafka;
         let number = |config: &str| self.text(&format!("{prefix}{config}"))?.trim().parse().ok();
         let limits = ListenerLimits {
             connections: number("max.connections"),
@@ -73,8 +73,8 @@ impl Settings {
         (limits != ListenerLimits::default()).then(|| (listener.to_owned(), limits))
     }
 
-    fn links(&self, named: &Named) -> Result<LinksConfig, ServerConfigError> {
-        let mode = self.word("tls.links", LINKS)?.unwrap_or_default();
+    fn peer_security(&self, named: &Named) -> Result<LinksConfig, ServerConfigError> {
+        let mode = self.keyword("tls.links", PEER_TLS_MODES)?.unwrap_or_default();
         let files = named.files();
         let missing = match (&files, &named.trusted) {
             (None, _) => "a certificate: add tls.certificate and tls.key",
@@ -91,7 +91,7 @@ impl Settings {
     /// Returns the TLS settings of the HTTP port that `key` secures. Client certificates are optional, and requested only
     /// if a CA is trusted.
     fn http_tls(&self, key: &str, named: &Named) -> Result<Option<TlsSettings>, ServerConfigError> {
-        if self.word(key, SWITCH)? != Some(true) {
+        if self.keyword(key, BOOLEANS)? != Some(true) {
             return Ok(None);
         }
         let Some(files) = named.files() else {
@@ -99,28 +99,31 @@ impl Settings {
             return Err(self.error(key, problem));
         };
         let client_auth = if files.trusted.is_some() { ClientAuth::Requested } else { ClientAuth::None };
-        Ok(Some(TlsSettings { files, client_auth, ..self.tls_choices(&[Level::of_node()])? }))
+        Ok(Some(TlsSettings { files, client_auth, ..self.tls_choices(&[Level::for_node()])? }))
     }
 
     /// Returns the ACL settings. Any key of `[authorization]`, or the authorizer class, enables ACLs.
     fn authorization(&self) -> Result<Option<AuthorizationConfig>, ServerConfigError> {
         let class_key = "kafka.authorizer.class.name";
-        let (super_users, open) = (format!("kafka.{SUPER_USERS}"), format!("kafka.{OPEN_WITHOUT_ACL}"));
-        let is_of_table = |key: &&String| *key == "authorization" || key.starts_with("authorization.");
-        let is_wanted = self.values.keys().any(|key| is_of_table(&key));
+        let (super_users, open) =
+            (format!("kafka.{SUPER_USERS}"), format!("kafka.{ALLOW_EVERYONE_IF_NO_ACL}"));
+        let is_authorization_key =
+            |key: &&String| *key == "authorization" || key.starts_with("authorization.");
+        let has_authorization_keys = self.values.keys().any(|key| is_authorization_key(&key));
         match self.text(class_key).map(str::trim) {
-            Some("") if is_wanted => {
-                let problem = format!("{} is empty, which contradicts [authorization]", shown(class_key));
+            Some("") if has_authorization_keys => {
+                let problem =
+                    format!("{} is empty, which contradicts [authorization]", display_key(class_key));
                 return Err(self.error(class_key, problem));
             }
-            None | Some("") if !is_wanted => {
+            None | Some("") if !has_authorization_keys => {
                 let without_effect = [&super_users, &open].into_iter().find(|key| self.text(key).is_some());
                 return match without_effect {
                     None => Ok(None),
                     Some(key) => {
                         let problem = format!(
                             "{} has no effect because ACLs are not enabled: add [authorization]",
-                            shown(key)
+                            display_key(key)
                         );
                         Err(self.error(key, problem))
                     }
@@ -129,14 +132,14 @@ impl Settings {
             _ => {}
         }
         let switches = ["authorization.allow_everyone_if_no_acl_found".to_owned(), open];
-        let is_open = self.agreed(&switches, |key| self.word(key, SWITCH))?;
+        let allow_everyone = self.consistent_value(&switches, |key| self.keyword(key, BOOLEANS))?;
         let names = ["authorization.super_users".to_owned(), super_users];
-        let super_users = self.agreed(&names, |key| self.super_users(key))?;
+        let super_users = self.consistent_value(&names, |key| self.super_users(key))?;
         let rules = AuthorizerRules {
             super_users: super_users.map_or_else(Vec::new, |(_, users)| users),
-            allow_everyone_if_no_acl_found: is_open.is_some_and(|(_, is_open)| is_open),
+            allow_everyone_if_no_acl_found: allow_everyone.is_some_and(|(_, allow_everyone)| allow_everyone),
         };
-        let enforce = self.word("authorization.enforce", SWITCH)?.unwrap_or(true);
+        let enforce = self.keyword("authorization.enforce", BOOLEANS)?.unwrap_or(true);
         Ok(Some(AuthorizationConfig { rules, enforce }))
     }
 
@@ -156,7 +159,7 @@ impl Settings {
                     format!("write {USER}{}", name.trim())
                 }
             };
-            return Err(self.error(key, format!("{} = {user}: {problem}", shown(key))));
+            return Err(self.error(key, format!("{} = {user}: {problem}", display_key(key))));
         }
         Ok(Some(users))
     }

@@ -10,42 +10,42 @@ use chronik_text::path::expand_home;
 
 use super::LinksMode;
 use crate::definition::split_list;
-use crate::server::settings::{Settings, shown};
+use crate::server::settings::{Settings, display_key};
 use crate::server::{Origin, ServerConfigError};
 use crate::suggest::nearest;
 
 /// A table of keywords and their values.
-pub(super) type Words<T> = [(&'static str, T)];
+pub(super) type Keywords<T> = [(&'static str, T)];
 
-pub(in crate::server) const SWITCH: &Words<bool> = &[("true", true), ("false", false)];
-pub(super) const LINKS: &Words<LinksMode> = &[
+pub(in crate::server) const BOOLEANS: &Keywords<bool> = &[("true", true), ("false", false)];
+pub(super) const PEER_TLS_MODES: &Keywords<LinksMode> = &[
     ("plain", LinksMode::Plain),
     ("accept", LinksMode::Accept),
     ("dial", LinksMode::Dial),
     ("require", LinksMode::Require),
 ];
-pub(super) const PROTOCOLS: &Words<Protocol> = &[
+pub(super) const PROTOCOLS: &Keywords<Protocol> = &[
     ("PLAINTEXT", Protocol::Plaintext),
     ("SSL", Protocol::Ssl),
     ("SASL_PLAINTEXT", Protocol::SaslPlaintext),
     ("SASL_SSL", Protocol::SaslSsl),
 ];
-pub(super) const CLIENT_AUTH: &Words<ClientAuth> =
+pub(super) const CLIENT_AUTH: &Keywords<ClientAuth> =
     &[("none", ClientAuth::None), ("requested", ClientAuth::Requested), ("required", ClientAuth::Required)];
-pub(super) const MECHANISMS: &Words<Mechanism> = &[
+pub(super) const MECHANISMS: &Keywords<Mechanism> = &[
     ("SCRAM-SHA-512", Mechanism::ScramSha512),
     ("SCRAM-SHA-256", Mechanism::ScramSha256),
     ("PLAIN", Mechanism::Plain),
     ("OAUTHBEARER", Mechanism::OauthBearer),
 ];
-pub(super) const VERSIONS: &Words<TlsVersion> =
+pub(super) const VERSIONS: &Keywords<TlsVersion> =
     &[("TLSv1.2", TlsVersion::Tls12), ("TLSv1.3", TlsVersion::Tls13)];
 
 /// Looks up a keyword, ignoring case.
 ///
 /// # Errors
 /// A message with the most similar keyword, or else with all valid ones.
-pub(super) fn meaning<T: Copy>(word: &str, words: &Words<T>) -> Result<T, String> {
+pub(super) fn parse_keyword<T: Copy>(word: &str, words: &Keywords<T>) -> Result<T, String> {
     let names = || words.iter().map(|(name, _)| *name);
     if let Some((_, suggestion)) = words.iter().find(|(name, _)| name.eq_ignore_ascii_case(word.trim())) {
         return Ok(*suggestion);
@@ -59,26 +59,26 @@ pub(super) fn meaning<T: Copy>(word: &str, words: &Words<T>) -> Result<T, String
 }
 
 impl Settings {
-    /// Parses a setting as one of `words`.
-    pub(in crate::server) fn word<T: Copy>(
+    /// Parses a setting as one of `keywords`.
+    pub(in crate::server) fn keyword<T: Copy>(
         &self,
         key: &str,
-        words: &Words<T>,
+        words: &Keywords<T>,
     ) -> Result<Option<T>, ServerConfigError> {
-        let read = |text| meaning(text, words).map_err(|problem| self.wrong(key, &problem));
+        let read = |text| parse_keyword(text, words).map_err(|problem| self.invalid_value(key, &problem));
         self.text(key).map(read).transpose()
     }
 
-    /// Parses a setting as a list of `words`, without duplicates.
-    pub(super) fn words<T: Copy + PartialEq>(
+    /// Parses a setting as a list of `keywords`, without duplicates.
+    pub(super) fn keywords<T: Copy + PartialEq>(
         &self,
         key: &str,
-        words: &Words<T>,
+        words: &Keywords<T>,
     ) -> Result<Option<Vec<T>>, ServerConfigError> {
         let Some(text) = self.text(key) else { return Ok(None) };
         let mut suggestion = Vec::new();
         for word in split_list(text) {
-            let one = meaning(word, words).map_err(|problem| self.wrong(key, &problem))?;
+            let one = parse_keyword(word, words).map_err(|problem| self.invalid_value(key, &problem))?;
             if !suggestion.contains(&one) {
                 suggestion.push(one);
             }
@@ -105,18 +105,18 @@ impl Settings {
 
     fn path_in(&self, key: &str, text: &str) -> Option<PathBuf> {
         let (_, origin) = self.values.get(key)?;
-        let beside = match origin {
+        let base_dir = match origin {
             Origin::File(file, _) => Path::new(file).parent(),
             _ => None,
         };
-        (!text.is_empty()).then(|| beside.unwrap_or(Path::new("")).join(expand_home(text)))
+        (!text.is_empty()).then(|| base_dir.unwrap_or(Path::new("")).join(expand_home(text)))
     }
 
     /// Returns the value on which several equivalent keys agree, and the first key that sets it.
     ///
     /// # Errors
     /// If two keys contradict each other. Neither takes precedence, because the operator may rely on either.
-    pub(super) fn agreed<T: PartialEq>(
+    pub(super) fn consistent_value<T: PartialEq>(
         &self,
         keys: &[String],
         read: impl Fn(&str) -> Result<Option<T>, ServerConfigError>,
@@ -126,7 +126,11 @@ impl Settings {
             let Some(value) = read(key)? else { continue };
             match &found {
                 Some((other, known)) if *known != value => {
-                    let problem = format!("{} contradicts {}: remove one of them", shown(key), shown(other));
+                    let problem = format!(
+                        "{} contradicts {}: remove one of them",
+                        display_key(key),
+                        display_key(other)
+                    );
                     return Err(self.error(key, problem));
                 }
                 Some(_) => {}
@@ -136,7 +140,7 @@ impl Settings {
         Ok(found.map(|(key, value)| (key.clone(), value)))
     }
 
-    fn wrong(&self, key: &str, problem: &str) -> ServerConfigError {
-        self.error(key, format!("{} = {problem}", shown(key)))
+    fn invalid_value(&self, key: &str, problem: &str) -> ServerConfigError {
+        self.error(key, format!("{} = {problem}", display_key(key)))
     }
 }

@@ -13,12 +13,12 @@ use crate::server::ServerConfig;
 /// Returns all warnings for this configuration, one line each.
 pub(in crate::server) fn warnings(config: &ServerConfig) -> Vec<String> {
     let all = [
-        open_listeners(config),
+        unauthenticated_listeners(config),
         misnamed(config),
         open_tokens(config),
         any_audience(config),
         client_auth_ignored(config),
-        links(config),
+        plaintext_peers(config),
         lists(config),
         unused(config),
     ];
@@ -26,15 +26,16 @@ pub(in crate::server) fn warnings(config: &ServerConfig) -> Vec<String> {
 }
 
 /// Warns about non-loopback listeners that do not require authentication.
-fn open_listeners(config: &ServerConfig) -> Option<String> {
-    let knows_clients = |security: &ListenerSecurity| {
-        let asks = security.tls.as_ref().is_some_and(|tls| tls.client_auth == ClientAuth::Required);
-        security.protocol.has_sasl() || asks
+fn unauthenticated_listeners(config: &ServerConfig) -> Option<String> {
+    let authenticates_clients = |security: &ListenerSecurity| {
+        let requires_certificate =
+            security.tls.as_ref().is_some_and(|tls| tls.client_auth == ClientAuth::Required);
+        security.protocol.has_sasl() || requires_certificate
     };
-    let is_open = |name: &String, bind: &Endpoint| {
-        !is_loopback(&bind.host) && !config.security.listeners.get(name).is_some_and(knows_clients)
+    let is_unauthenticated = |name: &String, bind: &Endpoint| {
+        !is_loopback(&bind.host) && !config.security.listeners.get(name).is_some_and(authenticates_clients)
     };
-    let open = config.listeners.iter().filter(|(name, listener)| is_open(name, &listener.bind));
+    let open = config.listeners.iter().filter(|(name, listener)| is_unauthenticated(name, &listener.bind));
     let open: Vec<String> = open
         .map(|(name, listener)| format!("{name} ({}:{})", listener.bind.host, listener.bind.port))
         .collect();
@@ -66,10 +67,10 @@ fn misnamed(config: &ServerConfig) -> Option<String> {
 }
 
 fn open_tokens(config: &ServerConfig) -> Option<String> {
-    let is_open = |(_, security): &(&String, &ListenerSecurity)| {
+    let is_unauthenticated = |(_, security): &(&String, &ListenerSecurity)| {
         !security.protocol.has_tls() && security.mechanisms.contains(&Mechanism::OauthBearer)
     };
-    let (name, _) = config.security.listeners.iter().find(is_open)?;
+    let (name, _) = config.security.listeners.iter().find(is_unauthenticated)?;
     Some(format!(
         "listener {name} accepts bearer tokens without TLS, so an intercepted token can be reused; set its \
          security_protocol to SASL_SSL"
@@ -87,12 +88,16 @@ fn any_audience(config: &ServerConfig) -> Option<String> {
 /// Warns that `ssl.client.auth` does not apply to SASL_SSL listeners. Kafka behaves and warns the same way.
 fn client_auth_ignored(config: &ServerConfig) -> Option<String> {
     let is_requested = config.kafka.get("ssl.client.auth").is_some_and(|requested| requested != "none");
-    let is_spared = |security: &ListenerSecurity| {
-        let asks = security.tls.as_ref().is_none_or(|tls| tls.client_auth != ClientAuth::None);
-        security.protocol == Protocol::SaslSsl && !asks
+    let ignores_client_auth = |security: &ListenerSecurity| {
+        let requires_certificate =
+            security.tls.as_ref().is_none_or(|tls| tls.client_auth != ClientAuth::None);
+        security.protocol == Protocol::SaslSsl && !requires_certificate
     };
-    let (name, _) =
-        config.security.listeners.iter().find(|(_, security)| is_requested && is_spared(security))?;
+    let (name, _) = config
+        .security
+        .listeners
+        .iter()
+        .find(|(_, security)| is_requested && ignores_client_auth(security))?;
     Some(format!(
         "ssl.client.auth does not apply to SASL clients: set ssl_client_auth of listener {name} to request \
          certificates from them too"
@@ -101,10 +106,11 @@ fn client_auth_ignored(config: &ServerConfig) -> Option<String> {
 
 /// Warns about plaintext peer connections when ACLs are on. Requests between nodes are not checked against
 /// ACLs.
-fn links(config: &ServerConfig) -> Option<String> {
+fn plaintext_peers(config: &ServerConfig) -> Option<String> {
     let SecurityConfig { authorization, links, .. } = &config.security;
-    let is_open = authorization.is_some() && config.raft.is_some() && links.mode != LinksMode::Require;
-    is_open.then(|| {
+    let is_unauthenticated =
+        authorization.is_some() && config.raft.is_some() && links.mode != LinksMode::Require;
+    is_unauthenticated.then(|| {
         "the peer port accepts plaintext, so anyone who can reach it can bypass ACLs: set tls.links to \
          require once all nodes use TLS"
             .to_owned()

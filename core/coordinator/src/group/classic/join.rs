@@ -4,7 +4,7 @@ use kafka_protocol::ResponseError;
 use kafka_protocol::messages::{JoinGroupRequest, JoinGroupResponse};
 use kafka_protocol::protocol::StrBytes;
 
-use super::member::{Member, Waiter, protocols_of, wire};
+use super::member::{Member, Waiter, protocols_of, to_str_bytes};
 use super::{Group, State};
 use crate::Name;
 use crate::api::{AppendError, join_error};
@@ -25,14 +25,14 @@ const NEW_MEMBER_JOIN_TIMEOUT_MS: u64 = 5 * 60 * 1000;
 const PENDING_MEMBERS_MAX: usize = 10_000;
 
 /// A JoinGroup request, together with the identity of the client that sent it.
-pub(crate) struct Joining<'a> {
+pub(crate) struct JoinContext<'a> {
     waiter: Waiter,
     client_id: &'a str,
     client_host: &'a str,
     request: &'a JoinGroupRequest,
 }
 
-impl Joining<'_> {
+impl JoinContext<'_> {
     fn rebalance_timeout_ms(&self) -> i32 {
         // Version 0 has no rebalance timeout field.
         if self.waiter.version == 0 {
@@ -55,7 +55,7 @@ impl GroupCoordinator {
         client_host: &str,
         request: &JoinGroupRequest,
     ) {
-        let joining = Joining { waiter, client_id, client_host, request };
+        let joining = JoinContext { waiter, client_id, client_host, request };
         let allowed = self.config.min_session_timeout_ms..=self.config.max_session_timeout_ms;
         if !allowed.contains(&request.session_timeout_ms) {
             return self.reject_join(&joining, ResponseError::InvalidSessionTimeout);
@@ -67,7 +67,7 @@ impl GroupCoordinator {
         self.put(group);
     }
 
-    fn join_new_group(&mut self, joining: &Joining<'_>) {
+    fn join_new_group(&mut self, joining: &JoinContext<'_>) {
         if !joining.request.member_id.is_empty() {
             return self.reject_join(joining, ResponseError::UnknownMemberId);
         }
@@ -87,7 +87,7 @@ impl GroupCoordinator {
         self.append(vec![change], created);
     }
 
-    fn join_existing_group(&mut self, group: &mut Group, joining: &Joining<'_>) {
+    fn join_existing_group(&mut self, group: &mut Group, joining: &JoinContext<'_>) {
         let member_id = joining.request.member_id.as_str();
         if !self.has_capacity(group, member_id) {
             if let Some(member) = group.remove(member_id) {
@@ -126,12 +126,12 @@ impl GroupCoordinator {
         }
     }
 
-    fn reject_join(&mut self, joining: &Joining<'_>, error: ResponseError) {
+    fn reject_join(&mut self, joining: &JoinContext<'_>, error: ResponseError) {
         self.reply_join(joining.waiter, join_error(joining.request.member_id.clone(), error));
     }
 
     /// Handles a JoinGroup without a member id.
-    fn join_new_member(&mut self, group: &mut Group, joining: &Joining<'_>) {
+    fn join_new_member(&mut self, group: &mut Group, joining: &JoinContext<'_>) {
         let request = joining.request;
         if group.state == State::Dead {
             return self.reject_join(joining, ResponseError::CoordinatorNotAvailable);
@@ -153,7 +153,7 @@ impl GroupCoordinator {
         if group.pending_members.len() >= PENDING_MEMBERS_MAX {
             return self.reject_join(joining, ResponseError::CoordinatorNotAvailable);
         }
-        let response = join_error(wire(&member_id), ResponseError::MemberIdRequired);
+        let response = join_error(to_str_bytes(&member_id), ResponseError::MemberIdRequired);
         group.pending_members.insert(member_id.clone());
         let session_timeout_ms = u64::try_from(request.session_timeout_ms).unwrap_or(0);
         self.schedule_session(group, &member_id, session_timeout_ms);
@@ -161,7 +161,7 @@ impl GroupCoordinator {
     }
 
     /// Handles a JoinGroup with a member id.
-    fn join_known_member(&mut self, group: &mut Group, joining: &Joining<'_>) {
+    fn join_known_member(&mut self, group: &mut Group, joining: &JoinContext<'_>) {
         let request = joining.request;
         let protocols = protocols_of(&request.protocols);
         if group.state == State::Dead {
@@ -193,14 +193,14 @@ impl GroupCoordinator {
             // response again.
             State::CompletingRebalance | State::Stable => {
                 let members = if is_leader { group.joined_members() } else { Vec::new() };
-                let response = joined(group, &request.member_id).with_members(members);
+                let response = join_response(group, &request.member_id).with_members(members);
                 self.reply_join(joining.waiter, response);
             }
             State::Empty | State::Dead => self.reject_join(joining, ResponseError::UnknownMemberId),
         }
     }
 
-    fn add_member(&mut self, group: &mut Group, joining: &Joining<'_>, member_id: Name) {
+    fn add_member(&mut self, group: &mut Group, joining: &JoinContext<'_>, member_id: Name) {
         let request = joining.request;
         if group.members.is_empty() {
             group.protocol_type = Some(request.protocol_type.as_str().into());
@@ -230,19 +230,19 @@ impl GroupCoordinator {
     }
 
     /// Updates a member's metadata and registers its JoinGroup as waiting.
-    fn update_member(&mut self, group: &mut Group, member_id: &str, joining: &Joining<'_>) {
+    fn update_member(&mut self, group: &mut Group, member_id: &str, joining: &JoinContext<'_>) {
         let Some(member) = group.members.get_mut(member_id) else { return };
         member.protocols = protocols_of(&joining.request.protocols);
         member.rebalance_timeout_ms = joining.rebalance_timeout_ms();
         member.session_timeout_ms = joining.request.session_timeout_ms;
-        let overtaken = member.awaiting_join.replace(joining.waiter);
-        if let Some(overtaken) = overtaken {
+        let superseded = member.awaiting_join.replace(joining.waiter);
+        if let Some(superseded) = superseded {
             let error = ResponseError::RebalanceInProgress;
-            self.reply_join(overtaken, join_error(wire(member_id), error));
+            self.reply_join(superseded, join_error(to_str_bytes(member_id), error));
         }
     }
 
-    fn rejoin_member(&mut self, group: &mut Group, joining: &Joining<'_>) {
+    fn rejoin_member(&mut self, group: &mut Group, joining: &JoinContext<'_>) {
         self.update_member(group, &joining.request.member_id, joining);
         self.prepare_rebalance_or_complete_join(group);
     }
@@ -251,7 +251,7 @@ impl GroupCoordinator {
     fn rejoin_static_member(
         &mut self,
         group: &mut Group,
-        joining: &Joining<'_>,
+        joining: &JoinContext<'_>,
         former_id: &Name,
         new_id: &Name,
     ) {
@@ -264,7 +264,7 @@ impl GroupCoordinator {
         self.update_member(group, new_id, joining);
         self.restart_session(group, new_id);
         match group.state {
-            State::Stable if group.vote() == group.protocol => {
+            State::Stable if group.select_protocol() == group.protocol => {
                 // Nothing changes for the other members, so no rebalance is needed. The new id must still be
                 // persisted to survive a coordinator failover.
                 let value = group.to_record(&group.assignments());
@@ -286,7 +286,11 @@ impl GroupCoordinator {
     }
 
     /// Handles the result of persisting a static member's new id.
-    pub(crate) fn static_member_decided(&mut self, rejoin: StaticRejoin, result: Result<(), AppendError>) {
+    pub(crate) fn on_static_member_appended(
+        &mut self,
+        rejoin: StaticRejoin,
+        result: Result<(), AppendError>,
+    ) {
         let Some(mut group) = self.take(&rejoin.group) else { return };
         let is_waiting = group
             .members
@@ -305,13 +309,13 @@ impl GroupCoordinator {
 
     fn respond_to_static_rejoin(&mut self, group: &mut Group, rejoin: &StaticRejoin) {
         let is_leader = group.is_leader(&rejoin.new_id);
-        let mut response = joined(group, &rejoin.new_id);
+        let mut response = join_response(group, &rejoin.new_id);
         if rejoin.waiter.version >= VERSION_WITH_SKIP_ASSIGNMENT {
             response.skip_assignment = is_leader;
             response.members = if is_leader { group.joined_members() } else { Vec::new() };
         } else {
             // Report the previous leader, so that the member does not compute a new assignment.
-            response.leader = rejoin.former_leader.as_deref().map(wire).unwrap_or_default();
+            response.leader = rejoin.former_leader.as_deref().map(to_str_bytes).unwrap_or_default();
         }
         if let Some(member) = group.members.get_mut(&rejoin.new_id) {
             member.awaiting_join = None;
@@ -322,10 +326,10 @@ impl GroupCoordinator {
 
     fn revert_static_rejoin(&mut self, group: &mut Group, rejoin: StaticRejoin, error: ResponseError) {
         let former_id = rejoin.former.id.clone();
-        let led = group.is_leader(&rejoin.new_id);
+        let was_leader = group.is_leader(&rejoin.new_id);
         group.remove(&rejoin.new_id);
         group.insert(rejoin.former);
-        if led {
+        if was_leader {
             group.leader = Some(former_id.clone());
         }
         self.end_session(group, &rejoin.new_id);
@@ -334,7 +338,7 @@ impl GroupCoordinator {
     }
 
     /// Discards a group whose first record failed to append.
-    pub(crate) fn group_was_not_created(&mut self, name: &Name, error: ResponseError) {
+    pub(crate) fn on_group_creation_failed(&mut self, name: &Name, error: ResponseError) {
         if self.groups.get(name).is_none_or(|group| group.is_committed) {
             return;
         }
@@ -348,11 +352,11 @@ impl GroupCoordinator {
 }
 
 /// Returns a successful JoinGroup response for the current generation.
-pub(crate) fn joined(group: &Group, member_id: &str) -> JoinGroupResponse {
+pub(crate) fn join_response(group: &Group, member_id: &str) -> JoinGroupResponse {
     JoinGroupResponse::default()
-        .with_member_id(wire(member_id))
+        .with_member_id(to_str_bytes(member_id))
         .with_generation_id(group.generation)
-        .with_protocol_type(group.protocol_type.as_deref().map(wire))
-        .with_protocol_name(group.protocol.as_deref().map(wire))
-        .with_leader(group.leader.as_deref().map(wire).unwrap_or_default())
+        .with_protocol_type(group.protocol_type.as_deref().map(to_str_bytes))
+        .with_protocol_name(group.protocol.as_deref().map(to_str_bytes))
+        .with_leader(group.leader.as_deref().map(to_str_bytes).unwrap_or_default())
 }

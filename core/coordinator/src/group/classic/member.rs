@@ -91,8 +91,8 @@ impl Member {
 
     pub(crate) fn joined(&self, protocol: &str) -> JoinGroupResponseMember {
         JoinGroupResponseMember::default()
-            .with_member_id(wire(&self.id))
-            .with_group_instance_id(self.group_instance_id.as_deref().map(wire))
+            .with_member_id(to_str_bytes(&self.id))
+            .with_group_instance_id(self.group_instance_id.as_deref().map(to_str_bytes))
             .with_metadata(self.metadata(protocol))
     }
 
@@ -100,10 +100,10 @@ impl Member {
     /// been selected.
     pub(crate) fn described(&self, protocol: Option<&str>) -> DescribedGroupMember {
         DescribedGroupMember::default()
-            .with_member_id(wire(&self.id))
-            .with_group_instance_id(self.group_instance_id.as_deref().map(wire))
-            .with_client_id(wire(&self.client_id))
-            .with_client_host(wire(&self.client_host))
+            .with_member_id(to_str_bytes(&self.id))
+            .with_group_instance_id(self.group_instance_id.as_deref().map(to_str_bytes))
+            .with_client_id(to_str_bytes(&self.client_id))
+            .with_client_host(to_str_bytes(&self.client_host))
             .with_member_assignment(self.assignment.clone())
             .with_member_metadata(protocol.map(|protocol| self.metadata(protocol)).unwrap_or_default())
     }
@@ -122,6 +122,6 @@ pub(crate) fn protocols_of(protocols: &[JoinGroupRequestProtocol]) -> Vec<(Name,
 }
 
 /// Converts a name to the string type of the protocol messages.
-pub(crate) fn wire(name: &str) -> StrBytes {
+pub(crate) fn to_str_bytes(name: &str) -> StrBytes {
     StrBytes::from_string(name.to_owned())
 }

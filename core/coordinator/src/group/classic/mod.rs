@@ -203,8 +203,8 @@ impl Group {
     }
 
     fn elect_leader_if_gone(&mut self) {
-        let is_there = self.leader.as_ref().is_some_and(|leader| self.members.contains_key(leader));
-        if !is_there {
+        let has_leader = self.leader.as_ref().is_some_and(|leader| self.members.contains_key(leader));
+        if !has_leader {
             self.leader = self.members.keys().next().cloned();
         }
     }
@@ -249,7 +249,7 @@ impl Group {
 
     /// Returns the protocol with the most votes among those that all members support. Ties are broken by the
     /// leader's preference.
-    pub(crate) fn vote(&self) -> Option<Name> {
+    pub(crate) fn select_protocol(&self) -> Option<Name> {
         let leader = self.leader.as_ref().and_then(|leader| self.members.get(leader))?;
         let is_candidate = |name: &str| self.members.values().all(|member| member.supports(name));
         let candidates: Vec<&Name> =
@@ -268,7 +268,7 @@ impl Group {
 
     pub(crate) fn start_generation(&mut self, wall_ms: i64) {
         self.generation = self.generation.checked_add(1).unwrap_or(1);
-        self.protocol = self.vote();
+        self.protocol = self.select_protocol();
         self.subscribed_topics = self.compute_subscribed_topics();
         let state = if self.members.is_empty() { State::Empty } else { State::CompletingRebalance };
         self.transition(state, wall_ms);

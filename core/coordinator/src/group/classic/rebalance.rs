@@ -2,7 +2,7 @@
 
 use kafka_protocol::ResponseError;
 
-use super::join::joined;
+use super::join::join_response;
 use super::{Group, InitialDelay, State};
 use crate::Name;
 use crate::group::appends::Completion;
@@ -109,7 +109,7 @@ impl GroupCoordinator {
         let member_ids: Vec<Name> = group.members.keys().cloned().collect();
         for member_id in member_ids {
             let members = if group.is_leader(&member_id) { group.joined_members() } else { Vec::new() };
-            let response = joined(group, &member_id).with_members(members);
+            let response = join_response(group, &member_id).with_members(members);
             let Some(member) = group.members.get_mut(&member_id) else { continue };
             member.is_new = false;
             if let Some(waiter) = member.awaiting_join.take() {

@@ -11,7 +11,7 @@ use kafka_protocol::messages::{
     SyncGroupResponse,
 };
 
-use super::member::{Waiter, wire};
+use super::member::{Waiter, to_str_bytes};
 use super::{Group, State};
 use crate::Name;
 use crate::api::{AppendError, GroupResponse};
@@ -41,8 +41,8 @@ impl GroupCoordinator {
             State::CompletingRebalance => {
                 self.note_synced(group, &request.member_id);
                 let Some(member) = group.members.get_mut(request.member_id.as_str()) else { return };
-                if let Some(overtaken) = member.awaiting_sync.replace(waiter) {
-                    self.reply_sync_error(overtaken, ResponseError::RebalanceInProgress);
+                if let Some(superseded) = member.awaiting_sync.replace(waiter) {
+                    self.reply_sync_error(superseded, ResponseError::RebalanceInProgress);
                 }
                 if group.is_leader(&request.member_id) {
                     self.persist_assignment(group, request);
@@ -51,7 +51,7 @@ impl GroupCoordinator {
             State::Stable => {
                 self.note_synced(group, &request.member_id);
                 let Some(member) = group.members.get(request.member_id.as_str()) else { return };
-                let response = synced(group, member.assignment.clone());
+                let response = sync_response(group, member.assignment.clone());
                 self.reply(waiter, GroupResponse::SyncGroup(response));
             }
             State::Empty | State::Dead => self.reply_sync_error(waiter, ResponseError::UnknownMemberId),
@@ -74,7 +74,7 @@ impl GroupCoordinator {
     }
 
     /// Handles the result of appending the leader's assignment.
-    pub(crate) fn assignment_decided(
+    pub(crate) fn on_assignment_appended(
         &mut self,
         name: &Name,
         generation: i32,
@@ -106,7 +106,7 @@ impl GroupCoordinator {
             let Some(member) = group.members.get_mut(&member_id) else { continue };
             let Some(waiter) = member.awaiting_sync.take() else { continue };
             let assignment = member.assignment.clone();
-            let response = synced(group, assignment);
+            let response = sync_response(group, assignment);
             self.reply(waiter, GroupResponse::SyncGroup(response));
             // The session may have no timer, because a timeout that fires while the member is waiting is
             // ignored.
@@ -319,9 +319,9 @@ fn member_response(member: &MemberIdentity, result: Result<(), ResponseError>) -
         .with_error_code(result.err().map_or(0, |error| error.code()))
 }
 
-fn synced(group: &Group, assignment: Bytes) -> SyncGroupResponse {
+fn sync_response(group: &Group, assignment: Bytes) -> SyncGroupResponse {
     SyncGroupResponse::default()
-        .with_protocol_type(group.protocol_type.as_deref().map(wire))
-        .with_protocol_name(group.protocol.as_deref().map(wire))
+        .with_protocol_type(group.protocol_type.as_deref().map(to_str_bytes))
+        .with_protocol_name(group.protocol.as_deref().map(to_str_bytes))
         .with_assignment(assignment)
 }

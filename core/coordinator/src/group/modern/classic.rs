@@ -16,21 +16,21 @@ use kafka_protocol::messages::{
 };
 
 use super::group::ModernGroup;
-use super::member::{Member, Progress};
+use super::member::{Member, ReconciliationState};
 use super::migration::{Subscription, encode_assignment};
 use super::records::Classic;
-use super::{Kind, Sender, require_small};
+use super::{Kind, Sender, check_metadata_size};
 use crate::api::join_error;
 use crate::group::classic::CONSUMER_PROTOCOL_TYPE;
 use crate::group::classic::join::VERSION_WITH_MEMBER_ID_REQUIRED;
-use crate::group::classic::member::{Waiter, protocols_of, wire};
+use crate::group::classic::member::{Waiter, protocols_of, to_str_bytes};
 use crate::group::classic::session::VERSION_WITH_LEAVE_BATCH;
 use crate::{GroupCoordinator, GroupRequest, GroupResponse, Name, RequestKind};
 
 impl GroupCoordinator {
     /// Handles a classic-protocol request if its group is a modern group. Returns whether it was handled.
     pub(crate) fn serves_classic_member(&mut self, waiter: Waiter, request: &GroupRequest) -> bool {
-        let (group_id, joins) = match &request.kind {
+        let (group_id, is_join) = match &request.kind {
             RequestKind::JoinGroup(requested) => (&requested.group_id, true),
             RequestKind::SyncGroup(requested) => (&requested.group_id, false),
             RequestKind::Heartbeat(requested) => (&requested.group_id, false),
@@ -39,7 +39,7 @@ impl GroupCoordinator {
         };
         let Some(group) = self.modern.groups.get(group_id.as_str()) else { return false };
         let (id, kind) = (group.id.clone(), group.kind);
-        if joins && group.members.is_empty() && kind != Kind::Share {
+        if is_join && group.members.is_empty() && kind != Kind::Share {
             self.convert_to_simple(&id);
             return false;
         }
@@ -49,7 +49,7 @@ impl GroupCoordinator {
             client_host: &request.client_host,
             visible_topics: None,
         };
-        let response = self.in_group(kind, &id, false, |this, group| match &request.kind {
+        let response = self.with_modern_group(kind, &id, false, |this, group| match &request.kind {
             RequestKind::JoinGroup(requested) => {
                 this.classic_join(group, &sender, requested).map(GroupResponse::JoinGroup)
             }
@@ -66,7 +66,7 @@ impl GroupCoordinator {
         });
         let error =
             |fault: Fault| ResponseError::try_from_code(fault.code).unwrap_or(ResponseError::UnknownMemberId);
-        self.reply_when_committed(waiter, response.unwrap_or_else(|fault| request.refused(error(fault))));
+        self.reply_when_committed(waiter, response.unwrap_or_else(|fault| request.rejected(error(fault))));
         true
     }
 
@@ -82,9 +82,11 @@ impl GroupCoordinator {
             return Err(ErrorCode::InvalidSessionTimeout.into());
         }
         let classic = Classic::new(request.session_timeout_ms, &protocols_of(&request.protocols));
-        require_small(Some(&classic))?;
-        let first =
-            classic.protocols.first().filter(|_| group.takes_classic(&request.protocol_type, &classic));
+        check_metadata_size(Some(&classic))?;
+        let first = classic
+            .protocols
+            .first()
+            .filter(|_| group.accepts_classic_member(&request.protocol_type, &classic));
         let subscription = first.and_then(|first| Subscription::decode(&first.metadata, &*self.topics).ok());
         let subscription = subscription.ok_or(ErrorCode::InconsistentGroupProtocol)?;
         let (instance_id, is_new) = (request.group_instance_id.as_deref(), request.member_id.is_empty());
@@ -93,32 +95,32 @@ impl GroupCoordinator {
             false => request.member_id.as_str().into(),
         };
         match instance_id {
-            Some(instance_id) if is_new => self.succeed(group, instance_id, &id, true)?,
+            Some(instance_id) if is_new => self.replace_static_member(group, instance_id, &id, true)?,
             Some(_) => group.identify(&id, instance_id).map(drop)?,
             None if is_new && sender.waiter.version >= VERSION_WITH_MEMBER_ID_REQUIRED => {
-                return Ok(join_error(wire(&id), ResponseError::MemberIdRequired));
+                return Ok(join_error(to_str_bytes(&id), ResponseError::MemberIdRequired));
             }
             None => {}
         }
         group.admit(&id, 0, None)?;
-        let protocol = wire(&classic.protocols[0].name);
+        let protocol = to_str_bytes(&classic.protocols[0].name);
         let timeout_ms = if sender.waiter.version == 0 {
             request.session_timeout_ms
         } else {
             request.rebalance_timeout_ms
         };
-        let mut profile = group.profile_by(&id, sender, subscription.rack_id.as_ref(), timeout_ms);
+        let mut profile = group.updated_profile(&id, sender, subscription.rack_id.as_ref(), timeout_ms);
         profile.subscribe(&subscription.topic_names);
         (profile.topic_regex, profile.assignor) = (None, None);
         (profile.instance_id, profile.classic) = (instance_id.map(Name::from), Some(classic));
         group.resubscribe(&id, profile);
-        self.advance(group, &id, Some(&subscription.owned));
-        self.await_step(group, &id, true);
+        self.reconcile_member(group, &id, Some(&subscription.owned));
+        self.set_rebalance_deadline(group, &id, true);
         self.renew_session(group, &id);
         Ok(JoinGroupResponse::default()
-            .with_member_id(wire(&id))
+            .with_member_id(to_str_bytes(&id))
             .with_generation_id(group.members[&id].current.epoch)
-            .with_protocol_type(Some(wire(CONSUMER_PROTOCOL_TYPE)))
+            .with_protocol_type(Some(to_str_bytes(CONSUMER_PROTOCOL_TYPE)))
             .with_protocol_name(Some(protocol)))
     }
 
@@ -136,13 +138,13 @@ impl GroupCoordinator {
         {
             return Err(ErrorCode::InconsistentGroupProtocol.into());
         }
-        let is_behind =
-            member.current.epoch < group.target_epoch && member.current.progress != Progress::Unrevoked;
+        let is_behind = member.current.epoch < group.target_epoch
+            && member.current.progress != ReconciliationState::Unrevoked;
         let response = SyncGroupResponse::default()
-            .with_protocol_type(Some(wire(CONSUMER_PROTOCOL_TYPE)))
-            .with_protocol_name(Some(wire(&protocol.name)))
+            .with_protocol_type(Some(to_str_bytes(CONSUMER_PROTOCOL_TYPE)))
+            .with_protocol_name(Some(to_str_bytes(&protocol.name)))
             .with_assignment(encode_assignment(member, &*self.topics));
-        self.await_step(group, &id, is_behind);
+        self.set_rebalance_deadline(group, &id, is_behind);
         self.renew_session(group, &id);
         if is_behind { Err(ErrorCode::RebalanceInProgress.into()) } else { Ok(response) }
     }
@@ -158,12 +160,14 @@ impl GroupCoordinator {
         let member = &group.members[&id];
         let must_join = member.current.epoch < group.target_epoch
             || match member.current.progress {
-                Progress::Stable => false,
-                Progress::Unrevoked => true,
-                Progress::Unreleased => !member.target.iter().any(|unit| group.is_taken(&id, unit)),
+                ReconciliationState::Stable => false,
+                ReconciliationState::Unrevoked => true,
+                ReconciliationState::Unreleased => {
+                    !member.target.iter().any(|unit| group.is_taken(&id, unit))
+                }
             };
-        if must_join && member.step_ends_ms.is_none() {
-            self.await_step(group, &id, true);
+        if must_join && member.rebalance_deadline_ms.is_none() {
+            self.set_rebalance_deadline(group, &id, true);
         }
         self.renew_session(group, &id);
         if must_join { Err(ErrorCode::RebalanceInProgress.into()) } else { Ok(()) }
@@ -181,8 +185,9 @@ impl GroupCoordinator {
         let leaving = if version >= VERSION_WITH_LEAVE_BATCH { &request.members[..] } else { &single };
         let rows = leaving.iter().map(|one| {
             let instance_id = one.group_instance_id.as_deref();
-            let holder =
-                instance_id.filter(|_| one.member_id.is_empty()).and_then(|name| group.holder_of(name));
+            let holder = instance_id
+                .filter(|_| one.member_id.is_empty())
+                .and_then(|name| group.static_member_of(name));
             let id = holder.cloned().unwrap_or_else(|| one.member_id.as_str().into());
             let error = group.identify(&id, instance_id).err();
             if error.is_none() {
@@ -200,7 +205,7 @@ impl GroupCoordinator {
 impl ModernGroup {
     /// Whether a classic member may join. All classic members must share a protocol, so that the group can be
     /// downgraded later.
-    fn takes_classic(&self, protocol_type: &str, classic: &Classic) -> bool {
+    fn accepts_classic_member(&self, protocol_type: &str, classic: &Classic) -> bool {
         let others = || self.members.values().filter_map(|member| member.profile.classic.as_ref());
         let is_common =
             |name: &Name| others().all(|other| other.protocols.iter().any(|one| one.name == *name));

@@ -12,7 +12,7 @@ use super::member::{Member, Source};
 use super::{Kind, ModernGroups};
 use crate::group::appends::Completion;
 use crate::group::offsets::expiry::EXPIRY_GROUPS_PER_TICK;
-use crate::group::offsets::topics::Named;
+use crate::group::offsets::topics::TopicLookup;
 use crate::timers::TimerKey;
 use crate::{GroupCoordinator, KnownTopic, Name};
 
@@ -25,7 +25,7 @@ impl ModernGroups {
     pub(crate) fn check_commit(
         &self,
         request: &OffsetCommitRequest,
-        topics: &[Named],
+        topics: &[TopicLookup],
         version: Option<i16>,
     ) -> Option<Result<(), ResponseError>> {
         Some(self.groups.get(request.group_id.as_str())?.check_commit(request, topics, version))
@@ -53,8 +53,8 @@ impl ModernGroups {
     }
 
     /// Whether members of a modern group read a topic.
-    pub(crate) fn reads(&self, group: &str, topic: &str) -> bool {
-        self.groups.get(group).is_some_and(|group| group.reads(topic))
+    pub(crate) fn is_subscribed(&self, group: &str, topic: &str) -> bool {
+        self.groups.get(group).is_some_and(|group| group.is_subscribed(topic))
     }
 }
 
@@ -62,15 +62,15 @@ impl ModernGroup {
     fn check_commit(
         &self,
         request: &OffsetCommitRequest,
-        topics: &[Named],
+        topics: &[TopicLookup],
         version: Option<i16>,
     ) -> Result<(), ResponseError> {
         if self.kind == Kind::Share {
             return Err(ResponseError::GroupIdNotFound);
         }
         let epoch = request.generation_id_or_member_epoch;
-        let is_nameless = request.member_id.is_empty() && request.group_instance_id.is_none();
-        if epoch < 0 && (self.members.is_empty() || (version.is_none() && is_nameless)) {
+        let is_anonymous = request.member_id.is_empty() && request.group_instance_id.is_none();
+        if epoch < 0 && (self.members.is_empty() || (version.is_none() && is_anonymous)) {
             return Ok(());
         }
         let member = self.members.get(request.member_id.as_str()).ok_or(ResponseError::UnknownMemberId)?;
@@ -83,14 +83,15 @@ impl ModernGroup {
             .iter()
             .zip(topics)
             .filter_map(|(requested, topic)| Some((requested, topic.as_ref().ok()?)));
-        let mut has_had_all = || {
+        let mut owned_all_at_epoch = || {
             known.all(|(requested, topic)| {
                 requested.partitions.iter().all(|row| {
-                    self.held_since(member, topic, row.partition_index).is_some_and(|since| since <= epoch)
+                    self.assignment_epoch(member, topic, row.partition_index)
+                        .is_some_and(|since| since <= epoch)
                 })
             })
         };
-        if epoch == member.current.epoch || (epoch < member.current.epoch && has_had_all()) {
+        if epoch == member.current.epoch || (epoch < member.current.epoch && owned_all_at_epoch()) {
             return Ok(());
         }
         Err(if version.is_some() { stale(member) } else { ResponseError::IllegalGeneration })
@@ -98,7 +99,7 @@ impl ModernGroup {
 
     /// Returns the epoch at which a partition was assigned to a member. In a streams group, the assignment of
     /// the task that reads the partition is used.
-    fn held_since(&self, member: &Member, topic: &KnownTopic, number: i32) -> Option<i32> {
+    fn assignment_epoch(&self, member: &Member, topic: &KnownTopic, number: i32) -> Option<i32> {
         let mut parts = self.application.subtopologies().iter();
         let reader = parts.find(|part| part.inputs().any(|name| *name == topic.name));
         let unit = (reader.map_or(Source::Topic(topic.id), |part| Source::Active(part.id.clone())), number);
@@ -124,12 +125,12 @@ impl GroupCoordinator {
         for id in &ids {
             let group = &self.modern.groups[id];
             let expired = self.expired_offsets(id, |topic, value| {
-                !group.reads(topic) && self.is_over(value, value.commit_timestamp_ms)
+                !group.is_subscribed(topic) && self.is_retention_elapsed(value, value.commit_timestamp_ms)
             });
-            let is_ending = expired.is_all && group.members.is_empty() && group.shared.is_empty();
+            let should_delete = expired.is_all && group.members.is_empty() && group.shared.is_empty();
             self.append(expired.tombstones, Completion::Nothing);
-            if is_ending && let Some(mut group) = self.modern.groups.remove(id) {
-                self.erase(&mut group, None);
+            if should_delete && let Some(mut group) = self.modern.groups.remove(id) {
+                self.delete_group_records(&mut group, None);
             }
         }
         self.modern.expiry_cursor = ids.get(EXPIRY_GROUPS_PER_TICK - 1).cloned();

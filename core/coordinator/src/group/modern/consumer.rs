@@ -4,8 +4,11 @@ use chronik_net_codec::modern::{Assignment, ConsumerHeartbeat, GroupHeartbeatRes
 use chronik_net_codec::{ErrorCode, Fault};
 
 use super::group::ModernGroup;
-use super::member::{AWAY, Current, LEAVES, Member, Source, Units, listed, units};
-use super::{Kind, Sender, is_blank, patterns, require, require_small};
+use super::member::{
+    CurrentAssignment, LEAVE_GROUP_MEMBER_EPOCH, LEAVE_GROUP_STATIC_MEMBER_EPOCH, Member, Source, Units,
+    group_units_by_source, units,
+};
+use super::{Kind, Sender, check_metadata_size, is_blank, patterns, require};
 use crate::{GroupCoordinator, Name};
 
 impl GroupCoordinator {
@@ -15,21 +18,24 @@ impl GroupCoordinator {
         heartbeat: &ConsumerHeartbeat,
     ) -> Result<GroupHeartbeatResponse, Fault> {
         check(heartbeat, sender.waiter.version)?;
-        self.check_choices(heartbeat)?;
+        self.check_assignor_and_regex(heartbeat)?;
         let id: Name = if heartbeat.member_id.is_empty() {
             self.random_id().to_string().into()
         } else {
             heartbeat.member_id.clone()
         };
-        self.in_group(Kind::Consumer, &heartbeat.group_id, heartbeat.member_epoch == 0, |this, group| {
-            match heartbeat.member_epoch {
+        self.with_modern_group(
+            Kind::Consumer,
+            &heartbeat.group_id,
+            heartbeat.member_epoch == 0,
+            |this, group| match heartbeat.member_epoch {
                 ..0 => this.leave(group, &id, heartbeat.instance_id.as_deref(), heartbeat.member_epoch),
-                _ => this.consume(group, &id, sender, heartbeat),
-            }
-        })
+                _ => this.apply_consumer_heartbeat(group, &id, sender, heartbeat),
+            },
+        )
     }
 
-    fn check_choices(&self, heartbeat: &ConsumerHeartbeat) -> Result<(), Fault> {
+    fn check_assignor_and_regex(&self, heartbeat: &ConsumerHeartbeat) -> Result<(), Fault> {
         if let Some(name) = &heartbeat.assignor {
             let known: Vec<&str> =
                 self.topics.settings(&heartbeat.group_id).assignors.iter().map(|one| one.name()).collect();
@@ -48,7 +54,7 @@ impl GroupCoordinator {
         new.map_or(Ok(()), |text| patterns::compile(text).map(drop))
     }
 
-    fn consume(
+    fn apply_consumer_heartbeat(
         &mut self,
         group: &mut ModernGroup,
         id: &Name,
@@ -59,7 +65,7 @@ impl GroupCoordinator {
         self.check_instance(group, id, heartbeat.instance_id.as_deref(), heartbeat.member_epoch)?;
         group.admit(id, heartbeat.member_epoch, owned.as_ref())?;
         let mut profile =
-            group.profile_by(id, sender, heartbeat.rack_id.as_ref(), heartbeat.rebalance_timeout_ms);
+            group.updated_profile(id, sender, heartbeat.rack_id.as_ref(), heartbeat.rebalance_timeout_ms);
         profile.classic = None;
         profile.instance_id = heartbeat.instance_id.clone().or(profile.instance_id);
         profile.assignor = heartbeat.assignor.clone().or(profile.assignor);
@@ -70,10 +76,10 @@ impl GroupCoordinator {
         }
         group.resubscribe(id, profile);
         self.match_topics(group, id, sender.visible_topics.as_deref());
-        let has_changes = self.advance(group, id, owned.as_ref());
+        let has_changes = self.reconcile_member(group, id, owned.as_ref());
         // A client sends all fields again when it may have missed a response.
-        let names_topics = heartbeat.topic_names.is_some() || heartbeat.topic_regex.is_some();
-        let is_full = heartbeat.rebalance_timeout_ms != -1 && names_topics && owned.is_some();
+        let has_subscription = heartbeat.topic_names.is_some() || heartbeat.topic_regex.is_some();
+        let is_full = heartbeat.rebalance_timeout_ms != -1 && has_subscription && owned.is_some();
         Ok(self.heartbeat_response(group, id, has_changes || is_full, heartbeat.member_epoch))
     }
 
@@ -86,7 +92,7 @@ impl GroupCoordinator {
         epoch: i32,
     ) -> Result<(), Fault> {
         match instance_id {
-            Some(instance_id) if epoch == 0 => self.succeed(group, instance_id, id, false),
+            Some(instance_id) if epoch == 0 => self.replace_static_member(group, instance_id, id, false),
             Some(_) => Ok(group.identify(id, instance_id).map(drop)?),
             None => Ok(()),
         }
@@ -95,27 +101,38 @@ impl GroupCoordinator {
     /// Replaces the member that holds an instance id with a new member, which inherits the old member's
     /// current and target assignments. The old member must have left first. This is not required if either
     /// member uses the classic protocol, in which a member cannot leave temporarily.
-    pub(super) fn succeed(
+    pub(super) fn replace_static_member(
         &mut self,
         group: &mut ModernGroup,
         instance_id: &str,
         id: &Name,
         is_classic: bool,
     ) -> Result<(), Fault> {
-        let Some(holder) = group.holder_of(instance_id).filter(|holder| *holder != id).cloned() else {
+        let Some(holder) = group.static_member_of(instance_id).filter(|holder| *holder != id).cloned() else {
             return Ok(());
         };
         let former = &group.members[&holder];
-        if former.current.epoch != AWAY && former.profile.classic.is_none() && !is_classic {
+        if former.current.epoch != LEAVE_GROUP_STATIC_MEMBER_EPOCH
+            && former.profile.classic.is_none()
+            && !is_classic
+        {
             let reason =
                 format!("Member {holder} has instance id {instance_id}, and has not left the group.");
             return Err(Fault::new(ErrorCode::UnreleasedInstanceId, reason));
         }
         self.remove_member(group, id);
-        if let Some(Member { profile, target, current, hidden, .. }) = group.remove(&holder) {
+        if let Some(Member { profile, target, current, unauthorized_topics: hidden, .. }) =
+            group.remove(&holder)
+        {
             group.insert(
                 id,
-                Member { profile, target, current: kept(&current, 0), hidden, ..Member::default() },
+                Member {
+                    profile,
+                    target,
+                    current: reserved_assignment(&current, 0),
+                    unauthorized_topics: hidden,
+                    ..Member::default()
+                },
             );
         }
         Ok(())
@@ -130,10 +147,10 @@ impl GroupCoordinator {
         epoch: i32,
     ) -> Result<GroupHeartbeatResponse, Fault> {
         let member = group.identify(id, instance_id)?;
-        if epoch == AWAY {
-            let current = kept(&member.current, AWAY);
+        if epoch == LEAVE_GROUP_STATIC_MEMBER_EPOCH {
+            let current = reserved_assignment(&member.current, LEAVE_GROUP_STATIC_MEMBER_EPOCH);
             group.set_current(id, current);
-            self.await_step(group, id, false);
+            self.set_rebalance_deadline(group, id, false);
         } else {
             self.remove_member(group, id);
         }
@@ -150,15 +167,17 @@ impl GroupCoordinator {
         group: &ModernGroup,
         id: &Name,
         has_changes: bool,
-        said_epoch: i32,
+        request_epoch: i32,
     ) -> GroupHeartbeatResponse {
         let current = &group.members[id].current;
-        let tells = has_changes || said_epoch != current.epoch;
+        let includes_assignment = has_changes || request_epoch != current.epoch;
         GroupHeartbeatResponse {
             member_id: Some(id.clone()),
             member_epoch: current.epoch,
             heartbeat_interval_ms: self.heartbeat_interval_ms(group, id),
-            assignment: tells.then(|| Assignment { topics: listed(current.assigned.keys(), Source::topic) }),
+            assignment: includes_assignment.then(|| Assignment {
+                topics: group_units_by_source(current.assigned.keys(), Source::topic),
+            }),
             ..GroupHeartbeatResponse::default()
         }
     }
@@ -166,11 +185,11 @@ impl GroupCoordinator {
 
 /// Returns the assignment that is reserved for a static member's instance id while the member is away.
 /// Partitions pending revocation are released.
-fn kept(current: &Current, epoch: i32) -> Current {
-    Current {
+fn reserved_assignment(current: &CurrentAssignment, epoch: i32) -> CurrentAssignment {
+    CurrentAssignment {
         epoch,
         assigned: current.assigned.keys().map(|unit| (unit.clone(), 0)).collect(),
-        ..Current::default()
+        ..CurrentAssignment::default()
     }
 }
 
@@ -181,7 +200,7 @@ fn check(heartbeat: &ConsumerHeartbeat, version: i16) -> Result<(), Fault> {
     require(!is_blank(Some(&heartbeat.group_id)), "GroupId can't be empty.")?;
     require(!is_blank(heartbeat.instance_id.as_ref()), "InstanceId can't be empty.")?;
     require(!is_blank(heartbeat.rack_id.as_ref()), "RackId can't be empty.")?;
-    require_small(heartbeat.topic_names.as_ref())?;
+    check_metadata_size(heartbeat.topic_names.as_ref())?;
     match heartbeat.member_epoch {
         0 => {
             require(
@@ -195,7 +214,9 @@ fn check(heartbeat: &ConsumerHeartbeat, version: i16) -> Result<(), Fault> {
             let subscribes = heartbeat.topic_names.is_some() || heartbeat.topic_regex.is_some();
             require(subscribes, "A joining member must provide topic names or a regular expression.")
         }
-        AWAY => require(heartbeat.instance_id.is_some(), "InstanceId can't be null."),
-        epoch => require(epoch >= LEAVES, "MemberEpoch is invalid."),
+        LEAVE_GROUP_STATIC_MEMBER_EPOCH => {
+            require(heartbeat.instance_id.is_some(), "InstanceId can't be null.")
+        }
+        epoch => require(epoch >= LEAVE_GROUP_MEMBER_EPOCH, "MemberEpoch is invalid."),
     }
 }

@@ -10,7 +10,7 @@ use chronik_net_codec::{AUTHORIZED_OPERATIONS_OMITTED, Fault};
 
 use super::ModernGroups;
 use super::group::ModernGroup;
-use super::member::{Member, Profile, Source, Unit, listed, tasks};
+use super::member::{Member, Profile, Source, Unit, group_units_by_source, tasks};
 use crate::report::{CommittedOffset, GroupReport};
 use crate::{Name, Topics};
 
@@ -118,7 +118,7 @@ impl ModernGroup {
 
     fn described_topology(&self) -> DescribedTopology {
         let counted = |topics: &[InternalTopic]| {
-            topics.iter().map(|topic| self.application.layout.counted(topic)).collect()
+            topics.iter().map(|topic| self.application.layout.with_partition_count(topic)).collect()
         };
         let parts = self.application.subtopologies().iter().map(|part| DescribedSubtopology {
             id: part.id.clone(),
@@ -150,7 +150,7 @@ impl ModernGroup {
 
 /// Converts units to an assignment with topic names, omitting deleted topics.
 fn named<'a>(units: impl IntoIterator<Item = &'a Unit>, topics: &dyn Topics) -> Assignment<TopicPartitions> {
-    let rows = listed(units, Source::topic).into_iter().filter_map(|row| {
+    let rows = group_units_by_source(units, Source::topic).into_iter().filter_map(|row| {
         Some(TopicPartitions {
             topic_id: row.of,
             topic_name: topics.topic_by_id(&row.of)?.name,

@@ -12,7 +12,7 @@ use chronik_net_codec::modern::{
 };
 
 use super::Kind;
-use super::member::{Member, Progress};
+use super::member::{Member, ReconciliationState};
 use crate::{GroupCoordinator, Name};
 
 /// A consumer or share group heartbeat that contains no subscription and no settings.
@@ -59,8 +59,8 @@ impl<'a> Renewal<'a> {
     }
 
     /// Whether the heartbeat matches the member's stored state and the member has no pending changes.
-    fn fits(&self, Member { profile, current, .. }: &Member) -> bool {
-        (current.epoch, current.progress) == (self.epoch, Progress::Stable)
+    fn matches_member(&self, Member { profile, current, .. }: &Member) -> bool {
+        (current.epoch, current.progress) == (self.epoch, ReconciliationState::Stable)
             && profile.classic.is_none()
             // The topics that an expression matches depend on the member's permissions.
             && profile.topic_regex.is_none()
@@ -88,9 +88,9 @@ impl GroupCoordinator {
         let ends_ms = now_ms + group.limits().session_timeout_ms;
         let heartbeat_interval_ms = group.limits().heartbeat_interval_ms.try_into().ok()?;
         let member = group.members.get_mut(member_id).filter(|member| {
-            renewal.fits(member) && member.timer_ms.is_some_and(|timer_ms| timer_ms <= ends_ms)
+            renewal.matches_member(member) && member.timer_ms.is_some_and(|timer_ms| timer_ms <= ends_ms)
         })?;
-        member.session_ends_ms = ends_ms;
+        member.session_deadline_ms = ends_ms;
         let response = GroupHeartbeatResponse {
             member_id: Some(member_id.clone()),
             member_epoch: epoch,

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use chronik_net_codec::ErrorCode;
 use uuid::Uuid;
 
-use super::member::{Current, Member, Profile, Progress, Unit, Units};
+use super::member::{CurrentAssignment, Member, Profile, ReconciliationState, Unit, Units};
 use super::patterns::Pattern;
 use super::records::Part;
 use super::share_requests::SharedTopic;
@@ -69,7 +69,7 @@ impl ModernGroup {
     }
 
     /// Increments the group epoch, at most once per event, after a change that affects the target assignment.
-    pub(crate) fn raise_epoch(&mut self) {
+    pub(crate) fn bump_epoch(&mut self) {
         if !std::mem::replace(&mut self.has_new_epoch, true) {
             self.epoch = self.epoch.saturating_add(1);
         }
@@ -99,7 +99,7 @@ impl ModernGroup {
 
     /// Whether a member is fully reconciled at the group epoch.
     pub(crate) fn is_reconciled(&self, member: &Member) -> bool {
-        member.current.epoch == self.epoch && member.current.progress == Progress::Stable
+        member.current.epoch == self.epoch && member.current.progress == ReconciliationState::Stable
     }
 
     pub(crate) fn insert(&mut self, id: &Name, member: Member) {
@@ -129,7 +129,7 @@ impl ModernGroup {
         true
     }
 
-    pub(crate) fn set_current(&mut self, id: &Name, current: Current) {
+    pub(crate) fn set_current(&mut self, id: &Name, current: CurrentAssignment) {
         let Some(member) = self.members.get_mut(id).filter(|member| member.current != current) else {
             return;
         };
@@ -155,14 +155,14 @@ impl ModernGroup {
     }
 
     /// Returns the member that holds an instance id.
-    pub(crate) fn holder_of(&self, instance_id: &str) -> Option<&Name> {
+    pub(crate) fn static_member_of(&self, instance_id: &str) -> Option<&Name> {
         self.instances.get(instance_id)
     }
 
     /// Looks up a member by id. If an instance id is given, the member must hold it.
     pub(crate) fn identify(&self, id: &str, instance_id: Option<&str>) -> Result<&Member, ErrorCode> {
         if let Some(instance_id) = instance_id
-            && **self.holder_of(instance_id).ok_or(ErrorCode::UnknownMemberId)? != *id
+            && **self.static_member_of(instance_id).ok_or(ErrorCode::UnknownMemberId)? != *id
         {
             return Err(ErrorCode::FencedInstanceId);
         }
@@ -178,12 +178,12 @@ impl ModernGroup {
     pub(crate) fn topic_names(&self) -> BTreeSet<&Name> {
         let used = self.patterns.values().filter(|pattern| pattern.member_count > 0);
         let matched = used.flat_map(|pattern| &pattern.topics);
-        let of_topology = self.application.topology.iter().flat_map(|topology| topology.topics());
-        self.subscribers.keys().chain(matched).chain(of_topology).collect()
+        let topology_topics = self.application.topology.iter().flat_map(|topology| topology.topics());
+        self.subscribers.keys().chain(matched).chain(topology_topics).collect()
     }
 
     /// Whether some member reads a topic.
-    pub(crate) fn reads(&self, topic: &str) -> bool {
+    pub(crate) fn is_subscribed(&self, topic: &str) -> bool {
         let mut inputs = self.application.subtopologies().iter().flat_map(|part| part.inputs());
         self.subscribers.contains_key(topic)
             || self.patterns.values().any(|pattern| pattern.topics.contains(topic))
@@ -193,25 +193,26 @@ impl ModernGroup {
     /// Returns the names of the topics that a member subscribes to, possibly with duplicates.
     pub(crate) fn subscription<'a>(&'a self, member: &'a Member) -> impl Iterator<Item = &'a Name> {
         let pattern = member.profile.topic_regex.as_ref().and_then(|text| self.patterns.get(text));
-        let matched = pattern.into_iter().flat_map(|pattern| pattern.topics.difference(&member.hidden));
+        let matched =
+            pattern.into_iter().flat_map(|pattern| pattern.topics.difference(&member.unauthorized_topics));
         member.profile.topic_names.iter().chain(matched)
     }
 
-    fn count_owned(&mut self, id: &Name, current: &Current, comes: bool) {
+    fn count_owned(&mut self, id: &Name, current: &CurrentAssignment, is_added: bool) {
         if self.kind == Kind::Share {
             return;
         }
         for entry in current.owned().map(|unit| (unit.clone(), id.clone())) {
-            match comes {
+            match is_added {
                 true => self.owners.insert(entry),
                 false => self.owners.remove(&entry),
             };
         }
     }
 
-    fn count_profile(&mut self, id: &Name, profile: &Profile, comes: bool) {
+    fn count_profile(&mut self, id: &Name, profile: &Profile, is_added: bool) {
         let count = |number: &mut usize| {
-            *number = if comes { *number + 1 } else { *number - 1 };
+            *number = if is_added { *number + 1 } else { *number - 1 };
             *number
         };
         for name in &profile.topic_names {
@@ -226,7 +227,7 @@ impl ModernGroup {
             count(&mut self.classic_count);
         }
         if let Some(instance_id) = &profile.instance_id {
-            match comes {
+            match is_added {
                 true => self.instances.insert(instance_id.clone(), id.clone()),
                 false => self.instances.remove(instance_id),
             };

@@ -63,42 +63,47 @@ impl GroupCoordinator {
             group.changed.clear();
             group.settings = self.topics.settings(&group.id);
             group.application.resume(&*self.topics, self.clock.wall_ms);
-            self.renew_all(&mut group);
-            self.resume_sharing(&mut group);
-            self.put_back(group);
+            self.restart_member_timeouts(&mut group);
+            self.resume_share_state_changes(&mut group);
+            self.reinsert_and_persist(group);
         }
     }
 
     /// Returns a group to the map and appends its changed records.
-    pub(super) fn put_back(&mut self, mut group: Box<ModernGroup>) {
+    pub(super) fn reinsert_and_persist(&mut self, mut group: Box<ModernGroup>) {
         let may_downgrade = group.settings.may_downgrade && group.members.len() <= self.size_max();
-        if may_downgrade && group.can_be_classic() {
+        if may_downgrade && group.can_downgrade() {
             return self.downgrade(&mut group);
         }
         let changed = group.take_changed().into_iter().map(|part| (group.value(&part), part)).collect();
         let replaces = std::mem::take(&mut group.replaces_classic);
         let tombstone = replaces.then(|| Change::Group { group: group.id.clone(), value: None });
-        self.write(&group, changed, tombstone);
+        self.append_records(&group, changed, tombstone);
         self.modern.groups.insert(group.id.clone(), group);
     }
 
     /// Deletes all records of a group that has been removed from the map. `successor` is the classic group
     /// that replaces it, if any.
-    pub(super) fn erase(&mut self, group: &mut ModernGroup, successor: Option<Change>) {
+    pub(super) fn delete_group_records(&mut self, group: &mut ModernGroup, successor: Option<Change>) {
         for id in group.members.keys().cloned().collect::<Vec<_>>() {
             self.remove_member(group, &id);
         }
         let mut parts = group.take_changed();
         parts.extend([Part::Group, Part::TargetEpoch]);
         parts.extend((group.kind != Kind::Consumer).then_some(Part::Topics));
-        self.write(group, parts.into_iter().map(|part| (None, part)).collect(), successor);
+        self.append_records(group, parts.into_iter().map(|part| (None, part)).collect(), successor);
     }
 
     /// Appends the given records as one batch.
     ///
     /// ORDER: Kafka's coordinator replays records one at a time. A record that depends on another record must
     /// therefore be written after that record, and deleted before it.
-    fn write(&mut self, group: &ModernGroup, mut parts: Vec<(Option<Bytes>, Part)>, classic: Option<Change>) {
+    fn append_records(
+        &mut self,
+        group: &ModernGroup,
+        mut parts: Vec<(Option<Bytes>, Part)>,
+        classic: Option<Change>,
+    ) {
         if parts.is_empty() {
             return;
         }
@@ -127,7 +132,7 @@ impl GroupCoordinator {
         match token.and_then(|token| Some((token, self.in_flight.get_mut(&token)?))) {
             None => self.reply(waiter, response),
             Some((token, append)) if self.timers.is_scheduled(&TimerKey::Append(token)) => {
-                append.held.push((waiter, response))
+                append.deferred_responses.push((waiter, response))
             }
             Some(_) => self.reply(waiter, response.failed(ResponseError::CoordinatorNotAvailable)),
         }

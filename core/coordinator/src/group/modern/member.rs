@@ -9,9 +9,9 @@ use super::records::Classic;
 use crate::Name;
 
 /// The epoch that a member sends to leave the group.
-pub(super) const LEAVES: i32 = -1;
+pub(super) const LEAVE_GROUP_MEMBER_EPOCH: i32 = -1;
 /// The epoch of a static member that has left temporarily. It keeps its partitions until its session expires.
-pub(super) const AWAY: i32 = -2;
+pub(super) const LEAVE_GROUP_STATIC_MEMBER_EPOCH: i32 = -2;
 
 /// The topic or subtopology that a unit belongs to.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -27,7 +27,7 @@ pub(super) enum Source {
 pub(super) type Unit = (Source, i32);
 pub(super) type Units = BTreeSet<Unit>;
 /// Units, each with the epoch at which it was assigned to the member.
-pub(super) type Held = BTreeMap<Unit, i32>;
+pub(super) type UnitsWithEpochs = BTreeMap<Unit, i32>;
 
 /// The metadata that a member sends in its heartbeats. Each kind of group uses a subset of the fields.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -51,7 +51,7 @@ pub(super) struct Profile {
 
 /// A member's reconciliation state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) enum Progress {
+pub(super) enum ReconciliationState {
     /// The member has received its full assignment for its epoch.
     #[default]
     Stable,
@@ -63,12 +63,12 @@ pub(super) enum Progress {
 
 /// A member's current assignment.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(super) struct Current {
+pub(super) struct CurrentAssignment {
     pub epoch: i32,
     pub previous_epoch: i32,
-    pub progress: Progress,
-    pub assigned: Held,
-    pub revoking: Held,
+    pub progress: ReconciliationState,
+    pub assigned: UnitsWithEpochs,
+    pub revoking: UnitsWithEpochs,
 }
 
 /// A member. Its profile, target assignment and current assignment are stored in one record each; the other
@@ -77,20 +77,20 @@ pub(super) struct Current {
 pub(super) struct Member {
     pub profile: Profile,
     pub target: Units,
-    pub current: Current,
+    pub current: CurrentAssignment,
     /// Topics that match the member's regular expression, but that the member is not authorized to describe.
-    pub hidden: BTreeSet<Name>,
+    pub unauthorized_topics: BTreeSet<Name>,
     /// Time at which the member is removed unless it sends a heartbeat.
-    pub session_ends_ms: u64,
+    pub session_deadline_ms: u64,
     /// Time at which the member is removed unless it completes the requested step: revoking units, or sending
     /// JoinGroup or SyncGroup.
-    pub step_ends_ms: Option<u64>,
+    pub rebalance_deadline_ms: Option<u64>,
     /// Time at which the member's timer fires. A heartbeat only extends the session; the timer is rescheduled
     /// when it fires.
     pub timer_ms: Option<u64>,
 }
 
-impl Current {
+impl CurrentAssignment {
     /// Returns the units that this member owns, which must not be assigned to any other member.
     pub(crate) fn owned(&self) -> impl Iterator<Item = &Unit> {
         self.assigned.keys().chain(self.revoking.keys())
@@ -126,7 +126,7 @@ pub(super) fn units<K: Clone>(list: &[Partitions<K>], source: fn(K) -> Source) -
 }
 
 /// Converts the sorted units whose source matches `key` to a protocol partition list.
-pub(super) fn listed<'a, K: Clone + PartialEq>(
+pub(super) fn group_units_by_source<'a, K: Clone + PartialEq>(
     units: impl IntoIterator<Item = &'a Unit>,
     key: fn(&Source) -> Option<&K>,
 ) -> Vec<Partitions<K>> {
@@ -144,8 +144,8 @@ pub(super) fn listed<'a, K: Clone + PartialEq>(
 /// Converts sorted units to task lists.
 pub(super) fn tasks<'a>(units: impl IntoIterator<Item = &'a Unit> + Clone) -> Tasks {
     Tasks {
-        active: listed(units.clone(), Source::active),
-        standby: listed(units, Source::standby),
+        active: group_units_by_source(units.clone(), Source::active),
+        standby: group_units_by_source(units, Source::standby),
         warmup: Vec::new(),
     }
 }

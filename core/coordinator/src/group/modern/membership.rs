@@ -5,7 +5,7 @@ use chronik_net_codec::{ErrorCode, Fault};
 use chronik_wal_format::planted::{Bug, is_planted};
 
 use super::group::ModernGroup;
-use super::member::{Member, Profile, Progress, Units};
+use super::member::{Member, Profile, ReconciliationState, Units};
 use super::{Kind, Sender};
 use crate::group::service::GROUPS_MAX;
 use crate::timers::TimerKey;
@@ -25,7 +25,7 @@ const TIMER_GRANULARITY_MS: u64 = 100;
 impl GroupCoordinator {
     /// Runs `work` on a group of the given kind and appends the resulting changes. If `joins` is set, a
     /// missing group is created.
-    pub(super) fn in_group<T>(
+    pub(super) fn with_modern_group<T>(
         &mut self,
         kind: Kind,
         id: &Name,
@@ -35,7 +35,7 @@ impl GroupCoordinator {
         let is_of_kind = self.modern.groups.get(id).map(|group| group.kind == kind);
         let found = match is_of_kind {
             Some(true) => self.modern.groups.remove(id),
-            None if joins && self.groups.contains_key(id) => Some(self.take_over_classic(kind, id)?),
+            None if joins && self.groups.contains_key(id) => Some(self.replace_classic_group(kind, id)?),
             None if joins && self.modern.groups.len() < GROUPS_MAX => {
                 Some(ModernGroup::new(id.clone(), kind))
             }
@@ -47,7 +47,7 @@ impl GroupCoordinator {
         let outcome = work(self, &mut group);
         // Do not create a group for a rejected join.
         if outcome.is_ok() || is_of_kind.is_some() || group.replaces_classic {
-            self.put_back(group);
+            self.reinsert_and_persist(group);
         }
         outcome
     }
@@ -57,7 +57,7 @@ impl GroupCoordinator {
         if group.topics_seen.replace(self.modern.topics_version) != Some(self.modern.topics_version) {
             match group.kind {
                 Kind::Consumer => {}
-                Kind::Share => self.share_topics(group),
+                Kind::Share => self.initialize_share_states(group),
                 Kind::Streams => group.recheck_topology(&*self.topics),
             }
             group.recheck_topics(&*self.topics);
@@ -67,12 +67,17 @@ impl GroupCoordinator {
 
     /// Performs a member's next reconciliation step and renews its session. Returns whether its assignment
     /// changed.
-    pub(super) fn advance(&mut self, group: &mut ModernGroup, id: &Name, owned: Option<&Units>) -> bool {
+    pub(super) fn reconcile_member(
+        &mut self,
+        group: &mut ModernGroup,
+        id: &Name,
+        owned: Option<&Units>,
+    ) -> bool {
         self.refresh(group);
         let mut has_changes = false;
-        if let Some(next) = group.next_step(id, owned, &*self.topics) {
+        if let Some(next) = group.next_assignment(id, owned, &*self.topics) {
             has_changes = !next.assigned.keys().eq(group.members[id].current.assigned.keys());
-            self.await_step(group, id, next.progress == Progress::Unrevoked);
+            self.set_rebalance_deadline(group, id, next.progress == ReconciliationState::Unrevoked);
             group.set_current(id, next);
         }
         self.renew_session(group, id);
@@ -81,30 +86,35 @@ impl GroupCoordinator {
 
     /// Starts the rebalance timeout within which a member must complete the requested step, or clears it if
     /// `is_awaited` is false.
-    pub(super) fn await_step(&self, group: &mut ModernGroup, id: &str, is_awaited: bool) {
+    pub(super) fn set_rebalance_deadline(&self, group: &mut ModernGroup, id: &str, is_awaited: bool) {
         let Some(member) = group.members.get_mut(id) else { return };
         let timeout_ms = u64::try_from(member.profile.rebalance_timeout_ms).unwrap_or(0);
-        member.step_ends_ms = is_awaited.then(|| self.deadline_in(timeout_ms));
+        member.rebalance_deadline_ms = is_awaited.then(|| self.deadline_in(timeout_ms));
     }
 
     pub(super) fn renew_session(&mut self, group: &mut ModernGroup, id: &Name) {
-        let of_group_ms = group.limits().session_timeout_ms;
+        let group_timeout_ms = group.limits().session_timeout_ms;
         let Some(member) = group.members.get_mut(id) else { return };
-        let own_ms = member.profile.classic.as_ref().map(|classic| classic.session_timeout_ms.unsigned_abs());
-        member.session_ends_ms = self.deadline_in(own_ms.map_or(of_group_ms, u64::from));
-        self.watch(&group.id, id, member);
+        let member_timeout_ms =
+            member.profile.classic.as_ref().map(|classic| classic.session_timeout_ms.unsigned_abs());
+        member.session_deadline_ms = self.deadline_in(member_timeout_ms.map_or(group_timeout_ms, u64::from));
+        self.schedule_member_timer(&group.id, id, member);
     }
 
     /// Restarts the timeouts of all members of a loaded or converted group, so that loading or converting
     /// does not expire any member.
-    pub(super) fn renew_all(&mut self, group: &mut ModernGroup) {
+    pub(super) fn restart_member_timeouts(&mut self, group: &mut ModernGroup) {
         for id in group.members.keys().cloned().collect::<Vec<_>>() {
-            self.await_step(group, &id, group.members[&id].current.progress == Progress::Unrevoked);
+            self.set_rebalance_deadline(
+                group,
+                &id,
+                group.members[&id].current.progress == ReconciliationState::Unrevoked,
+            );
             self.renew_session(group, &id);
         }
     }
 
-    fn watch(&mut self, group: &Name, id: &Name, member: &mut Member) {
+    fn schedule_member_timer(&mut self, group: &Name, id: &Name, member: &mut Member) {
         let due_ms = due_ms(member);
         if member.timer_ms.is_none_or(|timer_ms| due_ms < timer_ms) {
             let due_ms = Some(due_ms - due_ms % TIMER_GRANULARITY_MS)
@@ -116,29 +126,32 @@ impl GroupCoordinator {
     }
 
     /// Handles a member's timer.
-    pub(crate) fn member_is_due(&mut self, group_id: &Name, id: &Name) {
+    pub(crate) fn on_member_timer(&mut self, group_id: &Name, id: &Name) {
         let Some(mut group) = self.modern.groups.remove(group_id) else { return };
         if let Some(member) = group.members.get_mut(id) {
             member.timer_ms = None;
             if due_ms(member) > self.clock.now_ms {
-                self.watch(group_id, id, member);
+                self.schedule_member_timer(group_id, id, member);
             } else {
-                let is_silent = member.session_ends_ms <= self.clock.now_ms;
-                let reason =
-                    if is_silent { "its session timed out" } else { "it exceeded its rebalance timeout" };
+                let is_session_expired = member.session_deadline_ms <= self.clock.now_ms;
+                let reason = if is_session_expired {
+                    "its session timed out"
+                } else {
+                    "it exceeded its rebalance timeout"
+                };
                 tracing::info!(group = &**group_id, member = &**id, "removing a group member: {reason}");
                 self.remove_member(&mut group, id);
             }
         }
-        self.put_back(group);
+        self.reinsert_and_persist(group);
     }
 
     /// Removes a member permanently and releases its units.
     pub(super) fn remove_member(&mut self, group: &mut ModernGroup, id: &Name) {
         self.timers.cancel(&TimerKey::Member { group: group.id.clone(), member_id: id.clone() });
         if let Some(member) = group.remove(id) {
-            group.application.member_has_gone(&member, group.members.is_empty());
-            group.raise_epoch();
+            group.application.on_member_removed(&member, group.members.is_empty());
+            group.bump_epoch();
         }
         if group.members.is_empty() {
             group.next_target_ms = 0;
@@ -147,14 +160,15 @@ impl GroupCoordinator {
 
     /// Returns the interval until a member's next heartbeat.
     pub(super) fn heartbeat_interval_ms(&self, group: &ModernGroup, id: &Name) -> i32 {
-        let (usual_ms, count) = (group.limits().heartbeat_interval_ms, group.members.len() as u64);
-        let is_hurried = (count > 1 && self.clock.now_ms < group.fast_heartbeats_until_ms)
+        let (configured_ms, count) = (group.limits().heartbeat_interval_ms, group.members.len() as u64);
+        let is_fast = (count > 1 && self.clock.now_ms < group.fast_heartbeats_until_ms)
             || !group.is_reconciled(&group.members[id])
             || group.shared.values().any(|topic| topic.is_changing());
-        let hurried_ms = (usual_ms / HEARTBEAT_SPEEDUP)
+        let fast_interval_ms = (configured_ms / HEARTBEAT_SPEEDUP)
             .max(count * 1_000 / FAST_HEARTBEATS_PER_SECOND_MAX)
             .max(FAST_HEARTBEAT_INTERVAL_MS_MIN);
-        i32::try_from(if is_hurried { hurried_ms.min(usual_ms) } else { usual_ms }).unwrap_or(i32::MAX)
+        i32::try_from(if is_fast { fast_interval_ms.min(configured_ms) } else { configured_ms })
+            .unwrap_or(i32::MAX)
     }
 }
 
@@ -164,18 +178,18 @@ impl ModernGroup {
     pub(crate) fn admit(&mut self, id: &Name, epoch: i32, owned: Option<&Units>) -> Result<(), Fault> {
         let Some(member) = self.members.get(id) else {
             if epoch != 0 {
-                return Err(self.no_member(id));
+                return Err(self.unknown_member_error(id));
             }
-            let most = self.limits().members_max;
-            if self.members.len() >= most {
+            let members_max = self.limits().members_max;
+            if self.members.len() >= members_max {
                 let reason = format!(
-                    "The group has reached its limit of {most} members (group.{}.max.size).",
+                    "The group has reached its limit of {members_max} members (group.{}.max.size).",
                     self.kind.name()
                 );
                 return Err(Fault::new(ErrorCode::GroupMaxSizeReached, reason));
             }
             self.insert(id, Member::default());
-            self.raise_epoch();
+            self.bump_epoch();
             return Ok(());
         };
         let now = &member.current;
@@ -185,10 +199,10 @@ impl ModernGroup {
             self.kind == Kind::Share
                 || owned.is_some_and(|owned| owned.iter().all(|unit| now.assigned.contains_key(unit)))
         };
-        let is_one_behind = epoch == now.previous_epoch && epoch < now.epoch;
+        let is_previous_epoch = epoch == now.previous_epoch && epoch < now.epoch;
         if epoch == 0
             || epoch == now.epoch
-            || (is_one_behind && is_harmless())
+            || (is_previous_epoch && is_harmless())
             || is_planted(Bug::AnyMemberEpoch)
         {
             return Ok(());
@@ -200,12 +214,12 @@ impl ModernGroup {
         Err(Fault::new(ErrorCode::FencedMemberEpoch, reason))
     }
 
-    pub(crate) fn no_member(&self, id: &str) -> Fault {
+    pub(crate) fn unknown_member_error(&self, id: &str) -> Fault {
         Fault::new(ErrorCode::UnknownMemberId, format!("Member {id} is not a member of group {}.", self.id))
     }
 
     /// Returns a member's profile, updated with the client details that every request carries.
-    pub(crate) fn profile_by(
+    pub(crate) fn updated_profile(
         &self,
         id: &Name,
         sender: &Sender<'_>,
@@ -227,12 +241,12 @@ impl ModernGroup {
     pub(crate) fn resubscribe(&mut self, id: &Name, profile: Profile) {
         let before = &self.members[id].profile;
         if before.topic_names != profile.topic_names || before.topic_regex != profile.topic_regex {
-            self.raise_epoch();
+            self.bump_epoch();
         }
         self.set_profile(id, profile);
     }
 }
 
 fn due_ms(member: &Member) -> u64 {
-    member.session_ends_ms.min(member.step_ends_ms.unwrap_or(u64::MAX))
+    member.session_deadline_ms.min(member.rebalance_deadline_ms.unwrap_or(u64::MAX))
 }

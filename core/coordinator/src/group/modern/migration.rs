@@ -11,7 +11,7 @@ use kafka_protocol::ResponseError;
 
 use super::Kind;
 use super::group::ModernGroup;
-use super::member::{Current, Member, Profile, Source, Units, listed};
+use super::member::{CurrentAssignment, Member, Profile, Source, Units, group_units_by_source};
 use super::records::Classic;
 use crate::group::classic::member::Member as ClassicMember;
 use crate::group::classic::{CONSUMER_PROTOCOL_TYPE, Group, State};
@@ -25,7 +25,7 @@ const EMBEDDED_VERSION_MAX: i16 = 3;
 
 impl GroupCoordinator {
     /// Replaces a classic group with a modern group.
-    pub(super) fn take_over_classic(&mut self, kind: Kind, id: &Name) -> Result<Box<ModernGroup>, Fault> {
+    pub(super) fn replace_classic_group(&mut self, kind: Kind, id: &Name) -> Result<Box<ModernGroup>, Fault> {
         let (classic, mut group) = (&self.groups[id], ModernGroup::new(id.clone(), kind));
         group.settings = self.topics.settings(id);
         match kind {
@@ -47,7 +47,7 @@ impl GroupCoordinator {
                 .for_each(|member| self.fail_pending_requests(member, ResponseError::RebalanceInProgress));
         }
         group.replaces_classic = true;
-        self.renew_all(&mut group);
+        self.restart_member_timeouts(&mut group);
         Ok(group)
     }
 
@@ -65,10 +65,11 @@ impl GroupCoordinator {
         (group.epoch, group.target_epoch) = (epoch.max(1), epoch.max(1));
         let mut claims = Vec::new();
         for (id, member) in &classic.members {
-            let (profile, mut target, claimed) = self.converted(member)?;
+            let (profile, mut target, claimed) = self.convert_classic_member(member)?;
             target.retain(|unit| !group.is_taken(id, unit));
             let assigned = target.iter().map(|unit| (unit.clone(), epoch)).collect();
-            let current = Current { epoch, previous_epoch: epoch, assigned, ..Current::default() };
+            let current =
+                CurrentAssignment { epoch, previous_epoch: epoch, assigned, ..CurrentAssignment::default() };
             group.insert(id, Member { profile, target, current, ..Member::default() });
             claims.push((id, claimed));
         }
@@ -84,12 +85,15 @@ impl GroupCoordinator {
         if !group.fits_one_batch() {
             return Err("its members' subscriptions exceed 4 MiB; stop the members first");
         }
-        group.raise_epoch();
+        group.bump_epoch();
         Ok(())
     }
 
     /// Returns a classic member's profile, its assignment, and the partitions that it owned when it joined.
-    fn converted(&self, member: &ClassicMember) -> Result<(Profile, Units, Units), &'static str> {
+    fn convert_classic_member(
+        &self,
+        member: &ClassicMember,
+    ) -> Result<(Profile, Units, Units), &'static str> {
         const UNREADABLE: &str = "a member's subscription or assignment cannot be decoded";
         let (_, metadata) = member.protocols.first().ok_or(UNREADABLE)?;
         let subscription = Subscription::decode(metadata, &*self.topics).map_err(|_| UNREADABLE)?;
@@ -143,12 +147,16 @@ impl GroupCoordinator {
             });
             self.restart_session(&classic, id);
         }
-        (classic.protocol_type, classic.protocol) = (Some(CONSUMER_PROTOCOL_TYPE.into()), classic.vote());
+        (classic.protocol_type, classic.protocol) =
+            (Some(CONSUMER_PROTOCOL_TYPE.into()), classic.select_protocol());
         (classic.state, classic.is_committed) = (State::Stable, true);
         // Store the group without a leader. If another coordinator loads this record, the missing leader
         // shows that a rebalance is still due.
         let value = GroupValue { leader: None, ..classic.to_record(&classic.assignments()) };
-        self.erase(group, Some(Change::Group { group: classic.id.clone(), value: Some(value) }));
+        self.delete_group_records(
+            group,
+            Some(Change::Group { group: classic.id.clone(), value: Some(value) }),
+        );
         self.prepare_rebalance(&mut classic);
         self.put(classic);
     }
@@ -156,7 +164,7 @@ impl GroupCoordinator {
     /// Converts an empty modern group to an empty classic group that holds only its offsets.
     pub(super) fn convert_to_simple(&mut self, id: &Name) {
         let Some(mut group) = self.modern.groups.remove(id) else { return };
-        self.erase(&mut group, None);
+        self.delete_group_records(&mut group, None);
         let mut simple = Group::new(id.clone(), self.clock.wall_ms);
         simple.is_committed = true;
         self.put(simple);
@@ -166,7 +174,7 @@ impl GroupCoordinator {
 impl ModernGroup {
     /// Whether the group can be downgraded. A classic group has a single generation and cannot represent
     /// pending revocations.
-    pub(crate) fn can_be_classic(&self) -> bool {
+    pub(crate) fn can_downgrade(&self) -> bool {
         let mut all = self.members.values().map(|member| &member.current);
         let epoch = all.clone().next().map(|first| first.epoch);
         self.is_all_classic()
@@ -235,7 +243,7 @@ fn partitions(reader: &mut Reader<'_>, topics: &dyn Topics) -> Result<Units, Wir
 pub(super) fn encode_assignment(member: &Member, topics: &dyn Topics) -> Bytes {
     let first = member.profile.classic.iter().flat_map(|classic| &classic.protocols).next();
     let version = first.and_then(|first| record_reader(&first.metadata).i16().ok()).unwrap_or(0);
-    let rows = listed(member.current.assigned.keys(), Source::topic).into_iter();
+    let rows = group_units_by_source(member.current.assigned.keys(), Source::topic).into_iter();
     let rows: Vec<_> =
         rows.filter_map(|row| Some((topics.topic_by_id(&row.of)?.name, row.partitions))).collect();
     let mut bytes = BytesMut::new();

@@ -118,29 +118,34 @@ impl GroupCoordinator {
             Ask::StreamsGroupHeartbeat(heartbeat) => {
                 self.streams_heartbeat(sender, heartbeat).map(Answer::StreamsGroupHeartbeat)
             }
-            Ask::ConsumerGroupDescribe(_) => {
-                self.sole(Kind::Consumer, request).map(|group| group.describe_consumers(&*self.topics))
-            }
-            Ask::ShareGroupDescribe(_) => {
-                self.sole(Kind::Share, request).map(|group| group.describe_share_members(&*self.topics))
-            }
+            Ask::ConsumerGroupDescribe(_) => self
+                .single_group(Kind::Consumer, request)
+                .map(|group| group.describe_consumers(&*self.topics)),
+            Ask::ShareGroupDescribe(_) => self
+                .single_group(Kind::Share, request)
+                .map(|group| group.describe_share_members(&*self.topics)),
             Ask::StreamsGroupDescribe(requested) => {
-                self.sole(Kind::Streams, request).map(|group| group.describe_streams(requested))
+                self.single_group(Kind::Streams, request).map(|group| group.describe_streams(requested))
             }
             // Kafka's response without a plugin. Clients send this request only if a heartbeat asks for it.
             Ask::StreamsGroupTopologyDescriptionUpdate(_) => Err(Fault::new(
                 ErrorCode::UnsupportedVersion,
                 "The broker has no streams group topology description plugin configured.",
             )),
-            Ask::DescribeShareGroupOffsets(requested) => return self.describe_starts(waiter, requested),
-            Ask::AlterShareGroupOffsets(requested) => match self.alter_starts(waiter, requested) {
+            Ask::DescribeShareGroupOffsets(requested) => {
+                return self.describe_share_group_offsets(waiter, requested);
+            }
+            Ask::AlterShareGroupOffsets(requested) => match self.alter_share_group_offsets(waiter, requested)
+            {
                 Ok(()) => return,
                 Err(fault) => Err(fault),
             },
-            Ask::DeleteShareGroupOffsets(requested) => match self.delete_starts(waiter, requested) {
-                Ok(()) => return,
-                Err(fault) => Err(fault),
-            },
+            Ask::DeleteShareGroupOffsets(requested) => {
+                match self.delete_share_group_offsets(waiter, requested) {
+                    Ok(()) => return,
+                    Err(fault) => Err(fault),
+                }
+            }
             // These requests go to partition leaders, not to the coordinator.
             Ask::ShareFetch(_) | Ask::ShareAcknowledge(_) => Err(ErrorCode::InvalidRequest.into()),
         };
@@ -150,7 +155,7 @@ impl GroupCoordinator {
 
     /// Returns the group that a request refers to. The request handler has already split multi-group
     /// requests, so there is only one.
-    fn sole(&self, kind: Kind, request: &ModernRequest) -> Result<&ModernGroup, Fault> {
+    fn single_group(&self, kind: Kind, request: &ModernRequest) -> Result<&ModernGroup, Fault> {
         let id = request.groups().pop().filter(|id| !id.is_empty()).ok_or(ErrorCode::InvalidGroupId)?;
         let group = self.modern.groups.get(&id).filter(|group| group.kind == kind);
         group.map(Box::as_ref).ok_or_else(|| self.not_found(kind, &id))
@@ -172,7 +177,7 @@ fn require(is_ok: bool, reason: &str) -> Result<(), Fault> {
 }
 
 /// Rejects member metadata that is too large for Kafka's coordinator to store.
-fn require_small(value: Option<&impl Wire>) -> Result<(), Fault> {
+fn check_metadata_size(value: Option<&impl Wire>) -> Result<(), Fault> {
     let fits = value.is_none_or(|value| value.to_versioned(0).is_ok_and(|bytes| bytes.len() <= 1 << 20));
     require(fits, "A member's subscription, topology and client tags must not exceed 1 MiB each.")
 }

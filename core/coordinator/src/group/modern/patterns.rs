@@ -54,32 +54,38 @@ impl GroupCoordinator {
         &self,
         group: &mut ModernGroup,
         id: &Name,
-        sight: Option<&dyn TopicVisibility>,
+        visibility: Option<&dyn TopicVisibility>,
     ) {
         let Some(text) = group.members[id].profile.topic_regex.clone() else { return };
-        if group.patterns.get_mut(&text).is_some_and(|pattern| self.renew_pattern(&text, pattern)) {
+        if group.patterns.get_mut(&text).is_some_and(|pattern| self.refresh_pattern(&text, pattern)) {
             group.changed.insert(Part::Regex(text.clone()));
             group.topics_seen = None;
-            group.raise_epoch();
+            group.bump_epoch();
         }
         let matched = &group.patterns[&text].topics;
-        let unseen = sight.into_iter().flat_map(|sight| matched.iter().filter(|name| !sight.sees(name)));
-        let hidden: BTreeSet<Name> = unseen.cloned().collect();
-        let Some(member) = group.members.get_mut(id).filter(|member| member.hidden != hidden) else { return };
+        let unauthorized = visibility
+            .into_iter()
+            .flat_map(|visibility| matched.iter().filter(|name| !visibility.sees(name)));
+        let hidden: BTreeSet<Name> = unauthorized.cloned().collect();
+        let Some(member) = group.members.get_mut(id).filter(|member| member.unauthorized_topics != hidden)
+        else {
+            return;
+        };
         // Hidden topics are not persisted, so a new coordinator recomputes them. That alone must not change
         // the group epoch.
         let units = member.target.iter().chain(member.current.assigned.keys());
-        let mut has = units.filter_map(|(source, _)| self.topics.topic_by_id(source.topic()?));
-        let matters = !member.hidden.is_subset(&hidden) || has.any(|topic| hidden.contains(&topic.name));
-        member.hidden = hidden;
-        if matters {
+        let mut assigned_topics = units.filter_map(|(source, _)| self.topics.topic_by_id(source.topic()?));
+        let affects_assignment = !member.unauthorized_topics.is_subset(&hidden)
+            || assigned_topics.any(|topic| hidden.contains(&topic.name));
+        member.unauthorized_topics = hidden;
+        if affects_assignment {
             group.changed.insert(Part::Member(id.clone()));
-            group.raise_epoch();
+            group.bump_epoch();
         }
     }
 
     /// Re-evaluates an expression if due. Returns whether the matched topics changed.
-    fn renew_pattern(&self, text: &str, pattern: &mut Pattern) -> bool {
+    fn refresh_pattern(&self, text: &str, pattern: &mut Pattern) -> bool {
         let version = Some(self.modern.topics_version);
         if pattern.topics_seen == version || self.clock.now_ms < pattern.paused_until_ms {
             return false;
@@ -91,10 +97,10 @@ impl GroupCoordinator {
         let matches =
             |name: &&Name| pattern.compiled.as_ref().is_some_and(|regex| regex.is_match(name.as_bytes()));
         let topics: BTreeSet<Name> = names.into_iter().filter(matches).cloned().collect();
-        let should_log = topics != pattern.topics;
-        if should_log {
+        let has_changed = topics != pattern.topics;
+        if has_changed {
             (pattern.topics, pattern.wall_ms) = (topics, self.clock.wall_ms);
         }
-        should_log
+        has_changed
     }
 }

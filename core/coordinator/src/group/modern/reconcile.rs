@@ -15,17 +15,22 @@ use chronik_wal_format::planted::{Bug, is_planted};
 
 use super::Kind;
 use super::group::ModernGroup;
-use super::member::{Current, Held, Member, Progress, Source, Unit, Units};
+use super::member::{CurrentAssignment, Member, ReconciliationState, Source, Unit, Units, UnitsWithEpochs};
 use super::records::Part;
 use crate::{Name, Topics};
 
 impl ModernGroup {
     /// Returns a member's next assignment, or `None` if nothing changes. `owned` is the set of units that the
     /// member reports; if absent, the member is assumed to own everything it was assigned.
-    pub(crate) fn next_step(&self, id: &Name, owned: Option<&Units>, topics: &dyn Topics) -> Option<Current> {
+    pub(crate) fn next_assignment(
+        &self,
+        id: &Name,
+        owned: Option<&Units>,
+        topics: &dyn Topics,
+    ) -> Option<CurrentAssignment> {
         let member = self.members.get(id)?;
         let now = &member.current;
-        let may_own = |units: &Held| {
+        let may_own = |units: &UnitsWithEpochs| {
             self.kind != Kind::Share
                 && units.keys().any(|unit| owned.is_none_or(|owned| owned.contains(unit)))
         };
@@ -33,37 +38,45 @@ impl ModernGroup {
         // computed.
         let has_new_profile = || self.changed.contains(&Part::Member(id.clone()));
         match now.progress {
-            Progress::Stable if now.epoch == self.target_epoch && !has_new_profile() => return None,
-            Progress::Unrevoked if may_own(&now.revoking) => return None,
+            ReconciliationState::Stable if now.epoch == self.target_epoch && !has_new_profile() => {
+                return None;
+            }
+            ReconciliationState::Unrevoked if may_own(&now.revoking) => return None,
             _ => {}
         }
-        let target = self.wanted_target(member, topics);
-        let (mut assigned, revoking): (Held, Held) =
+        let target = self.subscribed_target(member, topics);
+        let (mut assigned, revoking): (UnitsWithEpochs, UnitsWithEpochs) =
             now.assigned.clone().into_iter().partition(|(unit, _)| target.contains(unit));
         let previous_epoch = now.epoch;
         if may_own(&revoking) {
-            return Some(Current {
+            return Some(CurrentAssignment {
                 epoch: now.epoch,
                 previous_epoch,
-                progress: Progress::Unrevoked,
+                progress: ReconciliationState::Unrevoked,
                 assigned,
                 revoking,
             });
         }
-        let (epoch, mut progress) = (self.target_epoch, Progress::Stable);
+        let (epoch, mut progress) = (self.target_epoch, ReconciliationState::Stable);
         for unit in target.into_iter().filter(|unit| !now.assigned.contains_key(unit)) {
             if self.is_taken(id, unit) {
-                progress = Progress::Unreleased;
+                progress = ReconciliationState::Unreleased;
             } else {
                 assigned.insert(unit.clone(), epoch);
             }
         }
-        let should_log = (epoch, progress, &assigned) != (now.epoch, now.progress, &now.assigned);
-        should_log.then(|| Current { epoch, previous_epoch, progress, assigned, revoking: Held::new() })
+        let has_changed = (epoch, progress, &assigned) != (now.epoch, now.progress, &now.assigned);
+        has_changed.then(|| CurrentAssignment {
+            epoch,
+            previous_epoch,
+            progress,
+            assigned,
+            revoking: UnitsWithEpochs::new(),
+        })
     }
 
     /// Returns the member's target assignment, restricted to topics that it still subscribes to.
-    fn wanted_target<'a>(&self, member: &'a Member, topics: &dyn Topics) -> BTreeSet<&'a Unit> {
+    fn subscribed_target<'a>(&self, member: &'a Member, topics: &dyn Topics) -> BTreeSet<&'a Unit> {
         let ids: BTreeSet<_> =
             self.subscription(member).filter_map(|name| Some(topics.topic(name)?.id)).collect();
         member.target.iter().filter(|(source, _)| source.topic().is_none_or(|id| ids.contains(id))).collect()

@@ -12,9 +12,9 @@ use chronik_net_codec::{ErrorCode, Fault};
 use kafka_protocol::messages::DeleteGroupsRequest;
 
 use super::group::ModernGroup;
-use super::member::LEAVES;
-use super::share_requests::{Purpose, Then};
-use super::{Kind, Sender, is_blank, require, require_small};
+use super::member::LEAVE_GROUP_MEMBER_EPOCH;
+use super::share_requests::{Continuation, Purpose};
+use super::{Kind, Sender, check_metadata_size, is_blank, require};
 use crate::group::classic::member::Waiter;
 use crate::share::{MEMBER_ID_BYTES_MAX, Operation, ShareKey};
 use crate::{GroupCoordinator, Name};
@@ -32,37 +32,39 @@ impl GroupCoordinator {
         )?;
         require(!is_blank(Some(&heartbeat.group_id)), "GroupId can't be empty.")?;
         require(!is_blank(heartbeat.rack_id.as_ref()), "RackId can't be empty.")?;
-        require_small(heartbeat.topic_names.as_ref())?;
-        require(epoch >= LEAVES, "MemberEpoch is invalid.")?;
+        check_metadata_size(heartbeat.topic_names.as_ref())?;
+        require(epoch >= LEAVE_GROUP_MEMBER_EPOCH, "MemberEpoch is invalid.")?;
         let subscribes = heartbeat.topic_names.as_ref().is_some_and(|names| !names.is_empty());
         require(epoch != 0 || subscribes, "SubscribedTopicNames must be set in first request.")?;
-        self.in_group(Kind::Share, &heartbeat.group_id, epoch == 0, |this, group| {
-            if epoch == LEAVES {
-                return this.leave(group, id, None, LEAVES);
+        self.with_modern_group(Kind::Share, &heartbeat.group_id, epoch == 0, |this, group| {
+            if epoch == LEAVE_GROUP_MEMBER_EPOCH {
+                return this.leave(group, id, None, LEAVE_GROUP_MEMBER_EPOCH);
             }
             group.admit(id, epoch, None)?;
-            let mut profile = group.profile_by(id, sender, heartbeat.rack_id.as_ref(), -1);
+            let mut profile = group.updated_profile(id, sender, heartbeat.rack_id.as_ref(), -1);
             if let Some(names) = &heartbeat.topic_names {
                 profile.subscribe(names);
             }
             group.resubscribe(id, profile);
-            let has_changes = this.advance(group, id, None);
+            let has_changes = this.reconcile_member(group, id, None);
             Ok(this.heartbeat_response(group, id, has_changes || heartbeat.topic_names.is_some(), epoch))
         })
     }
 
     /// Handles DescribeShareGroupOffsets for one group. A partition without a share-partition state gets
     /// start offset −1 and no error.
-    pub(super) fn describe_starts(&mut self, waiter: Waiter, request: &DescribeShareOffsets) {
+    pub(super) fn describe_share_group_offsets(&mut self, waiter: Waiter, request: &DescribeShareOffsets) {
         let requested = request.groups.first().cloned().unwrap_or_default();
         let shared = self.modern.groups.get(&requested.group_id).map(|group| &group.shared);
         let all = || {
-            let ready =
-                shared.into_iter().flat_map(|shared| shared.values()).filter(|topic| topic.ready_count > 0);
+            let ready = shared
+                .into_iter()
+                .flat_map(|shared| shared.values())
+                .filter(|topic| topic.initialized_count > 0);
             ready
                 .map(|topic| Partitions {
                     of: topic.name.clone(),
-                    partitions: (0..).take(topic.ready_count).collect(),
+                    partitions: (0..).take(topic.initialized_count).collect(),
                     epochs: None,
                 })
                 .collect()
@@ -72,7 +74,8 @@ impl GroupCoordinator {
             partitions.sort_unstable();
             partitions.dedup();
             let topic_id = self.topics.topic(&topic_name).map(|topic| topic.id).unwrap_or_default();
-            let count = shared.and_then(|shared| shared.get(&topic_id)).map_or(0, |topic| topic.ready_count);
+            let count =
+                shared.and_then(|shared| shared.get(&topic_id)).map_or(0, |topic| topic.initialized_count);
             for (row, partition) in
                 partitions.iter().enumerate().filter(|(_, number)| (0..count as i32).contains(number))
             {
@@ -96,21 +99,25 @@ impl GroupCoordinator {
         }
         let group = GroupStarts { group_id: requested.group_id.clone(), topics, fault: Fault::default() };
         let call = self.modern.share_requests.next_call();
-        let then = Then::Describe { group, missing: wanted.len() };
+        let continuation = Continuation::Describe { group, missing: wanted.len() };
         for (index, key) in wanted {
             self.send_share_request(key, Operation::Summary, Purpose::Describe { call, place: index });
         }
-        self.await_share_requests(call, waiter, &requested.group_id, then);
+        self.await_share_requests(call, waiter, &requested.group_id, continuation);
     }
 
     /// Handles AlterShareGroupOffsets, which discards the delivery state of the given partitions.
-    pub(super) fn alter_starts(&mut self, waiter: Waiter, request: &AlterShareOffsets) -> Result<(), Fault> {
-        let topics = self.in_empty_group(&request.group_id, true, |this, group| {
+    pub(super) fn alter_share_group_offsets(
+        &mut self,
+        waiter: Waiter,
+        request: &AlterShareOffsets,
+    ) -> Result<(), Fault> {
+        let topics = self.with_empty_share_group(&request.group_id, true, |this, group| {
             let mut topics = Vec::new();
             for requested in &request.topics {
                 let known = this.topics.topic(&requested.topic_name);
                 if let Some(known) = &known {
-                    this.share_topic(group, known);
+                    this.initialize_topic_share_states(group, known);
                 }
                 let mut partitions = Vec::new();
                 for row in &requested.partitions {
@@ -142,21 +149,21 @@ impl GroupCoordinator {
         })?;
         let response =
             ModernResponse::AlterShareGroupOffsets(ChangedOffsets { topics, ..Default::default() });
-        self.await_changes(waiter, &request.group_id, Then::Respond(response));
+        self.await_changes(waiter, &request.group_id, Continuation::Respond(response));
         Ok(())
     }
 
     /// Handles DeleteShareGroupOffsets.
-    pub(super) fn delete_starts(
+    pub(super) fn delete_share_group_offsets(
         &mut self,
         waiter: Waiter,
         request: &DeleteShareOffsets,
     ) -> Result<(), Fault> {
-        let topics = self.in_empty_group(&request.group_id, false, |this, group| {
+        let topics = self.with_empty_share_group(&request.group_id, false, |this, group| {
             let rows = request.topics.iter().map(|requested| {
                 let topic_id =
                     this.topics.topic(&requested.topic_name).map(|topic| topic.id).unwrap_or_default();
-                let fault = match this.unshare_topic(group, topic_id) {
+                let fault = match this.delete_topic_share_states(group, topic_id) {
                     true => Fault::default(),
                     false => Fault::new(
                         ErrorCode::UnknownTopicOrPartition,
@@ -169,7 +176,7 @@ impl GroupCoordinator {
         })?;
         let response =
             ModernResponse::DeleteShareGroupOffsets(ChangedOffsets { topics, ..Default::default() });
-        self.await_changes(waiter, &request.group_id, Then::Respond(response));
+        self.await_changes(waiter, &request.group_id, Continuation::Respond(response));
         Ok(())
     }
 
@@ -181,20 +188,20 @@ impl GroupCoordinator {
             return false;
         };
         let (id, topics): (Name, Vec<_>) = (group.id.clone(), group.shared.keys().copied().collect());
-        let outcome = self.in_empty_group(&id, false, |this, group| {
+        let outcome = self.with_empty_share_group(&id, false, |this, group| {
             for topic_id in topics {
-                this.unshare_topic(group, topic_id);
+                this.delete_topic_share_states(group, topic_id);
             }
         });
         if outcome.is_ok() {
-            self.await_changes(waiter, &id, Then::Delete(request.clone()));
+            self.await_changes(waiter, &id, Continuation::Delete(request.clone()));
         }
         outcome.is_ok()
     }
 
     /// Increments the epoch of an empty share group and runs `work` on the group. The new epoch lets share
     /// coordinators distinguish the resulting requests from older ones.
-    fn in_empty_group<T>(
+    fn with_empty_share_group<T>(
         &mut self,
         id: &Name,
         may_create: bool,
@@ -203,11 +210,11 @@ impl GroupCoordinator {
         if id.is_empty() {
             return Err(ErrorCode::InvalidGroupId.into());
         }
-        self.in_group(Kind::Share, id, may_create, |this, group| {
+        self.with_modern_group(Kind::Share, id, may_create, |this, group| {
             if !group.members.is_empty() {
                 return Err(Fault::new(ErrorCode::NonEmptyGroup, "The group is not empty."));
             }
-            group.raise_epoch();
+            group.bump_epoch();
             Ok(work(this, group))
         })
     }

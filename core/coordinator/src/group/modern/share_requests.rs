@@ -24,17 +24,17 @@ use crate::{
 };
 
 /// Delay before a rejected request is resent. A request without a reply is resent after ten times this delay.
-const AGAIN_MS: u64 = 100;
+const RETRY_BACKOFF_MS: u64 = 100;
 /// Interval at which a group with members refreshes its positions, which are used to compute lag. For an
 /// empty group, the interval is twelve times as long.
-const POSITIONS_MS: u64 = 5_000;
+const POSITION_REFRESH_INTERVAL_MS: u64 = 5_000;
 
-/// A topic for which a share group has share-partition states. The states of its first `ready_count`
+/// A topic for which a share group has share-partition states. The states of its first `initialized_count`
 /// partitions are initialized.
 #[derive(Default)]
 pub(super) struct SharedTopic {
     pub name: Name,
-    pub ready_count: usize,
+    pub initialized_count: usize,
     /// Number of partitions with a state, including states that are still being initialized.
     pub wanted_count: usize,
     /// Whether the topic's states are being deleted.
@@ -46,7 +46,7 @@ pub(super) struct SharedTopic {
 
 impl SharedTopic {
     pub(crate) fn is_changing(&self) -> bool {
-        self.is_being_deleted || self.ready_count < self.wanted_count
+        self.is_being_deleted || self.initialized_count < self.wanted_count
     }
 }
 
@@ -63,7 +63,7 @@ pub(super) enum Purpose {
 }
 
 /// The step that completes a client request once the share coordinators have replied.
-pub(super) enum Then {
+pub(super) enum Continuation {
     /// Send this response once the group has no state changes in flight.
     Respond(ModernResponse),
     /// Delete the group once it has no state changes in flight.
@@ -91,7 +91,7 @@ pub(super) struct ShareCoordinatorRequests {
     open: BTreeMap<i64, ShareCoordinatorRequest>,
     changes: BTreeMap<ShareKey, i64>,
     last_call: u64,
-    calls: BTreeMap<u64, (Waiter, Name, Then)>,
+    calls: BTreeMap<u64, (Waiter, Name, Continuation)>,
 }
 
 impl ShareCoordinatorRequests {
@@ -110,14 +110,17 @@ impl ShareCoordinatorRequests {
 
 impl GroupCoordinator {
     /// Initializes share-partition states for all subscribed topics.
-    pub(super) fn share_topics(&mut self, group: &mut ModernGroup) {
+    pub(super) fn initialize_share_states(&mut self, group: &mut ModernGroup) {
         let known: Vec<KnownTopic> =
             group.topic_names().into_iter().filter_map(|name| self.topics.topic(name)).collect();
-        known.iter().for_each(|topic| self.share_topic(group, topic));
-        self.timers.schedule_by(TimerKey::Positions(group.id.clone()), self.deadline_in(POSITIONS_MS));
+        known.iter().for_each(|topic| self.initialize_topic_share_states(group, topic));
+        self.timers.schedule_no_later_than(
+            TimerKey::Positions(group.id.clone()),
+            self.deadline_in(POSITION_REFRESH_INTERVAL_MS),
+        );
     }
 
-    pub(super) fn share_topic(&mut self, group: &mut ModernGroup, known: &KnownTopic) {
+    pub(super) fn initialize_topic_share_states(&mut self, group: &mut ModernGroup, known: &KnownTopic) {
         let topic = group
             .shared
             .entry(known.id)
@@ -127,7 +130,7 @@ impl GroupCoordinator {
         }
         // Partitions that were added to the topic later start at offset 0, because all of their records are
         // newer than the group.
-        let start = if topic.ready_count > 0 { 0 } else { -1 };
+        let start = if topic.initialized_count > 0 { 0 } else { -1 };
         let from = std::mem::replace(&mut topic.wanted_count, known.partition_count);
         group.changed.insert(Part::Topics);
         for partition in from..known.partition_count {
@@ -136,7 +139,7 @@ impl GroupCoordinator {
     }
 
     /// Starts deleting a topic's states. Returns whether the group had any.
-    pub(super) fn unshare_topic(&mut self, group: &mut ModernGroup, topic_id: Uuid) -> bool {
+    pub(super) fn delete_topic_share_states(&mut self, group: &mut ModernGroup, topic_id: Uuid) -> bool {
         let Some(topic) = group.shared.get_mut(&topic_id) else { return false };
         *topic = SharedTopic { name: topic.name.clone(), is_being_deleted: true, ..Default::default() };
         group.changed.insert(Part::Topics);
@@ -151,26 +154,29 @@ impl GroupCoordinator {
     }
 
     /// Resumes unfinished state changes after the group is loaded.
-    pub(super) fn resume_sharing(&mut self, group: &mut ModernGroup) {
+    pub(super) fn resume_share_state_changes(&mut self, group: &mut ModernGroup) {
         for topic_id in group.shared.keys().copied().collect::<Vec<_>>() {
             match (self.topics.topic_by_id(&topic_id), group.shared.get_mut(&topic_id)) {
                 (Some(known), Some(topic)) if !topic.is_being_deleted => {
-                    topic.wanted_count = topic.ready_count;
-                    self.share_topic(group, &known);
+                    topic.wanted_count = topic.initialized_count;
+                    self.initialize_topic_share_states(group, &known);
                 }
-                _ => drop(self.unshare_topic(group, topic_id)),
+                _ => drop(self.delete_topic_share_states(group, topic_id)),
             }
-            self.timers.schedule_by(TimerKey::Positions(group.id.clone()), self.deadline_in(POSITIONS_MS));
+            self.timers.schedule_no_later_than(
+                TimerKey::Positions(group.id.clone()),
+                self.deadline_in(POSITION_REFRESH_INTERVAL_MS),
+            );
         }
     }
 
     /// Removes a deleted topic from all share groups.
     pub(crate) fn shared_topic_deleted(&mut self, topic_id: Uuid) {
-        let sharing = self.modern.groups.values().filter(|group| group.shared.contains_key(&topic_id));
-        for id in sharing.map(|group| group.id.clone()).collect::<Vec<_>>() {
+        let share_groups = self.modern.groups.values().filter(|group| group.shared.contains_key(&topic_id));
+        for id in share_groups.map(|group| group.id.clone()).collect::<Vec<_>>() {
             let Some(mut group) = self.modern.groups.remove(&id) else { continue };
-            self.unshare_topic(&mut group, topic_id);
-            self.put_back(group);
+            self.delete_topic_share_states(&mut group, topic_id);
+            self.reinsert_and_persist(group);
         }
     }
 
@@ -228,16 +234,16 @@ impl GroupCoordinator {
         if !is_wanted {
             return drop(open.remove(&number));
         }
-        let mut wait_ms = AGAIN_MS / 10;
+        let mut wait_ms = RETRY_BACKOFF_MS / 10;
         if self.in_flight.range(..*request.after.get_or_insert(mark)).next().is_none() {
             self.actions.push(Action::Share(request.message.clone()));
-            (request.is_sent, wait_ms) = (true, AGAIN_MS * 10);
+            (request.is_sent, wait_ms) = (true, RETRY_BACKOFF_MS * 10);
         }
         self.timers.schedule(TimerKey::ShareCoordinatorRequest(number), self.deadline_in(wait_ms));
     }
 
     /// Handles a share coordinator's reply.
-    pub fn share_answered(&mut self, response: &ShareMessage, now_ms: u64, wall_ms: i64) {
+    pub fn on_share_reply(&mut self, response: &ShareMessage, now_ms: u64, wall_ms: i64) {
         self.clock = crate::group::service::Clock { now_ms, wall_ms };
         let timer = TimerKey::ShareCoordinatorRequest(response.number);
         let Some(purpose) =
@@ -246,14 +252,14 @@ impl GroupCoordinator {
             return;
         };
         if !response.is_final() && response.operation != Operation::End {
-            return self.timers.schedule(timer, self.deadline_in(AGAIN_MS));
+            return self.timers.schedule(timer, self.deadline_in(RETRY_BACKOFF_MS));
         }
         self.modern.share_requests.open.remove(&response.number);
         self.timers.cancel(&timer);
         let ShareKey { group, topic_id, partition } = &response.key;
         match purpose {
-            Purpose::Change => self.state_has_changed(response),
-            Purpose::Describe { call, place: index } => self.fill_row(call, index, response),
+            Purpose::Change => self.on_share_state_changed(response),
+            Purpose::Describe { call, place: index } => self.fill_described_partition(call, index, response),
             Purpose::Position => {
                 if let Some(topic) =
                     self.modern.groups.get_mut(group).and_then(|group| group.shared.get_mut(topic_id))
@@ -264,7 +270,7 @@ impl GroupCoordinator {
         }
     }
 
-    fn state_has_changed(&mut self, response: &ShareMessage) {
+    fn on_share_state_changed(&mut self, response: &ShareMessage) {
         let ShareKey { group: id, topic_id, .. } = &response.key;
         self.modern.share_requests.changes.remove(&response.key);
         let Some(mut group) = self.modern.groups.remove(id) else { return };
@@ -272,11 +278,11 @@ impl GroupCoordinator {
         // same id.
         if response.state.state_epoch > group.epoch {
             group.epoch = response.state.state_epoch;
-            group.raise_epoch();
+            group.bump_epoch();
         }
         if !self.modern.share_requests.is_changing(id, Some(*topic_id)) {
             match group.shared.get_mut(topic_id) {
-                Some(topic) if !topic.is_being_deleted => topic.ready_count = topic.wanted_count,
+                Some(topic) if !topic.is_being_deleted => topic.initialized_count = topic.wanted_count,
                 _ => drop(group.shared.remove(topic_id)),
             }
             group.topics_seen = None;
@@ -285,9 +291,9 @@ impl GroupCoordinator {
         // new coordinator can safely repeat all changes.
         if !self.modern.share_requests.is_changing(id, None) {
             group.changed.insert(Part::Topics);
-            self.timers.schedule_by(TimerKey::Positions(id.clone()), self.clock.now_ms);
+            self.timers.schedule_no_later_than(TimerKey::Positions(id.clone()), self.clock.now_ms);
         }
-        self.put_back(group);
+        self.reinsert_and_persist(group);
         let calls = self.modern.share_requests.calls.iter().filter(|(_, (_, group, _))| group == id);
         for call in calls.map(|(call, _)| *call).collect::<Vec<_>>() {
             match response.code() {
@@ -300,8 +306,9 @@ impl GroupCoordinator {
     /// Fills in one partition of a DescribeShareGroupOffsets response, in two steps. The share coordinator
     /// first provides the start offset. The partition leader then provides the end offset, from which the lag
     /// is computed.
-    fn fill_row(&mut self, call: u64, index: (usize, usize), response: &ShareMessage) {
-        let Some((_, _, Then::Describe { group, missing })) = self.modern.share_requests.calls.get_mut(&call)
+    fn fill_described_partition(&mut self, call: u64, index: (usize, usize), response: &ShareMessage) {
+        let Some((_, _, Continuation::Describe { group, missing })) =
+            self.modern.share_requests.calls.get_mut(&call)
         else {
             return;
         };
@@ -326,11 +333,11 @@ impl GroupCoordinator {
     }
 
     /// Requests the group's position in each of its partitions.
-    pub(crate) fn positions_are_due(&mut self, id: &Name) {
+    pub(crate) fn on_positions_timer(&mut self, id: &Name) {
         let Some(group) = self.modern.groups.get(id).filter(|group| !group.shared.is_empty()) else { return };
-        let is_at_rest = group.members.is_empty();
+        let is_empty = group.members.is_empty();
         let counts: Vec<(Uuid, usize)> =
-            group.shared.iter().map(|(id, topic)| (*id, topic.ready_count)).collect();
+            group.shared.iter().map(|(id, topic)| (*id, topic.initialized_count)).collect();
         for (topic_id, count) in counts {
             for partition in 0..count as i32 {
                 self.send_share_request(
@@ -342,17 +349,23 @@ impl GroupCoordinator {
         }
         self.timers.schedule(
             TimerKey::Positions(id.clone()),
-            self.deadline_in(POSITIONS_MS * if is_at_rest { 12 } else { 1 }),
+            self.deadline_in(POSITION_REFRESH_INTERVAL_MS * if is_empty { 12 } else { 1 }),
         );
     }
 
-    pub(super) fn await_changes(&mut self, waiter: Waiter, group: &Name, then: Then) {
+    pub(super) fn await_changes(&mut self, waiter: Waiter, group: &Name, continuation: Continuation) {
         let call = self.modern.share_requests.next_call();
-        self.await_share_requests(call, waiter, group, then);
+        self.await_share_requests(call, waiter, group, continuation);
     }
 
-    pub(super) fn await_share_requests(&mut self, call: u64, waiter: Waiter, group: &Name, then: Then) {
-        self.modern.share_requests.calls.insert(call, (waiter, group.clone(), then));
+    pub(super) fn await_share_requests(
+        &mut self,
+        call: u64,
+        waiter: Waiter,
+        group: &Name,
+        continuation: Continuation,
+    ) {
+        self.modern.share_requests.calls.insert(call, (waiter, group.clone(), continuation));
         let timeout_ms = u64::from(self.config.offsets_commit_timeout_ms.unsigned_abs());
         self.timers.schedule(TimerKey::Call(call), self.deadline_in(timeout_ms));
         self.end_call_if_done(call);
@@ -360,13 +373,14 @@ impl GroupCoordinator {
 
     fn end_call_if_done(&mut self, call: u64) {
         let share_requests = &mut self.modern.share_requests;
-        let is_done = share_requests.calls.get(&call).is_some_and(|(_, group, then)| match then {
-            Then::Describe { missing, .. } => *missing == 0,
-            _ => !share_requests.is_changing(group, None),
-        });
-        if is_done && let Some((waiter, _, then)) = share_requests.calls.remove(&call) {
+        let is_done =
+            share_requests.calls.get(&call).is_some_and(|(_, group, continuation)| match continuation {
+                Continuation::Describe { missing, .. } => *missing == 0,
+                _ => !share_requests.is_changing(group, None),
+            });
+        if is_done && let Some((waiter, _, continuation)) = share_requests.calls.remove(&call) {
             self.timers.cancel(&TimerKey::Call(call));
-            match then.into_response() {
+            match continuation.into_response() {
                 Ok(response) => self.reply_when_committed(waiter, response),
                 Err(request) => self.delete_groups(waiter, &request),
             }
@@ -375,11 +389,11 @@ impl GroupCoordinator {
 
     /// Fails a waiting client request. The state changes that the request started are not cancelled.
     pub(crate) fn reject_call(&mut self, call: u64, error: ResponseError) {
-        let Some((waiter, _, then)) = self.modern.share_requests.calls.remove(&call) else { return };
-        let response = match then.into_response() {
+        let Some((waiter, _, continuation)) = self.modern.share_requests.calls.remove(&call) else { return };
+        let response = match continuation.into_response() {
             Ok(response) => response.failed(error),
             Err(request) => {
-                GroupRequest::of_nobody(waiter.version, RequestKind::DeleteGroups(request)).refused(error)
+                GroupRequest::of_nobody(waiter.version, RequestKind::DeleteGroups(request)).rejected(error)
             }
         };
         self.reply(waiter, response);
@@ -394,7 +408,7 @@ impl GroupCoordinator {
     }
 }
 
-impl Then {
+impl Continuation {
     /// Returns the response, or the DeleteGroups request that remains to be handled.
     fn into_response(self) -> Result<GroupResponse, DeleteGroupsRequest> {
         Ok(GroupResponse::Modern(match self {

@@ -10,10 +10,10 @@ use chronik_net_codec::modern::{
 use chronik_net_codec::{Fault, Unsent};
 
 use super::group::ModernGroup;
-use super::member::{AWAY, Member, Source, Units, tasks, units};
+use super::member::{LEAVE_GROUP_STATIC_MEMBER_EPOCH, Member, Source, Units, tasks, units};
 use super::records::Part;
 use super::topology::{self, Layout, status};
-use super::{Kind, Sender, is_blank, require, require_small};
+use super::{Kind, Sender, check_metadata_size, is_blank, require};
 use crate::{GroupCoordinator, Name, Topics};
 
 /// Heartbeat interval while the application's internal topics are being created.
@@ -37,7 +37,7 @@ pub(super) struct Application {
     /// A counter that is incremented whenever the tasks of a member change, if that member has an endpoint.
     endpoint_epoch: i32,
     /// The member that requested an application shutdown.
-    stopped_by: Option<Name>,
+    shutdown_requested_by: Option<Name>,
 }
 
 impl Application {
@@ -60,12 +60,12 @@ impl Application {
         self.endpoint_epoch = (wall_ms % (1 << 30)) as i32;
     }
 
-    pub(crate) fn member_has_gone(&mut self, member: &Member, was_last: bool) {
-        self.tasks_have_changed(member);
-        self.stopped_by.take_if(|_| was_last);
+    pub(crate) fn on_member_removed(&mut self, member: &Member, was_last: bool) {
+        self.on_tasks_changed(member);
+        self.shutdown_requested_by.take_if(|_| was_last);
     }
 
-    fn tasks_have_changed(&mut self, member: &Member) {
+    fn on_tasks_changed(&mut self, member: &Member) {
         self.endpoint_epoch = self.endpoint_epoch.wrapping_add(i32::from(member.profile.endpoint.is_some()));
     }
 
@@ -94,13 +94,18 @@ impl ModernGroup {
         let now = (application.layout.blocked_reason.is_none(), self.settings.standby_count);
         if now != (application.is_valid, application.standby_count) {
             (application.is_valid, application.standby_count) = now;
-            self.raise_epoch();
+            self.bump_epoch();
         }
     }
 
     /// Rejects a topology that differs from the group's topology, unless its epoch is older. Also rejects
     /// reported tasks that are not part of the group's topology.
-    fn check_fit(&self, topology: Option<&Topology>, owned: Option<&Units>, id: &Name) -> Result<(), Fault> {
+    fn check_topology_and_tasks(
+        &self,
+        topology: Option<&Topology>,
+        owned: Option<&Units>,
+        id: &Name,
+    ) -> Result<(), Fault> {
         let application = &self.application;
         if let (Some(ours), Some(theirs)) = (&application.topology, topology) {
             let reason = "Topology updates are not supported yet: delete the group, or use a different \
@@ -113,10 +118,10 @@ impl ModernGroup {
             let count = index.and_then(|index| application.layout.task_counts.get(index));
             count.is_some_and(|count| usize::try_from(*number).is_ok_and(|number| number < *count))
         };
-        let was_given =
+        let was_assigned =
             |unit| member.current.assigned.contains_key(unit) || member.current.revoking.contains_key(unit);
         require(
-            owned.into_iter().flatten().all(|unit| was_given(unit) || exists(unit)),
+            owned.into_iter().flatten().all(|unit| was_assigned(unit) || exists(unit)),
             "The member reported a task that is not part of the topology.",
         )
     }
@@ -140,7 +145,10 @@ impl ModernGroup {
             )
         };
         all.extend(
-            application.stopped_by.as_ref().map(|id| status(Status::SHUTDOWN_APPLICATION, &is_requested(id))),
+            application
+                .shutdown_requested_by
+                .as_ref()
+                .map(|id| status(Status::SHUTDOWN_APPLICATION, &is_requested(id))),
         );
         all
     }
@@ -177,24 +185,29 @@ impl GroupCoordinator {
             topology::check(topology)?;
         }
         let id = &heartbeat.member_id;
-        self.in_group(Kind::Streams, &heartbeat.group_id, heartbeat.member_epoch == 0, |this, group| {
-            if heartbeat.member_epoch >= 0 {
-                return this.run_tasks(group, sender, heartbeat, topology);
-            }
-            if heartbeat.shutdown_application && group.members.contains_key(id) {
-                group.application.stopped_by.get_or_insert_with(|| id.clone());
-            }
-            this.leave(group, id, heartbeat.instance_id.as_deref(), heartbeat.member_epoch)?;
-            Ok(StreamsHeartbeatResponse {
-                member_id: id.clone(),
-                member_epoch: heartbeat.member_epoch,
-                status: Some(Vec::new()),
-                ..StreamsHeartbeatResponse::default()
-            })
-        })
+        self.with_modern_group(
+            Kind::Streams,
+            &heartbeat.group_id,
+            heartbeat.member_epoch == 0,
+            |this, group| {
+                if heartbeat.member_epoch >= 0 {
+                    return this.apply_streams_heartbeat(group, sender, heartbeat, topology);
+                }
+                if heartbeat.shutdown_application && group.members.contains_key(id) {
+                    group.application.shutdown_requested_by.get_or_insert_with(|| id.clone());
+                }
+                this.leave(group, id, heartbeat.instance_id.as_deref(), heartbeat.member_epoch)?;
+                Ok(StreamsHeartbeatResponse {
+                    member_id: id.clone(),
+                    member_epoch: heartbeat.member_epoch,
+                    status: Some(Vec::new()),
+                    ..StreamsHeartbeatResponse::default()
+                })
+            },
+        )
     }
 
-    fn run_tasks(
+    fn apply_streams_heartbeat(
         &mut self,
         group: &mut ModernGroup,
         sender: &Sender<'_>,
@@ -206,14 +219,14 @@ impl GroupCoordinator {
         let owned: Option<Units> = lists.map(|(active, standby)| {
             units(active, Source::Active).chain(units(standby, Source::Standby)).collect()
         });
-        group.check_fit(topology.as_ref(), owned.as_ref(), id)?;
+        group.check_topology_and_tasks(topology.as_ref(), owned.as_ref(), id)?;
         self.check_instance(group, id, heartbeat.instance_id.as_deref(), heartbeat.member_epoch)?;
         group.admit(id, heartbeat.member_epoch, owned.as_ref())?;
         if is_first {
             group.next_target_ms = self.deadline_in(group.settings.initial_delay_ms);
         }
         let mut profile =
-            group.profile_by(id, sender, heartbeat.rack_id.as_ref(), heartbeat.rebalance_timeout_ms);
+            group.updated_profile(id, sender, heartbeat.rack_id.as_ref(), heartbeat.rebalance_timeout_ms);
         profile.topology_epoch = topology.as_ref().map_or(profile.topology_epoch, |topology| topology.epoch);
         profile.instance_id = heartbeat.instance_id.clone().or(profile.instance_id);
         profile.process_id = heartbeat.process_id.clone().unwrap_or(profile.process_id);
@@ -221,19 +234,19 @@ impl GroupCoordinator {
         profile.client_tags = heartbeat.client_tags.clone().unwrap_or(profile.client_tags);
         let is_other = group.set_profile(id, profile);
         if is_other {
-            group.raise_epoch();
+            group.bump_epoch();
         }
         if group.application.topology.is_none() {
             group.application.topology = topology;
             group.changed.insert(Part::Topics);
         }
         if heartbeat.shutdown_application {
-            group.application.stopped_by.get_or_insert_with(|| id.clone());
+            group.application.shutdown_requested_by.get_or_insert_with(|| id.clone());
         }
-        let has_changes = self.advance(group, id, owned.as_ref());
+        let has_changes = self.reconcile_member(group, id, owned.as_ref());
         let member = &group.members[id];
         if has_changes || is_other {
-            group.application.tasks_have_changed(member);
+            group.application.on_tasks_changed(member);
         }
         // A member whose reported tasks differ from its assignment may have missed a response.
         let differs = owned.is_some_and(|owned| !owned.iter().eq(member.current.assigned.keys()));
@@ -248,11 +261,11 @@ impl GroupCoordinator {
         &self,
         group: &ModernGroup,
         heartbeat: &StreamsHeartbeat,
-        tells_tasks: bool,
+        includes_tasks: bool,
     ) -> StreamsHeartbeatResponse {
         let (id, application) = (&heartbeat.member_id, &group.application);
         let member = &group.members[id];
-        let usual_ms = i32::try_from(group.limits().heartbeat_interval_ms).unwrap_or(i32::MAX);
+        let configured_ms = i32::try_from(group.limits().heartbeat_interval_ms).unwrap_or(i32::MAX);
         let has_old_endpoints =
             heartbeat.member_epoch == 0 || heartbeat.endpoint_epoch != application.endpoint_epoch;
         let mut response = StreamsHeartbeatResponse {
@@ -261,10 +274,10 @@ impl GroupCoordinator {
             heartbeat_interval_ms: match application.layout.blocked_reason.as_ref().map(|status| status.code)
             {
                 None => self.heartbeat_interval_ms(group, id),
-                Some(Status::MISSING_INTERNAL_TOPICS) => usual_ms.min(TOPIC_CREATION_INTERVAL_MS),
+                Some(Status::MISSING_INTERNAL_TOPICS) => configured_ms.min(TOPIC_CREATION_INTERVAL_MS),
                 // Do not shorten the interval: clients wait only two heartbeat intervals for missing source
                 // topics to appear.
-                Some(_) => usual_ms,
+                Some(_) => configured_ms,
             },
             acceptable_recovery_lag: RECOVERY_LAG,
             recovery_lag: RECOVERY_LAG.into(),
@@ -275,7 +288,7 @@ impl GroupCoordinator {
             missing_topics: Unsent(application.layout.missing.clone()),
             ..StreamsHeartbeatResponse::default()
         };
-        if tells_tasks {
+        if includes_tasks {
             let Tasks { active, standby, warmup } = tasks(member.current.assigned.keys());
             (response.active, response.standby, response.warmup) =
                 (Some(active), Some(standby), Some(warmup));
@@ -288,11 +301,14 @@ fn check(heartbeat: &StreamsHeartbeat) -> Result<(), Fault> {
     require(!is_blank(Some(&heartbeat.member_id)), "MemberId can't be empty.")?;
     require(!is_blank(Some(&heartbeat.group_id)), "GroupId can't be empty.")?;
     require(!is_blank(heartbeat.rack_id.as_ref()), "RackId can't be empty.")?;
-    require_small(heartbeat.topology.as_ref())?;
-    require_small(heartbeat.client_tags.as_ref())?;
+    check_metadata_size(heartbeat.topology.as_ref())?;
+    check_metadata_size(heartbeat.client_tags.as_ref())?;
     require(!is_blank(heartbeat.instance_id.as_ref()), "InstanceId can't be empty.")?;
-    require(heartbeat.member_epoch >= AWAY, "MemberEpoch is invalid.")?;
-    require(heartbeat.member_epoch != AWAY || heartbeat.instance_id.is_some(), "InstanceId can't be null.")?;
+    require(heartbeat.member_epoch >= LEAVE_GROUP_STATIC_MEMBER_EPOCH, "MemberEpoch is invalid.")?;
+    require(
+        heartbeat.member_epoch != LEAVE_GROUP_STATIC_MEMBER_EPOCH || heartbeat.instance_id.is_some(),
+        "InstanceId can't be null.",
+    )?;
     require(heartbeat.warmup.as_ref().is_none_or(Vec::is_empty), "Warm-up tasks are not supported.")?;
     let lists = [&heartbeat.active, &heartbeat.standby, &heartbeat.warmup];
     let parts = heartbeat.topology.iter().flat_map(|topology| &topology.subtopologies).map(|part| &part.id);

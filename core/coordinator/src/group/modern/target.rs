@@ -19,7 +19,7 @@ impl ModernGroup {
         let mut known: Vec<KnownTopic> =
             self.topic_names().into_iter().filter_map(|name| topics.topic(name)).collect();
         for topic in known.iter_mut().filter(|_| self.kind == Kind::Share) {
-            topic.partition_count = self.shared.get(&topic.id).map_or(0, |shared| shared.ready_count);
+            topic.partition_count = self.shared.get(&topic.id).map_or(0, |shared| shared.initialized_count);
         }
         known
     }
@@ -35,7 +35,7 @@ impl ModernGroup {
         });
         let hash = bytes.fold(0, mix).cast_signed();
         if std::mem::replace(&mut self.topics_hash, hash) != hash {
-            self.raise_epoch();
+            self.bump_epoch();
         }
     }
 
@@ -88,7 +88,8 @@ impl ModernGroup {
                     self.subscription(member).filter_map(index).collect();
                 indexes.into_iter().collect()
             };
-            let value = (&member.profile.topic_names, &member.profile.topic_regex, &member.hidden);
+            let value =
+                (&member.profile.topic_names, &member.profile.topic_regex, &member.unauthorized_topics);
             let had = member.target.iter().filter_map(|(source, number)| {
                 Some((*by_id.get(source.topic()?)?, usize::try_from(*number).ok()?))
             });

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use chronik_net_codec::modern::{Copartition, InternalTopic, Status, Subtopology, Topology};
-use chronik_net_codec::{ErrorCode, Fault, sentence};
+use chronik_net_codec::{ErrorCode, Fault, truncate_message};
 
 use crate::{Name, Topics};
 
@@ -48,7 +48,7 @@ pub(super) fn check(topology: &Topology) -> Result<(), Fault> {
             return invalid(format!("Subtopology {} lists a source topic twice.", part.id));
         }
         if part.inputs().next().is_none()
-            || part.copartitions.iter().any(|group| members(part, group).is_none())
+            || part.copartitions.iter().any(|group| copartitioned_topics(part, group).is_none())
         {
             return invalid(format!(
                 "Subtopology {} has no source topic, or a copartition group refers to a topic that is not \
@@ -73,7 +73,7 @@ impl Layout {
     }
 
     /// Returns an internal topic with its partition count filled in, if known.
-    pub(crate) fn counted(&self, topic: &InternalTopic) -> InternalTopic {
+    pub(crate) fn with_partition_count(&self, topic: &InternalTopic) -> InternalTopic {
         let count = self.partition_counts.get(&topic.name).and_then(|count| i32::try_from(*count).ok());
         InternalTopic { partitions: count.unwrap_or(topic.partitions), ..topic.clone() }
     }
@@ -99,7 +99,7 @@ impl Layout {
         for part in parts {
             part.copartitions.iter().try_for_each(|group| copartition(part, group, counts))?;
         }
-        self.task_counts = parts.iter().map(|part| widest(part, counts).unwrap_or(0)).collect();
+        self.task_counts = parts.iter().map(|part| max_partition_count(part, counts).unwrap_or(0)).collect();
         if self.task_counts.iter().sum::<usize>() > TASKS_MAX {
             return Err(mismatch(&format!("The topology has more than {TASKS_MAX} tasks.")));
         }
@@ -122,7 +122,7 @@ impl Layout {
         for (name, topic) in internal {
             let wanted = self.partition_counts.get(name).copied().unwrap_or(0);
             match topics.topic(name).map(|topic| topic.partition_count) {
-                None => missing.push(self.counted(topic)),
+                None => missing.push(self.with_partition_count(topic)),
                 Some(count) if count == wanted => {}
                 Some(count) => {
                     return Err(mismatch(&format!(
@@ -156,7 +156,7 @@ fn count_repartitions(parts: &[Subtopology], counts: &mut Counts) {
     // Start with the writing subtopologies that have the most tasks, and follow the data flow downstream from
     // each. This way, the partition count of each topic is set only once.
     let mut writers: Vec<(usize, &Subtopology)> =
-        parts.iter().filter_map(|part| Some((widest(part, counts)?, part))).collect();
+        parts.iter().filter_map(|part| Some((max_partition_count(part, counts)?, part))).collect();
     writers.sort_by_key(|(count, _)| *count);
     let mut done = BTreeSet::new();
     while let Some((count, part)) = writers.pop() {
@@ -175,7 +175,7 @@ fn count_repartitions(parts: &[Subtopology], counts: &mut Counts) {
 /// Gives copartitioned topics the same partition count. If some of the topics have a fixed count, that count
 /// is used. Otherwise the largest count is used.
 fn copartition(part: &Subtopology, group: &Copartition, counts: &mut Counts) -> Result<(), Status> {
-    let topics = members(part, group).unwrap_or_default();
+    let topics = copartitioned_topics(part, group).unwrap_or_default();
     let count = |name: &Name| counts.get(name).copied().unwrap_or(0);
     let fixed: BTreeMap<usize, &Name> =
         topics.iter().filter(|(_, is_fixed)| *is_fixed).map(|(name, _)| (count(name), *name)).collect();
@@ -193,14 +193,14 @@ fn copartition(part: &Subtopology, group: &Copartition, counts: &mut Counts) -> 
 
 /// Returns the topics of a copartition group, each with a flag that is true if its partition count is fixed.
 /// Returns `None` if an index is out of range.
-fn members<'a>(part: &'a Subtopology, group: &Copartition) -> Option<Vec<(&'a Name, bool)>> {
+fn copartitioned_topics<'a>(part: &'a Subtopology, group: &Copartition) -> Option<Vec<(&'a Name, bool)>> {
     let position = |index: &i16| usize::try_from(*index).ok();
     let sources = group.sources.iter().map(|index| Some((part.sources.get(position(index)?)?, true)));
     let others = group.repartition_sources.iter().map(|index| part.repartition_sources.get(position(index)?));
     sources.chain(others.map(|topic| topic.map(|topic| (&topic.name, topic.partitions > 0)))).collect()
 }
 
-fn widest(part: &Subtopology, counts: &Counts) -> Option<usize> {
+fn max_partition_count(part: &Subtopology, counts: &Counts) -> Option<usize> {
     part.inputs().filter_map(|name| counts.get(name).copied()).max()
 }
 
@@ -209,5 +209,5 @@ fn mismatch(reason: &str) -> Status {
 }
 
 pub(super) fn status(code: i8, detail: &str) -> Status {
-    Status { code, detail: sentence(detail) }
+    Status { code, detail: truncate_message(detail) }
 }

@@ -37,18 +37,19 @@ impl GroupCoordinator {
         let from = self.expiry_cursor.take().map_or(Bound::Unbounded, Bound::Excluded);
         let mut changes = Vec::new();
         let mut ended = Vec::new();
-        let mut looked_at_count = 0;
+        let mut scanned_count = 0;
         for group in self.groups.range::<Name, _>((from, Bound::Unbounded)).map(|(_, group)| group) {
             let expired =
                 self.expired_offsets(&group.id, |topic, value| self.is_expired(group, topic, value));
-            let is_ending = expired.is_all && group.state == State::Empty && group.pending_members.is_empty();
+            let should_delete_group =
+                expired.is_all && group.state == State::Empty && group.pending_members.is_empty();
             changes.extend(expired.tombstones);
-            if is_ending {
+            if should_delete_group {
                 changes.push(Change::Group { group: group.id.clone(), value: None });
                 ended.push(group.id.clone());
             }
-            looked_at_count += 1;
-            if looked_at_count == EXPIRY_GROUPS_PER_TICK {
+            scanned_count += 1;
+            if scanned_count == EXPIRY_GROUPS_PER_TICK {
                 self.expiry_cursor = Some(group.id.clone());
                 break;
             }
@@ -103,11 +104,11 @@ impl GroupCoordinator {
             }
             _ => return false,
         };
-        !group.is_subscribed(topic) && self.is_over(value, since_ms)
+        !group.is_subscribed(topic) && self.is_retention_elapsed(value, since_ms)
     }
 
     /// Whether the retention of an offset, starting at `since_ms`, has elapsed.
-    pub(crate) fn is_over(&self, value: &OffsetAndMetadata, since_ms: i64) -> bool {
+    pub(crate) fn is_retention_elapsed(&self, value: &OffsetAndMetadata, since_ms: i64) -> bool {
         match value.expire_timestamp_ms {
             Some(expire_timestamp_ms) => self.clock.wall_ms >= expire_timestamp_ms,
             None => self.clock.wall_ms.saturating_sub(since_ms) >= self.config.offsets_retention_ms,

@@ -30,9 +30,9 @@ use kafka_protocol::messages::{
 };
 use kafka_protocol::protocol::StrBytes;
 
-use self::topics::{Named, with_partition};
+use self::topics::{TopicLookup, with_partition};
 use super::appends::Completion;
-use super::classic::member::{Waiter, wire};
+use super::classic::member::{Waiter, to_str_bytes};
 use super::classic::{Group, State};
 use super::service::{GROUPS_MAX, GroupCoordinator};
 use super::store::{Change, Slot};
@@ -52,13 +52,14 @@ const MIRRORED_EPOCH: i32 = -2;
 
 impl GroupCoordinator {
     pub(crate) fn commit_offsets(&mut self, waiter: Waiter, request: &OffsetCommitRequest) {
-        let named =
-            |topic: &OffsetCommitRequestTopic| self.named_topic(waiter.version, &topic.name, &topic.topic_id);
-        let topics: Vec<Named> = request.topics.iter().map(named).collect();
+        let named = |topic: &OffsetCommitRequestTopic| {
+            self.resolve_topic(waiter.version, &topic.name, &topic.topic_id)
+        };
+        let topics: Vec<TopicLookup> = request.topics.iter().map(named).collect();
         let mut partitions = request.topics.iter().zip(&topics).flat_map(|(topic, named)| {
             topic.partitions.iter().map(|row| with_partition(named, row.partition_index).is_ok())
         });
-        let checked = match partitions.any(|is_there| is_there) {
+        let checked = match partitions.any(|partition_exists| partition_exists) {
             true => self
                 .modern
                 .check_commit(request, &topics, Some(waiter.version))
@@ -92,14 +93,15 @@ impl GroupCoordinator {
     /// rule 36).
     pub(crate) fn commit_mirrored(&mut self, waiter: Waiter, request: &OffsetCommitRequest) {
         let name: Name = request.group_id.as_str().into();
-        let checked = match self.has_run_here(&name) && !is_planted(Bug::MirrorRewindsGroup) {
+        let checked = match self.has_local_activity(&name) && !is_planted(Bug::MirrorRewindsGroup) {
             true => Err(ResponseError::UnknownMemberId),
             false => self.check_commit(waiter, request),
         };
         if let Err(error) = checked {
             return self.reply(waiter, GroupResponse::OffsetCommit(commit_error(request, error)));
         }
-        let topics: Vec<Named> = request.topics.iter().map(|topic| self.topic_of_name(&topic.name)).collect();
+        let topics: Vec<TopicLookup> =
+            request.topics.iter().map(|topic| self.resolve_topic_by_name(&topic.name)).collect();
         let (response, mut changes) = self.committed(&name, request, &topics);
         if changes.is_empty() {
             return self.reply(waiter, GroupResponse::OffsetCommit(response));
@@ -117,7 +119,7 @@ impl GroupCoordinator {
     }
 
     /// Returns whether a group has had a member, or has an offset that a client has committed.
-    fn has_run_here(&self, name: &Name) -> bool {
+    fn has_local_activity(&self, name: &Name) -> bool {
         let is_own = |slot: &Slot<OffsetAndMetadata>| {
             slot.committed()
                 .into_iter()
@@ -149,7 +151,7 @@ impl GroupCoordinator {
     pub(crate) fn commit_in_transaction(&mut self, waiter: Waiter, request: &TxnOffsetCommitRequest) {
         let topics =
             request.topics.iter().map(|topic| self.topic_in_transaction(waiter.version, &topic.name));
-        let (topics, commit): (Vec<Named>, _) = (topics.collect(), plain_commit(request));
+        let (topics, commit): (Vec<TopicLookup>, _) = (topics.collect(), to_offset_commit_request(request));
         let checked = self.modern.check_commit(&commit, &topics, None);
         if let Err(mut error) = checked.unwrap_or_else(|| self.check_transactional_commit(request)) {
             if error == ResponseError::IllegalGeneration && waiter.version >= txn_offsets_by_id::BY_ID_FROM {
@@ -161,11 +163,11 @@ impl GroupCoordinator {
             }
             let mut response = commit_error(&commit, error);
             reject_unknown(&mut response, &topics);
-            return self.reply(waiter, in_transaction(response));
+            return self.reply(waiter, to_txn_offset_commit_response(response));
         }
         let name: Name = request.group_id.as_str().into();
         let (response, changes) = self.committed(&name, &commit, &topics);
-        let response = in_transaction(response);
+        let response = to_txn_offset_commit_response(response);
         if changes.is_empty() {
             return self.reply(waiter, response);
         }
@@ -232,7 +234,7 @@ impl GroupCoordinator {
         &self,
         name: &Name,
         request: &OffsetCommitRequest,
-        named: &[Named],
+        named: &[TopicLookup],
     ) -> (OffsetCommitResponse, Vec<Change>) {
         let expire_timestamp_ms = (request.retention_time_ms != DEFAULT_RETENTION_TIME)
             .then(|| self.clock.wall_ms.saturating_add(request.retention_time_ms));
@@ -288,9 +290,11 @@ impl GroupCoordinator {
     }
 
     pub(crate) fn fetch_offsets(&mut self, waiter: Waiter, request: OffsetFetchRequest) {
-        let is_unsettled = request.require_stable
-            && fetch_groups(&request, waiter.version).iter().any(|group| self.is_unsettled(&group.group_id));
-        if !is_unsettled {
+        let has_pending_offsets = request.require_stable
+            && fetch_groups(&request, waiter.version)
+                .iter()
+                .any(|group| self.has_pending_offsets(&group.group_id));
+        if !has_pending_offsets {
             return self.respond_to_fetch(waiter, &request);
         }
         // Wait for the commits in flight. Otherwise a consumer that takes over a partition could start from
@@ -303,7 +307,7 @@ impl GroupCoordinator {
         }
     }
 
-    fn is_unsettled(&self, group: &str) -> bool {
+    fn has_pending_offsets(&self, group: &str) -> bool {
         let topics = self.store.offsets_of(group);
         topics.is_some_and(|topics| topics.values().flat_map(|topic| topic.values()).any(Slot::is_pending))
     }
@@ -356,11 +360,11 @@ impl GroupCoordinator {
         topic: &OffsetFetchRequestTopics,
         version: i16,
     ) -> OffsetFetchResponseTopics {
-        let named = self.named_topic(version, &topic.name, &topic.topic_id);
+        let named = self.resolve_topic(version, &topic.name, &topic.topic_id);
         let partitions = topic.partition_indexes.iter().map(|index| match &named {
             Ok(known) => {
                 let value = self.store.offset(group, &known.name, *index).and_then(Slot::committed);
-                fetched_partition(*index, value.filter(|value| known.holds(*index, value)))
+                fetched_partition(*index, value.filter(|value| known.owns_offset(*index, value)))
             }
             Err(ResponseError::UnknownTopicId) => {
                 fetched_partition(*index, None).with_error_code(ResponseError::UnknownTopicId.code())
@@ -379,12 +383,12 @@ impl GroupCoordinator {
         for (topic, slots) in self.store.offsets_of(group).into_iter().flatten() {
             let Some(known) = self.topics.topic(topic) else { continue };
             let committed = |(index, slot): (&i32, &Slot<OffsetAndMetadata>)| {
-                let value = slot.committed().filter(|value| known.holds(*index, value));
+                let value = slot.committed().filter(|value| known.owns_offset(*index, value));
                 value.map(|value| fetched_partition(*index, Some(value)))
             };
             let partitions: Vec<_> = slots.iter().filter_map(committed).collect();
             if !partitions.is_empty() {
-                let name = TopicName(wire(topic));
+                let name = TopicName(to_str_bytes(topic));
                 let response = OffsetFetchResponseTopics::default().with_name(name).with_topic_id(known.id);
                 topics.push(response.with_partitions(partitions));
             }
@@ -407,9 +411,9 @@ impl GroupCoordinator {
         let mut changes = Vec::new();
         let mut topics = Vec::with_capacity(request.topics.len());
         for topic in &request.topics {
-            let named = self.topic_of_name(&topic.name);
+            let named = self.resolve_topic_by_name(&topic.name);
             let is_subscribed = group.map_or_else(
-                || self.modern.reads(&name, &topic.name),
+                || self.modern.is_subscribed(&name, &topic.name),
                 |group| group.is_subscribed(&topic.name),
             );
             let mut partitions = Vec::with_capacity(topic.partitions.len());
@@ -447,7 +451,7 @@ impl GroupCoordinator {
 }
 
 /// Converts a TxnOffsetCommit request to the equivalent OffsetCommit request.
-pub(crate) fn plain_commit(request: &TxnOffsetCommitRequest) -> OffsetCommitRequest {
+pub(crate) fn to_offset_commit_request(request: &TxnOffsetCommitRequest) -> OffsetCommitRequest {
     let topics = request.topics.iter().map(|topic| {
         let partitions = topic.partitions.iter().map(|row| {
             OffsetCommitRequestPartition::default()
@@ -469,7 +473,7 @@ pub(crate) fn plain_commit(request: &TxnOffsetCommitRequest) -> OffsetCommitRequ
 }
 
 /// Converts an OffsetCommit response to a TxnOffsetCommit response.
-pub(crate) fn in_transaction(response: OffsetCommitResponse) -> GroupResponse {
+pub(crate) fn to_txn_offset_commit_response(response: OffsetCommitResponse) -> GroupResponse {
     let topics = response.topics.into_iter().map(|topic| {
         let partitions = topic.partitions.iter().map(|row| {
             TxnOffsetCommitResponsePartition::default()
@@ -483,7 +487,7 @@ pub(crate) fn in_transaction(response: OffsetCommitResponse) -> GroupResponse {
 
 /// Sets the unknown-topic or unknown-partition error on each partition that does not exist, regardless of the
 /// result for the other partitions.
-fn reject_unknown(response: &mut OffsetCommitResponse, topics: &[Named]) {
+fn reject_unknown(response: &mut OffsetCommitResponse, topics: &[TopicLookup]) {
     for (topic, named) in response.topics.iter_mut().zip(topics) {
         for row in &mut topic.partitions {
             if let Err(error) = with_partition(named, row.partition_index) {
@@ -514,7 +518,7 @@ fn fetched_partition(index: i32, value: Option<&OffsetAndMetadata>) -> OffsetFet
         Some(value) => response
             .with_committed_offset(value.offset)
             .with_committed_leader_epoch(value.leader_epoch.max(-1))
-            .with_metadata(Some(wire(&value.metadata))),
+            .with_metadata(Some(to_str_bytes(&value.metadata))),
         None => response
             .with_committed_offset(-1)
             .with_committed_leader_epoch(-1)

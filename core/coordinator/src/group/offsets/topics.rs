@@ -25,7 +25,7 @@ use crate::group::store::{Change, Slot};
 use crate::records::{OffsetAndMetadata, RecordKey};
 
 /// First version of OffsetCommit and OffsetFetch that identifies topics by id (KIP-848).
-const BY_ID_FROM: i16 = 10;
+const FIRST_VERSION_WITH_TOPIC_ID: i16 = 10;
 /// Maximum number of topic deletions that this node remembers while another node is the coordinator. The
 /// coordinator persists each deletion within a shard step or two, so this node needs the list only if the
 /// coordinator fails during that time.
@@ -63,16 +63,16 @@ impl KnownTopic {
 
     /// Whether an offset stored under this topic's name belongs to this topic rather than to an earlier one
     /// with the same name.
-    pub(crate) fn holds(&self, partition: i32, value: &OffsetAndMetadata) -> bool {
+    pub(crate) fn owns_offset(&self, partition: i32, value: &OffsetAndMetadata) -> bool {
         self.has_partition(partition) && (value.topic_id.is_nil() || value.topic_id == self.id)
     }
 }
 
 /// The result of looking up a requested topic: the topic, or the error for the client.
-pub(crate) type Named = Result<KnownTopic, ResponseError>;
+pub(crate) type TopicLookup = Result<KnownTopic, ResponseError>;
 
 /// Returns the topic if it exists and has this partition.
-pub(crate) fn with_partition(topic: &Named, number: i32) -> Result<&KnownTopic, ResponseError> {
+pub(crate) fn with_partition(topic: &TopicLookup, number: i32) -> Result<&KnownTopic, ResponseError> {
     let topic = topic.as_ref().map_err(|error| *error)?;
     if topic.has_partition(number) { Ok(topic) } else { Err(ResponseError::UnknownTopicOrPartition) }
 }
@@ -83,7 +83,7 @@ pub(crate) fn with_partition(topic: &Named, number: i32) -> Result<&KnownTopic, 
 pub(crate) struct Deletions(VecDeque<(Name, i64)>);
 
 impl Deletions {
-    fn note(&mut self, topic: &str, wall_ms: i64) {
+    fn record(&mut self, topic: &str, wall_ms: i64) {
         if self.0.len() >= DELETIONS_KEPT_MAX {
             self.0.pop_front();
         }
@@ -100,10 +100,10 @@ impl GroupCoordinator {
     }
 
     /// Looks up a topic of a TxnOffsetCommit request.
-    pub(crate) fn topic_in_transaction(&self, version: i16, name: &str) -> Named {
+    pub(crate) fn topic_in_transaction(&self, version: i16, name: &str) -> TopicLookup {
         match chronik_net_codec::txn_offsets_by_id::topic_id(version, name) {
             Some(id) => self.topics.topic_by_id(&id).ok_or(ResponseError::UnknownTopicId),
-            None => self.topic_of_name(name),
+            None => self.resolve_topic_by_name(name),
         }
     }
 
@@ -115,7 +115,7 @@ impl GroupCoordinator {
         self.is_active()
             && match &request.kind {
                 RequestKind::OffsetCommit(request) => request.topics.iter().any(|topic| {
-                    let named = self.named_topic(version, &topic.name, &topic.topic_id);
+                    let named = self.resolve_topic(version, &topic.name, &topic.topic_id);
                     topic.partitions.iter().any(|row| with_partition(&named, row.partition_index).is_err())
                 }),
                 RequestKind::TxnOffsetCommit(request) => request.topics.iter().any(|topic| {
@@ -123,7 +123,7 @@ impl GroupCoordinator {
                     topic.partitions.iter().any(|row| with_partition(&named, row.partition_index).is_err())
                 }),
                 RequestKind::OffsetDelete(request) => request.topics.iter().any(|topic| {
-                    let named = self.topic_of_name(&topic.name);
+                    let named = self.resolve_topic_by_name(&topic.name);
                     topic.partitions.iter().any(|row| with_partition(&named, row.partition_index).is_err())
                 }),
                 RequestKind::Modern(request, _) => match &**request {
@@ -133,48 +133,48 @@ impl GroupCoordinator {
                     _ => false,
                 },
                 // In versions that use names, an unknown topic is not an error; it simply has no offsets.
-                RequestKind::OffsetFetch(request) if version >= BY_ID_FROM => {
+                RequestKind::OffsetFetch(request) if version >= FIRST_VERSION_WITH_TOPIC_ID => {
                     let mut topics =
                         request.groups.iter().filter_map(|group| group.topics.as_ref()).flatten();
-                    topics.any(|topic| self.named_topic(version, &topic.name, &topic.topic_id).is_err())
+                    topics.any(|topic| self.resolve_topic(version, &topic.name, &topic.topic_id).is_err())
                 }
                 _ => false,
             }
     }
 
     /// Looks up a topic of an OffsetCommit or OffsetFetch: by id in newer versions, otherwise by name.
-    pub(crate) fn named_topic(&self, version: i16, name: &str, id: &Uuid) -> Named {
-        match version >= BY_ID_FROM {
+    pub(crate) fn resolve_topic(&self, version: i16, name: &str, id: &Uuid) -> TopicLookup {
+        match version >= FIRST_VERSION_WITH_TOPIC_ID {
             true => self.topics.topic_by_id(id).ok_or(ResponseError::UnknownTopicId),
-            false => self.topic_of_name(name),
+            false => self.resolve_topic_by_name(name),
         }
     }
 
     /// Looks up a topic by name.
-    pub(crate) fn topic_of_name(&self, name: &str) -> Named {
+    pub(crate) fn resolve_topic_by_name(&self, name: &str) -> TopicLookup {
         self.topics.topic(name).ok_or(ResponseError::UnknownTopicOrPartition)
     }
 
     /// Whether an offset belongs to the topic that currently has this name.
     fn is_current(&self, topic: &str, partition: i32, value: &OffsetAndMetadata) -> bool {
-        self.topics.topic(topic).is_some_and(|known| known.holds(partition, value))
+        self.topics.topic(topic).is_some_and(|known| known.owns_offset(partition, value))
     }
 
     /// Whether offsets were loaded for topics or partitions that are missing from the metadata. Such topics
     /// were either deleted or are not yet known to this node. To distinguish the two cases,
     /// [`GroupCoordinator::activate`] needs metadata that is at least as recent as the records.
     #[must_use]
-    pub fn has_strays(&self) -> bool {
+    pub fn has_orphaned_offsets(&self) -> bool {
         // Modern groups always need current metadata. Otherwise they would revoke partitions that exist but
         // that this node does not know about yet.
         self.modern.live_records(0).next().is_some()
             || self
-                .with_open(self.store.all_offsets())
+                .with_transactional_offsets(self.store.all_offsets())
                 .any(|((_, topic, partition), value)| !self.is_current(topic, partition, value))
     }
 
     /// Returns the newest value of each slot, followed by the offsets of open transactions.
-    fn with_open<'a>(
+    fn with_transactional_offsets<'a>(
         &'a self,
         slots: impl Iterator<Item = (&'a Name, &'a Name, i32, &'a Slot<OffsetAndMetadata>)>,
     ) -> impl Iterator<Item = (OffsetKey<'a>, &'a OffsetAndMetadata)> {
@@ -190,25 +190,26 @@ impl GroupCoordinator {
     pub(crate) fn delete_orphaned_offsets(&mut self) {
         let deletions: BTreeMap<&str, i64> =
             self.deletions.0.iter().map(|(name, at)| (&**name, *at)).collect();
-        let is_stray = |topic: &Name, partition: i32, value: &OffsetAndMetadata| {
+        let is_orphaned = |topic: &Name, partition: i32, value: &OffsetAndMetadata| {
             let is_before =
                 |deleted_ms: &i64| value.topic_id.is_nil() && value.commit_timestamp_ms <= *deleted_ms;
             deletions.get(&**topic).is_some_and(is_before) || !self.is_current(topic, partition, value)
         };
-        let changes = tombstones(|| self.with_open(self.store.all_offsets()), is_stray);
+        let changes = tombstones(|| self.with_transactional_offsets(self.store.all_offsets()), is_orphaned);
         self.append(changes, Completion::Nothing);
     }
 
     /// Deletes a deleted topic's offsets in every group. Offsets of other topics with the same name are kept.
     pub fn topic_deleted(&mut self, topic: &str, topic_id: Uuid, now_ms: u64, wall_ms: i64) {
         if !self.is_active() {
-            return self.deletions.note(topic, wall_ms);
+            return self.deletions.record(topic, wall_ms);
         }
         self.clock = Clock { now_ms, wall_ms };
         let is_of_topic = |name: &Name, _, value: &OffsetAndMetadata| {
             **name == *topic && (value.topic_id.is_nil() || value.topic_id == topic_id)
         };
-        let changes = tombstones(|| self.with_open(self.store.offsets_in_topic(topic)), is_of_topic);
+        let changes =
+            tombstones(|| self.with_transactional_offsets(self.store.offsets_in_topic(topic)), is_of_topic);
         self.append(changes, Completion::Nothing);
         self.shared_topic_deleted(topic_id);
     }
@@ -217,7 +218,7 @@ impl GroupCoordinator {
 /// Group, topic and partition.
 type OffsetKey<'a> = (&'a Name, &'a Name, i32);
 
-/// Returns a tombstone for each key whose values all satisfy `is_gone`. All values are checked because a
+/// Returns a tombstone for each key whose values all satisfy `is_process_dead`. All values are checked because a
 /// tombstone deletes both the committed and the pending offsets of its key, and some of those may belong to a
 /// re-created topic.
 fn tombstones<'a, I: Iterator<Item = (OffsetKey<'a>, &'a OffsetAndMetadata)>>(

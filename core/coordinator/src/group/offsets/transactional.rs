@@ -17,21 +17,21 @@ use crate::transaction::ProducerEpoch;
 
 /// An offset and the sequence number of its record in the partition log.
 #[derive(Clone, Debug)]
-pub(crate) struct Numbered {
+pub(crate) struct SequencedOffset {
     pub(crate) order: u64,
     pub(crate) value: OffsetAndMetadata,
 }
 
 #[derive(Default)]
-struct Open {
+struct OpenTransaction {
     epoch: i16,
-    offsets: BTreeMap<RecordKey, Numbered>,
+    offsets: BTreeMap<RecordKey, SequencedOffset>,
 }
 
 /// The offsets of all open transactions.
 #[derive(Default)]
 pub(crate) struct OpenOffsets {
-    by_producer: BTreeMap<i64, Open>,
+    by_producer: BTreeMap<i64, OpenTransaction>,
     staged: BTreeMap<AppendToken, (ProducerEpoch, Vec<(RecordKey, OffsetAndMetadata)>)>,
     /// Number of transactions that have a staged or open offset for each key.
     counts: BTreeMap<RecordKey, usize>,
@@ -61,17 +61,17 @@ impl OpenOffsets {
         let (producer, offsets) = self.staged.remove(&token)?;
         let keys = offsets.iter().map(|(key, _)| key.clone()).collect();
         for (key, value) in offsets {
-            self.uncount(&key);
+            self.decrement_count(&key);
             if is_committed {
                 *order += 1;
-                self.insert(producer, key, Numbered { order: *order, value });
+                self.insert(producer, key, SequencedOffset { order: *order, value });
             }
         }
         Some(keys)
     }
 
     /// Adds a transactional offset whose record is in the partition log.
-    pub(crate) fn insert(&mut self, producer: ProducerEpoch, key: RecordKey, offset: Numbered) {
+    pub(crate) fn insert(&mut self, producer: ProducerEpoch, key: RecordKey, offset: SequencedOffset) {
         let open = self.by_producer.entry(producer.id).or_default();
         open.epoch = producer.epoch;
         if open.offsets.insert(key.clone(), offset).is_none() {
@@ -80,9 +80,9 @@ impl OpenOffsets {
     }
 
     /// Removes and returns the offsets of a producer's transaction when it ends.
-    pub(crate) fn end(&mut self, producer_id: i64) -> BTreeMap<RecordKey, Numbered> {
+    pub(crate) fn end(&mut self, producer_id: i64) -> BTreeMap<RecordKey, SequencedOffset> {
         let ended = self.by_producer.remove(&producer_id).unwrap_or_default().offsets;
-        ended.keys().for_each(|key| self.uncount(key));
+        ended.keys().for_each(|key| self.decrement_count(key));
         ended
     }
 
@@ -100,7 +100,7 @@ impl OpenOffsets {
         }
     }
 
-    fn uncount(&mut self, key: &RecordKey) {
+    fn decrement_count(&mut self, key: &RecordKey) {
         if let Some(count) = self.counts.get_mut(key) {
             *count -= 1;
             if *count == 0 {
@@ -143,9 +143,9 @@ impl OpenOffsets {
         is_still_current: impl Fn(&RecordKey, u64) -> bool,
         timestamp_ms: i64,
     ) -> Vec<(ProducerEpoch, Vec<Record>)> {
-        let of_producer = |(id, open): (&i64, &Open)| {
+        let of_producer = |(id, open): (&i64, &OpenTransaction)| {
             let offsets = open.offsets.iter().filter(|(key, offset)| is_still_current(key, offset.order));
-            let record = |(key, offset): (&RecordKey, &Numbered)| Record {
+            let record = |(key, offset): (&RecordKey, &SequencedOffset)| Record {
                 key: key.encode(),
                 value: Some(offset.value.encode()),
                 timestamp_ms,

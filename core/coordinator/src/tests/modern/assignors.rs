@@ -36,7 +36,7 @@ fn range_assigns_contiguous_ranges_of_each_topic() {
 
 #[test]
 fn range_orders_static_members_first_by_instance_id() {
-    let mut bench = Bench::modern();
+    let mut bench = Harness::modern();
     for (member, instance) in [("a", None), ("b", Some("second")), ("c", Some("first"))] {
         let (instance_id, assignor) = (instance.map(Into::into), Some("range".into()));
         bench

@@ -2,7 +2,7 @@
 
 use super::*;
 
-fn commit(bench: &mut Bench, version: i16, member: &str, epoch: i32, partition: i32) -> i16 {
+fn commit(bench: &mut Harness, version: i16, member: &str, epoch: i32, partition: i32) -> i16 {
     let mut request =
         commit_body("g", 7).with_member_id(text(member)).with_generation_id_or_member_epoch(epoch);
     request.topics[0].topic_id = Uuid::from_u128(u128::from(version >= 10));
@@ -12,7 +12,7 @@ fn commit(bench: &mut Bench, version: i16, member: &str, epoch: i32, partition: 
 
 #[test]
 fn an_older_epoch_may_commit_partitions_held_since_that_epoch() {
-    let mut bench = Bench::modern();
+    let mut bench = Harness::modern();
     let (old, _) = bench.send_and_check(heartbeat("a", 0, &[])).unwrap();
     bench.set_topic("t", 1, 7);
     let (new, _) = bench.send_and_check(heartbeat("a", old, &ALL)).unwrap();
@@ -51,7 +51,7 @@ fn an_older_epoch_may_commit_partitions_held_since_that_epoch() {
 #[test]
 fn offsets_expire_once_nobody_reads_their_topic_and_the_group_with_them() {
     const DAY_MS: u64 = 86_400_000;
-    let mut bench = Bench::modern();
+    let mut bench = Harness::modern();
     bench.configure(|settings| settings.limits[0].session_timeout_ms = 9 * DAY_MS);
     let (epoch, _) = bench.send_and_check(heartbeat("a", 0, &[])).unwrap();
     assert_eq!(commit(&mut bench, 9, "a", epoch, 0), 0);

@@ -4,7 +4,7 @@ use super::*;
 
 #[test]
 fn a_partition_moves_only_after_its_owner_revokes_it_across_failovers() {
-    let mut bench = Bench::modern();
+    let mut bench = Harness::modern();
     let steps: [(&str, &[i32], &[i32], &str); 13] = [
         ("a", &[], &ALL, "Stable"),
         ("b", &[], &[], "Reconciling"),
@@ -38,7 +38,7 @@ fn a_partition_moves_only_after_its_owner_revokes_it_across_failovers() {
 
 #[test]
 fn created_expanded_and_recreated_topics_are_assigned() {
-    let mut bench = Bench::modern();
+    let mut bench = Harness::modern();
     bench.topics.0.clear();
     bench.configure(|_| {});
     assert!(bench.step("a", &[]).is_empty());
@@ -51,7 +51,7 @@ fn created_expanded_and_recreated_topics_are_assigned() {
 
 #[test]
 fn only_the_current_epoch_the_previous_epoch_and_zero_are_accepted() {
-    let mut bench = Bench::modern();
+    let mut bench = Harness::modern();
     let (old, _) = bench.send_and_check(heartbeat("a", 0, &[])).unwrap();
     bench.step("b", &[]);
     let lost = bench.send_and_check(heartbeat("a", old, &[0, 1, 2]));
@@ -70,7 +70,7 @@ fn only_the_current_epoch_the_previous_epoch_and_zero_are_accepted() {
 
 #[test]
 fn members_that_time_out_or_do_not_revoke_are_removed() {
-    let mut bench = Bench::modern();
+    let mut bench = Harness::modern();
     let (epoch, _) = bench.send_and_check(heartbeat("a", 0, &[])).unwrap();
     for _ in 0..4 {
         assert!(bench.step("b", &[]).is_empty());
@@ -88,7 +88,7 @@ fn members_that_time_out_or_do_not_revoke_are_removed() {
 
 #[test]
 fn a_static_member_rejoins_without_a_rebalance_and_duplicates_are_fenced() {
-    let mut bench = Bench::modern();
+    let mut bench = Harness::modern();
     let own = |member, epoch| ConsumerHeartbeat {
         instance_id: Some("one".into()),
         ..heartbeat(member, epoch, &[])
@@ -99,15 +99,18 @@ fn a_static_member_rejoins_without_a_rebalance_and_duplicates_are_fenced() {
     bench.fail_over_rewritten();
     assert_eq!(bench.send_and_check(own("b", 0)), Ok((epoch, ALL.to_vec())));
     assert_eq!(bench.send_and_check(own("a", epoch)), Err(82));
-    assert_eq!(left(Some(bench.call(5, leave_request("g", &[("", Some("one"))])))).members[0].error_code, 0);
+    assert_eq!(
+        leave_response(Some(bench.call(5, leave_request("g", &[("", Some("one"))])))).members[0].error_code,
+        0
+    );
     assert_eq!(bench.send_and_check(own("b", epoch)), Err(25));
 }
 
 #[test]
 fn an_expression_matches_whole_names_that_its_member_may_see() {
     #[derive(Debug)]
-    struct Blind;
-    impl crate::group::modern::TopicVisibility for Blind {
+    struct RestrictedVisibility;
+    impl crate::group::modern::TopicVisibility for RestrictedVisibility {
         fn sees(&self, topic: &str) -> bool {
             topic != "topic-1"
         }
@@ -117,7 +120,7 @@ fn an_expression_matches_whole_names_that_its_member_may_see() {
         topic_regex: Some(text.into()),
         ..heartbeat("a", 0, &[])
     };
-    let mut bench = Bench::modern();
+    let mut bench = Harness::modern();
     bench.set_topic("topic-1", 3, 1);
     for (text, count) in [
         ("topic", Ok(0)),
@@ -138,7 +141,7 @@ fn an_expression_matches_whole_names_that_its_member_may_see() {
         1,
         RequestKind::Modern(
             Arc::new(ModernRequest::ConsumerGroupHeartbeat(by("topic-.*"))),
-            Some(Arc::new(Blind)),
+            Some(Arc::new(RestrictedVisibility)),
         ),
     );
     assert!(bench.group().members[0].assignment.topics.iter().map(|row| &*row.topic_name).eq(["topic-2"]));
@@ -146,7 +149,7 @@ fn an_expression_matches_whole_names_that_its_member_may_see() {
 
 #[test]
 fn an_invalid_heartbeat_writes_no_records() {
-    let (mut bench, good) = (Bench::modern(), || heartbeat("a", 0, &[]));
+    let (mut bench, good) = (Harness::modern(), || heartbeat("a", 0, &[]));
     for (wrong, code) in [
         (heartbeat(" ", 0, &[]), 42),
         (heartbeat("a", 0, &[1]), 42),
@@ -167,7 +170,7 @@ fn an_invalid_heartbeat_writes_no_records() {
 
 #[test]
 fn the_assignor_is_chosen_by_majority() {
-    let mut bench = Bench::modern();
+    let mut bench = Harness::modern();
     for (member, named, chosen) in
         [("a", "range", "range"), ("b", "uniform", "uniform"), ("c", "range", "range")]
     {
@@ -181,7 +184,7 @@ fn the_assignor_is_chosen_by_majority() {
 #[test]
 fn responses_wait_for_their_records_and_requests_can_be_retried() {
     for was_committed in [false, true] {
-        let mut bench = Bench::modern();
+        let mut bench = Harness::modern();
         let (epoch, _) = bench.send_and_check(heartbeat("a", 0, &[])).unwrap();
         bench.set_topic("t", 1, 7);
         bench.is_stalled = true;
@@ -210,7 +213,7 @@ fn responses_wait_for_their_records_and_requests_can_be_retried() {
 
 #[test]
 fn a_hundred_members_joining_together_need_two_target_assignments_and_three_heartbeats() {
-    let mut bench = Bench::new();
+    let mut bench = Harness::new();
     bench.set_topic("t", 1, 300);
     let mut members = vec![(0, Vec::new()); 100];
     for _ in 0..3 {
@@ -237,7 +240,7 @@ fn a_hundred_members_joining_together_need_two_target_assignments_and_three_hear
 fn fast_path_heartbeats_give_the_same_responses_and_records_as_the_regular_path() {
     use rand::{Rng, SeedableRng};
     let run = |seed, rebalance_timeout_ms| {
-        let (mut bench, mut rng) = (Bench::modern(), rand::rngs::SmallRng::seed_from_u64(seed));
+        let (mut bench, mut rng) = (Harness::modern(), rand::rngs::SmallRng::seed_from_u64(seed));
         let (mut members, mut responses) = ([("a", 0, Vec::new()), ("b", 0, Vec::new())], Vec::new());
         for _ in 0..500 {
             bench.advance(rng.random_range(0..5_000));

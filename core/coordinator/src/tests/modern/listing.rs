@@ -6,7 +6,7 @@ use crate::tests::group_listing::{delete_codes, delete_request, described, liste
 const KINDS: [&str; 4] = ["classic", "consumer", "share", "streams"];
 
 /// Makes a member join or leave one group of each modern kind. Each group is named after its kind.
-fn heartbeat_all(bench: &mut Bench, member: &str, member_epoch: i32) {
+fn heartbeat_all(bench: &mut Harness, member: &str, member_epoch: i32) {
     let consumer = ConsumerHeartbeat { group_id: "consumer".into(), ..heartbeat(member, member_epoch, &[]) };
     let share = ShareHeartbeat {
         group_id: "share".into(),
@@ -27,7 +27,7 @@ fn heartbeat_all(bench: &mut Bench, member: &str, member_epoch: i32) {
 }
 
 /// Returns the kinds of the groups that match these filters.
-fn kinds(bench: &mut Bench, states: &[&str], types: &[&str]) -> Vec<String> {
+fn kinds(bench: &mut Harness, states: &[&str], types: &[&str]) -> Vec<String> {
     let mut found = listed_as(bench, states, types, |group| {
         assert_eq!(group.group_id.0, group.group_type);
         group.group_type.to_string()
@@ -37,18 +37,18 @@ fn kinds(bench: &mut Bench, states: &[&str], types: &[&str]) -> Vec<String> {
 }
 
 /// Returns the error code and state of the three modern groups, each from its own describe API.
-fn states(bench: &mut Bench) -> [(i16, String); 3] {
-    let about = |id: &str| DescribeGroups { group_ids: vec![id.into()], ..Default::default() };
-    let consumer = ask!(bench, ConsumerGroupDescribe, about("consumer")).groups.remove(0);
-    let share = ask!(bench, ShareGroupDescribe, about("share")).groups.remove(0);
-    let streams = ask!(bench, StreamsGroupDescribe, about("streams")).groups.remove(0);
+fn states(bench: &mut Harness) -> [(i16, String); 3] {
+    let describe_request = |id: &str| DescribeGroups { group_ids: vec![id.into()], ..Default::default() };
+    let consumer = ask!(bench, ConsumerGroupDescribe, describe_request("consumer")).groups.remove(0);
+    let share = ask!(bench, ShareGroupDescribe, describe_request("share")).groups.remove(0);
+    let streams = ask!(bench, StreamsGroupDescribe, describe_request("streams")).groups.remove(0);
     [(consumer.fault, consumer.state), (share.fault, share.state), (streams.fault, streams.state)]
         .map(|(fault, state)| (fault.code, state.to_string()))
 }
 
 #[test]
 fn each_group_kind_is_listed_described_and_deleted() {
-    let mut bench = Bench::modern();
+    let mut bench = Harness::modern();
     assert_eq!(states(&mut bench).map(|(code, _)| code), [69; 3]);
     let classic = bench.stable_group("classic", 1);
     ["a", "b"].into_iter().for_each(|member| heartbeat_all(&mut bench, member, 0));
@@ -70,8 +70,12 @@ fn each_group_kind_is_listed_described_and_deleted() {
         );
     }
     assert_eq!(
-        ask!(bench, StreamsGroupDescribe, DescribeGroups { group_ids: vec!["share".into()], ..about_g() })
-            .groups[0]
+        ask!(
+            bench,
+            StreamsGroupDescribe,
+            DescribeGroups { group_ids: vec!["share".into()], ..describe_request() }
+        )
+        .groups[0]
             .fault
             .code,
         69

@@ -20,24 +20,27 @@ fn join_owning(id: &str, owned: &[i32]) -> RequestKind {
 
 /// Creates a classic group with one member. The member reports the partitions `owned` when it joins, and then
 /// assigns itself the partitions `assigned`.
-fn classic(owned: &[i32], assigned: &[i32], user_data: &[u8]) -> (Bench, String) {
-    let mut bench = Bench::modern();
+fn classic(owned: &[i32], assigned: &[i32], user_data: &[u8]) -> (Harness, String) {
+    let mut bench = Harness::modern();
     let call = bench.send(3, join_owning("", owned));
     bench.advance(3_000);
-    let id = joined(bench.response_to(call)).member_id.to_string();
+    let id = join_response(bench.response_to(call)).member_id.to_string();
     let assignment =
         [&[0, 1], &embedded(assigned)[..], &(user_data.len() as i32).to_be_bytes(), user_data].concat();
-    assert_eq!(synced(Some(bench.call(5, sync_request("g", &id, 1, &[(&id, &assignment)])))).error_code, 0);
+    assert_eq!(
+        sync_response(Some(bench.call(5, sync_request("g", &id, 1, &[(&id, &assignment)])))).error_code,
+        0
+    );
     (bench, id)
 }
 
 /// Heartbeats, rejoins and syncs as a classic member of a consumer group. Returns the assigned partitions.
-fn rejoin(bench: &mut Bench, id: &str, owned: &[i32]) -> Vec<i32> {
+fn rejoin(bench: &mut Harness, id: &str, owned: &[i32]) -> Vec<i32> {
     let epoch = bench.epoch_of(id);
     assert_eq!(bench.heartbeat("g", id, epoch), 27);
-    let generation = joined(Some(bench.call(9, join_owning(id, owned)))).generation_id;
+    let generation = join_response(Some(bench.call(9, join_owning(id, owned)))).generation_id;
     bench.fail_over_rewritten();
-    let response = synced(Some(bench.call(5, sync_request("g", id, generation, &[]))));
+    let response = sync_response(Some(bench.call(5, sync_request("g", id, generation, &[]))));
     let assignment = ConsumerProtocolAssignment::decode(&mut response.assignment.slice(2..), 1).unwrap();
     assignment.assigned_partitions.into_iter().flat_map(|row| row.partitions).collect()
 }
@@ -59,7 +62,7 @@ fn upgrade_and_downgrade_with_a_failover_after_each_step() {
     bench.fail_over_rewritten();
     assert_eq!((bench.heartbeat("g", &old, generation), bench.fetched("g")), (27, 7));
     assert_eq!(commit_code(Some(bench.call(8, member_commit("g", &old, generation, 8)))), 0);
-    assert_eq!(joined(Some(bench.call(9, join_owning(&old, &[0, 1, 2])))).leader.as_str(), old);
+    assert_eq!(join_response(Some(bench.call(9, join_owning(&old, &[0, 1, 2])))).leader.as_str(), old);
 }
 
 #[test]
@@ -85,7 +88,7 @@ fn the_migration_policy_or_assignor_user_data_prevents_an_upgrade() {
         bench.call(5, leave_request("g", &[(&old, None)]));
         assert_eq!(bench.step("new", &[]), ALL, "an empty group can always be converted");
         assert_eq!(
-            joined(Some(bench.call(9, join_owning("", &[])))).error_code,
+            join_response(Some(bench.call(9, join_owning("", &[])))).error_code,
             if may_change { 79 } else { 23 }
         );
     }

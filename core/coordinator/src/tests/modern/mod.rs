@@ -31,7 +31,7 @@ fn kind(request: ModernRequest) -> RequestKind {
     RequestKind::Modern(Arc::new(request), None)
 }
 
-fn about_g() -> DescribeGroups {
+fn describe_request() -> DescribeGroups {
     DescribeGroups { group_ids: vec!["g".into()], ..Default::default() }
 }
 
@@ -60,7 +60,7 @@ fn assignment_of(response: GroupHeartbeatResponse) -> Result<(i32, Vec<i32>), i1
     }
 }
 
-impl Bench {
+impl Harness {
     /// Creates a bench in which the target assignment is recomputed immediately after every change.
     fn modern() -> Self {
         let mut bench = Self::new();
@@ -98,7 +98,7 @@ impl Bench {
     }
 
     fn group(&mut self) -> DescribedGroup<ConsumerMember> {
-        ask!(self, ConsumerGroupDescribe, about_g()).groups.remove(0)
+        ask!(self, ConsumerGroupDescribe, describe_request()).groups.remove(0)
     }
 
     /// Fails over twice and checks that the group is unchanged. The first new coordinator loads the partition

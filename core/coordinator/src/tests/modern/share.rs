@@ -6,7 +6,7 @@ use super::*;
 use crate::share::Operation;
 use crate::tests::group_listing::delete_request;
 
-fn join(bench: &mut Bench, member: &str) -> Result<Vec<i32>, i16> {
+fn join(bench: &mut Harness, member: &str) -> Result<Vec<i32>, i16> {
     let heartbeat = ShareHeartbeat {
         group_id: "g".into(),
         member_id: member.into(),
@@ -18,14 +18,14 @@ fn join(bench: &mut Bench, member: &str) -> Result<Vec<i32>, i16> {
 
 /// Advances the clock briefly, and replies with `error` to every state change request that was sent to a
 /// share coordinator. Returns those requests.
-fn serve(bench: &mut Bench, error: ErrorCode) -> Vec<(Operation, i32, i64)> {
+fn serve(bench: &mut Harness, error: ErrorCode) -> Vec<(Operation, i32, i64)> {
     bench.share_requests.clear();
     bench.advance(200);
     let share_requests: Vec<_> =
         bench.share_requests.drain(..).filter(|request| request.operation != Operation::Summary).collect();
     share_requests
         .iter()
-        .for_each(|request| bench.coordinator.share_answered(&request.answer(error), bench.now_ms, EPOCH_MS));
+        .for_each(|request| bench.coordinator.on_share_reply(&request.reply(error), bench.now_ms, EPOCH_MS));
     bench.drain();
     share_requests
         .iter()
@@ -35,7 +35,7 @@ fn serve(bench: &mut Bench, error: ErrorCode) -> Vec<(Operation, i32, i64)> {
 
 #[test]
 fn states_are_created_before_assignment_and_deleted_before_the_group() {
-    let mut bench = Bench::modern();
+    let mut bench = Harness::modern();
     bench.set_topic("t", 1, 1);
     for error in [ErrorCode::NotCoordinator, ErrorCode::None] {
         assert_eq!(join(&mut bench, "a"), Ok(Vec::new()));
@@ -78,7 +78,7 @@ fn states_are_created_before_assignment_and_deleted_before_the_group() {
 fn fast_path_heartbeats_give_the_same_partitions_and_records_as_the_regular_path() {
     use rand::{Rng, SeedableRng};
     let run = |seed, repeats: bool| {
-        let (mut bench, mut rng) = (Bench::modern(), rand::rngs::SmallRng::seed_from_u64(seed));
+        let (mut bench, mut rng) = (Harness::modern(), rand::rngs::SmallRng::seed_from_u64(seed));
         let (mut members, mut known, mut partitions) = ([("a", 0, None), ("b", 0, None)], Vec::new(), 6);
         for _ in 0..200 {
             bench.advance(rng.random_range(0..5_000));

@@ -47,15 +47,15 @@ fn tasks_of(list: &Option<TaskIds>) -> Vec<(Arc<str>, i32)> {
         .collect()
 }
 
-fn ready() -> Bench {
-    let mut bench = Bench::modern();
+fn ready() -> Harness {
+    let mut bench = Harness::modern();
     ["u", "moved", "state"].into_iter().zip(3..).for_each(|(name, id)| bench.set_topic(name, id, 6));
     bench
 }
 
 #[test]
 fn members_get_the_status_that_blocks_the_topology_across_failovers() {
-    let mut bench = Bench::modern();
+    let mut bench = Harness::modern();
     let steps: [(&str, usize, &[i8], &[&str]); 6] = [
         ("other", 1, &[1], &[]),
         ("u", 4, &[2], &[]),
@@ -77,7 +77,7 @@ fn members_get_the_status_that_blocks_the_topology_across_failovers() {
                 .eq(missing.iter().map(|name| (*name, 6)))
         );
         bench.fail_over_rewritten();
-        let group = ask!(bench, StreamsGroupDescribe, about_g()).groups.remove(0);
+        let group = ask!(bench, StreamsGroupDescribe, describe_request()).groups.remove(0);
         assert_eq!(
             (tasks_of(&response.active).len(), &*group.state),
             if status.is_empty() { (12, "Stable") } else { (0, "NotReady") }
@@ -158,7 +158,7 @@ fn invalid_topologies_and_classic_members_are_rejected() {
     assert_eq!(with(|parts| parts[0].copartitions[0].sources.push(-1)), 130);
     assert_eq!(with(|parts| parts[0].id = "0".repeat(256).into()), 42);
     assert_eq!([with(|_| {}), with(|parts| parts.reverse()), with(|parts| parts.truncate(1))], [0, 0, 42]);
-    assert_eq!(joined(Some(bench.call(9, join_request("g", "")))).error_code, 23);
+    assert_eq!(join_response(Some(bench.call(9, join_request("g", "")))).error_code, 23);
 }
 
 #[test]
@@ -172,17 +172,17 @@ fn a_static_member_that_returns_keeps_its_tasks_across_a_failover() {
     };
     let first = ask!(bench, StreamsGroupHeartbeat, joining("a1"));
     assert_eq!(tasks_of(&first.active).len(), 12);
-    let twin = ask!(bench, StreamsGroupHeartbeat, joining("a2"));
-    assert_eq!(twin.fault.code, chronik_net_codec::ErrorCode::UnreleasedInstanceId.code());
-    let away = StreamsHeartbeat { member_epoch: -2, topology: None, ..joining("a1") };
-    assert_eq!(ask!(bench, StreamsGroupHeartbeat, away.clone()).member_epoch, -2);
+    let duplicate = ask!(bench, StreamsGroupHeartbeat, joining("a2"));
+    assert_eq!(duplicate.fault.code, chronik_net_codec::ErrorCode::UnreleasedInstanceId.code());
+    let static_leave = StreamsHeartbeat { member_epoch: -2, topology: None, ..joining("a1") };
+    assert_eq!(ask!(bench, StreamsGroupHeartbeat, static_leave.clone()).member_epoch, -2);
     bench.fail_over_rewritten();
     let again = ask!(bench, StreamsGroupHeartbeat, joining("a2"));
     assert_eq!((again.member_epoch, tasks_of(&again.active)), (first.member_epoch, tasks_of(&first.active)));
     assert_eq!(
-        ask!(bench, StreamsGroupHeartbeat, away).fault.code,
+        ask!(bench, StreamsGroupHeartbeat, static_leave).fault.code,
         chronik_net_codec::ErrorCode::FencedInstanceId.code()
     );
-    let members = ask!(bench, StreamsGroupDescribe, about_g()).groups.remove(0).members;
+    let members = ask!(bench, StreamsGroupDescribe, describe_request()).groups.remove(0).members;
     assert!(members.iter().map(|member| member.instance_id.as_deref()).eq([Some("host")]));
 }

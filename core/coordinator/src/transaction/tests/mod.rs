@@ -19,12 +19,12 @@ const TIMEOUT_MS: i32 = 60_000;
 const SPARE: i64 = 5_000;
 
 /// A coordinator and its recorded outputs.
-pub(super) struct Bench {
+pub(super) struct Harness {
     pub(super) coordinator: TransactionCoordinator,
     pub(super) log: Vec<Record>,
-    pub(super) orders: Vec<WriteMarkerRequest>,
+    pub(super) marker_requests: Vec<WriteMarkerRequest>,
     /// Whether appends are held, instead of being committed immediately.
-    pub(super) holds: bool,
+    pub(super) is_holding_appends: bool,
     held: Vec<(AppendToken, Vec<Record>)>,
     responses: Vec<(CallId, TransactionResponse)>,
     next_call: u64,
@@ -35,13 +35,13 @@ pub(super) fn fresh(config: TransactionConfig) -> TransactionCoordinator {
     TransactionCoordinator::new(config, Arc::new(table()))
 }
 
-impl Bench {
+impl Harness {
     pub(super) fn new() -> Self {
         let mut bench = Self {
             coordinator: fresh(TransactionConfig::default()),
             log: Vec::new(),
-            orders: Vec::new(),
-            holds: false,
+            marker_requests: Vec::new(),
+            is_holding_appends: false,
             held: Vec::new(),
             responses: Vec::new(),
             next_call: 0,
@@ -63,12 +63,12 @@ impl Bench {
                 .load(&record.key, record.value.as_deref())
                 .expect("the coordinator must be able to load its own records");
         }
-        (self.orders, self.held) = (Vec::new(), Vec::new());
+        (self.marker_requests, self.held) = (Vec::new(), Vec::new());
         self.coordinator.activate(epoch, self.now_ms, self.wall_ms());
-        self.act();
+        self.process_actions();
     }
 
-    fn act(&mut self) {
+    fn process_actions(&mut self) {
         loop {
             let actions = self.coordinator.take_actions();
             if actions.is_empty() {
@@ -80,11 +80,11 @@ impl Bench {
                     Action::Share(message) => {
                         panic!("only group coordinators send share requests: {message:?}")
                     }
-                    Action::Mark(order) => self.orders.push(order),
+                    Action::Mark(marker_request) => self.marker_requests.push(marker_request),
                     Action::Append { token, records, .. } => self.held.push((token, records)),
                 }
             }
-            if !self.holds {
+            if !self.is_holding_appends {
                 self.commit();
             }
         }
@@ -96,7 +96,7 @@ impl Bench {
             self.log.extend(records);
             self.coordinator.appended(token, Ok(()), self.now_ms, self.wall_ms());
         }
-        self.act();
+        self.process_actions();
     }
 
     /// Fails the held appends.
@@ -104,7 +104,7 @@ impl Bench {
         for (token, _) in std::mem::take(&mut self.held) {
             self.coordinator.appended(token, Err(error), self.now_ms, self.wall_ms());
         }
-        self.act();
+        self.process_actions();
     }
 
     pub(super) fn send(&mut self, id: &str, query: TransactionOperation) -> CallId {
@@ -112,7 +112,7 @@ impl Bench {
         let call = CallId(self.next_call);
         let request = TransactionRequest { id: Name::from(id), question: query };
         self.coordinator.handle(call, request, self.now_ms, self.wall_ms());
-        self.act();
+        self.process_actions();
         call
     }
 
@@ -135,7 +135,7 @@ impl Bench {
     pub(super) fn advance(&mut self, ms: u64) {
         self.now_ms += ms;
         self.coordinator.tick(self.now_ms, self.wall_ms());
-        self.act();
+        self.process_actions();
     }
 
     pub(super) fn init(&mut self, former: Option<ProducerEpoch>) -> TransactionResponse {
@@ -157,11 +157,11 @@ impl Bench {
     }
 
     /// Replies to every pending marker request.
-    pub(super) fn mark(&mut self, error: ErrorCode) {
-        for order in std::mem::take(&mut self.orders) {
-            self.coordinator.marker_written(order.token, error, self.now_ms, self.wall_ms());
+    pub(super) fn complete_markers(&mut self, error: ErrorCode) {
+        for marker_request in std::mem::take(&mut self.marker_requests) {
+            self.coordinator.marker_written(marker_request.token, error, self.now_ms, self.wall_ms());
         }
-        self.act();
+        self.process_actions();
     }
 
     pub(super) fn state(&mut self) -> State {
@@ -172,6 +172,6 @@ impl Bench {
     }
 }
 
-pub(super) fn of(id: i64, epoch: i16) -> ProducerEpoch {
+pub(super) fn producer_epoch(id: i64, epoch: i16) -> ProducerEpoch {
     ProducerEpoch { id, epoch }
 }

@@ -49,7 +49,7 @@ impl Controller {
             return self.finish(Vec::new(), response, Vec::new());
         }
         let mut state = self.speculative.clone();
-        let mut commands = Vec::from_iter(requested_mark(request, &state));
+        let mut commands = Vec::from_iter(drain_mark_command(request, &state));
         for topic in &request.topics {
             let mut rows = Vec::with_capacity(topic.partitions.len());
             for partition in &topic.partitions {
@@ -57,9 +57,10 @@ impl Controller {
                     plan_partition(topic, partition, request.allow_replication_factor_change, &state);
                 let error = match planned {
                     Ok(command) => {
-                        let is_called_off = partition.replicas.is_none();
-                        let marks =
-                            command.as_ref().map(|assigned| marks_of(&state, assigned, is_called_off));
+                        let is_cancelled = partition.replicas.is_none();
+                        let marks = command
+                            .as_ref()
+                            .map(|assigned| drain_mark_commands(&state, assigned, is_cancelled));
                         for command in command.into_iter().chain(marks.into_iter().flatten()) {
                             let applied = state.apply(&command);
                             assert!(applied.is_ok(), "planned a conflicting replica assignment: {applied:?}");
@@ -219,9 +220,9 @@ impl Controller {
         let mut response = UnregisterBrokerResponse::default().with_error_message(None);
         match self.check_unregistration(node, context) {
             Ok(()) => {
-                let is_there = self.speculative.brokers().contains_key(&node);
+                let is_registered = self.speculative.brokers().contains_key(&node);
                 let commands: Vec<Command> =
-                    is_there.then_some(Command::UnregisterBroker { node }).into_iter().collect();
+                    is_registered.then_some(Command::UnregisterBroker { node }).into_iter().collect();
                 self.finish_request(commands, response, Vec::new(), context.request)
             }
             Err(error) => {
@@ -267,11 +268,14 @@ pub fn replica_count(state: &MetadataState, node: NodeId) -> usize {
 
 /// Returns the command that sets or clears a broker's drain mark, if a tagged field of the request calls for
 /// that. `cluster drain` sets the mark, and `cluster add` clears it.
-fn requested_mark(request: &AlterPartitionReassignmentsRequest, state: &MetadataState) -> Option<Command> {
+fn drain_mark_command(
+    request: &AlterPartitionReassignmentsRequest,
+    state: &MetadataState,
+) -> Option<Command> {
     let (node, draining) = tags::decode_drain_mark(request.unknown_tagged_fields.get(&tags::DRAINING)?)?;
     let node = NodeId(node);
-    let should_log = state.brokers().contains_key(&node) && state.draining().contains(&node) != draining;
-    should_log.then_some(Command::MarkDraining { node, draining })
+    let has_changed = state.brokers().contains_key(&node) && state.draining().contains(&node) != draining;
+    has_changed.then_some(Command::MarkDraining { node, draining })
 }
 
 /// Returns the commands that change drain marks because of a reassignment.
@@ -279,7 +283,7 @@ fn requested_mark(request: &AlterPartitionReassignmentsRequest, state: &Metadata
 /// If the reassignment lowers an internal topic's replication factor, each broker that loses its replica is
 /// marked as draining. Otherwise the controller would add the replica back once no reassignment is running. A
 /// broker that gains a replica is unmarked.
-fn marks_of(state: &MetadataState, command: &Command, is_called_off: bool) -> Vec<Command> {
+fn drain_mark_commands(state: &MetadataState, command: &Command, is_cancelled: bool) -> Vec<Command> {
     let Command::PlaceReplicas { id, partition, replicas } = command else { return Vec::new() };
     let Some(before) = state.partition(id, *partition).map(Partition::target) else { return Vec::new() };
     let without = |some: &[Replica], others: &[Replica]| -> Vec<NodeId> {
@@ -289,12 +293,12 @@ fn marks_of(state: &MetadataState, command: &Command, is_called_off: bool) -> Ve
     let given = without(replicas, &before).into_iter().map(|node| (node, false));
     let taken = without(&before, replicas).into_iter().map(|node| (node, true));
     let is_internal = state.topic_by_id(id).is_some_and(|topic| topic.is_internal());
-    let taken = taken.filter(|_| is_internal && replicas.len() < before.len() && !is_called_off);
-    let should_log = |(node, draining): &(NodeId, bool)| {
+    let taken = taken.filter(|_| is_internal && replicas.len() < before.len() && !is_cancelled);
+    let has_changed = |(node, draining): &(NodeId, bool)| {
         state.brokers().contains_key(node) && state.draining().contains(node) != *draining
     };
     let mark = |(node, draining)| Command::MarkDraining { node, draining };
-    given.chain(taken).filter(should_log).map(mark).collect()
+    given.chain(taken).filter(has_changed).map(mark).collect()
 }
 
 /// Returns the command for one partition, or `None` if its target is already the requested one.
@@ -314,7 +318,7 @@ fn plan_partition(
         .ok_or_else(|| unknown(format!("Unable to find partition {name}:{index}.")))?;
     let wanted: Vec<NodeId> = match &request.replicas {
         Some(nodes) => nodes.iter().map(|node| NodeId(node.0)).collect(),
-        None => cancelled(partition)?,
+        None => original_brokers(partition)?,
     };
     check_nodes(&wanted, state)?;
     let target = partition.target();
@@ -323,7 +327,7 @@ fn plan_partition(
         let message = format!("The replication factor is changed from {factor} to {}", wanted.len());
         return Err(RowError::new(ResponseError::InvalidReplicationFactor, message));
     }
-    let replicas = numbered(&wanted, partition, state.next_ids().1);
+    let replicas = with_peer_ids(&wanted, partition, state.next_ids().1);
     if replicas == target {
         return Ok(None);
     }
@@ -331,7 +335,7 @@ fn plan_partition(
 }
 
 /// Returns the brokers that held the partition before the current reassignment.
-fn cancelled(partition: &Partition) -> Result<Vec<NodeId>, RowError> {
+fn original_brokers(partition: &Partition) -> Result<Vec<NodeId>, RowError> {
     if !partition.is_reassigning() {
         let message = "No partition reassignment is in progress.";
         return Err(RowError::new(ResponseError::NoReassignmentInProgress, message));
@@ -368,13 +372,13 @@ fn check_nodes(nodes: &[NodeId], state: &MetadataState) -> Result<(), RowError> 
 
 /// Pairs each broker with its existing peer id or a new one. If a replica that is being removed is requested
 /// again, it keeps its id, because it retains its log, term and vote until the reassignment completes.
-fn numbered(nodes: &[NodeId], partition: &Partition, next: PeerId) -> Vec<Replica> {
+fn with_peer_ids(nodes: &[NodeId], partition: &Partition, next: PeerId) -> Vec<Replica> {
     let mut next = next.0;
     let mut replicas = Vec::with_capacity(nodes.len());
     for node in nodes {
-        let here = partition.replicas.iter().filter(|replica| replica.node == *node);
+        let on_node = partition.replicas.iter().filter(|replica| replica.node == *node);
         // If a node has two incarnations, the newer one belongs to its current data directory.
-        let known = here.max_by_key(|replica| replica.peer);
+        let known = on_node.max_by_key(|replica| replica.peer);
         replicas.push(known.copied().unwrap_or_else(|| {
             let fresh = Replica { node: *node, peer: PeerId(next) };
             next += 1;

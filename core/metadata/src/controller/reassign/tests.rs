@@ -6,7 +6,7 @@ use kafka_protocol::messages::{BrokerId, TopicName};
 use super::super::tests::{World, assigned, name, text};
 use super::*;
 use crate::command::RequestId;
-use crate::requests::Reached;
+use crate::requests::ReassignmentReport;
 
 fn move_to(topic: &str, index: i32, replicas: Option<&[i32]>) -> AlterPartitionReassignmentsRequest {
     let nodes = replicas.map(|nodes| nodes.iter().map(|node| BrokerId(*node)).collect());
@@ -218,18 +218,18 @@ fn voters_are_added_and_removed() {
 fn a_report_for_an_earlier_assignment_does_not_complete_the_current_one() {
     let mut world = world();
     assert_eq!(alter(&mut world, &move_to("t", 0, Some(&[1, 2, 4]))), (0, None));
-    let reached_for = |world: &World| {
+    let completion_report = |world: &World| {
         let partition = &world.state.topic("t").unwrap().partitions[0];
-        let (replicas, going) = (partition.target(), Some(partition.removing.to_vec()));
-        Reached { replicas, index: chronik_wal_format::types::RaftIndex(9), going }
+        let (replicas, removing) = (partition.target(), Some(partition.removing.to_vec()));
+        ReassignmentReport { replicas, index: chronik_wal_format::types::RaftIndex(9), going: removing }
     };
-    let early = reached_for(&world);
+    let early = completion_report(&world);
     assert_eq!(alter(&mut world, &move_to("t", 0, Some(&[1, 2, 4, 5]))), (0, None));
     assert_eq!(alter(&mut world, &move_to("t", 0, Some(&[1, 2, 4]))), (0, None));
     let id = world.state.topic("t").unwrap().id;
     assert_eq!(world.state.topic("t").unwrap().partitions[0].target(), early.replicas);
     assert!(world.controller.plan_completed_placement(&id, 0, &early).commands.is_empty());
-    let now = reached_for(&world);
+    let now = completion_report(&world);
     let plan = world.controller.plan_completed_placement(&id, 0, &now);
     assert_eq!(plan.commands.len(), 1);
     world.commit(plan);

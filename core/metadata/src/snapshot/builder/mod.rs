@@ -139,7 +139,7 @@ impl SnapshotBuilder {
         ) {
             self.read_departures(state);
             let layers = &self.working.layers;
-            if (layers.is_alone, layers.members) != (is_alone(state), members(state)) {
+            if (layers.is_alone, layers.members) != (is_single_broker(state), members(state)) {
                 self.read_layers(state);
             }
         }
@@ -205,15 +205,15 @@ impl SnapshotBuilder {
     /// is unknown, or if the term is not newer than the known one.
     pub fn leader_changed(&mut self, topic: &Uuid, number: i32, term: Term, node: NodeId) -> bool {
         let leader = Leader { node, epoch: term.leader_epoch() };
-        let news = self.working.partition(topic, number).is_some_and(|view| match view.leader {
+        let is_newer = self.working.partition(topic, number).is_some_and(|view| match view.leader {
             Some(known) => leader.epoch > known.epoch,
             None => true,
         });
-        if news && let Some(view) = self.view_mut(topic, number) {
+        if is_newer && let Some(view) = self.view_mut(topic, number) {
             view.leader = Some(leader);
             self.dirty = true;
         }
-        news
+        is_newer
     }
 
     /// Records the ISR reported by the leader of a term. Returns false if that leader is not the newest known
@@ -250,10 +250,10 @@ impl SnapshotBuilder {
     }
 
     /// Records the address of a node that has no metadata yet and is requesting to join.
-    pub fn guest_known(&mut self, node: NodeId, raft: Endpoint) {
+    pub fn set_joining_node(&mut self, node: NodeId, raft: Endpoint) {
         let known = self.working.brokers.get(&node).and_then(|broker| broker.raft.as_ref());
-        let guests = &self.working.guests;
-        if guests.get(&node).or(known) == Some(&raft) || guests.len() >= JOINING_NODES_MAX {
+        let joining_nodes = &self.working.guests;
+        if joining_nodes.get(&node).or(known) == Some(&raft) || joining_nodes.len() >= JOINING_NODES_MAX {
             return;
         }
         Arc::make_mut(&mut self.working.guests).insert(node, raft);
@@ -262,13 +262,15 @@ impl SnapshotBuilder {
 
     /// Whether a node that asks to join would be ignored, because too many others are joining.
     #[must_use]
-    pub fn has_no_room_for_guest(&self, node: NodeId) -> bool {
-        let Snapshot { guests, brokers, .. } = &self.working;
-        guests.len() >= JOINING_NODES_MAX && !guests.contains_key(&node) && !brokers.contains_key(&node)
+    pub fn is_joining_node_over_limit(&self, node: NodeId) -> bool {
+        let Snapshot { guests: joining_nodes, brokers, .. } = &self.working;
+        joining_nodes.len() >= JOINING_NODES_MAX
+            && !joining_nodes.contains_key(&node)
+            && !brokers.contains_key(&node)
     }
 
     /// Records the shard count of another node.
-    pub fn shard_count_known(&mut self, node: NodeId, count: u16) {
+    pub fn set_shard_count(&mut self, node: NodeId, count: u16) {
         Arc::make_mut(&mut self.working.shard_counts).insert(node, count);
     }
 
@@ -312,7 +314,7 @@ impl SnapshotBuilder {
             fixed: Arc::clone(&self.working.layers.fixed),
             cluster: Arc::clone(state.cluster_configs()),
             broker: state.broker_configs(self.working.node),
-            is_alone: is_alone(state),
+            is_alone: is_single_broker(state),
             members: members(state),
         };
         self.message_bytes_max = state.message_bytes_max();
@@ -377,7 +379,7 @@ impl SnapshotBuilder {
 }
 
 /// Whether at most one broker is registered.
-fn is_alone(state: &MetadataState) -> bool {
+fn is_single_broker(state: &MetadataState) -> bool {
     state.brokers().len() <= 1
 }
 

@@ -22,14 +22,14 @@ use crate::{Job, JobOwner};
 const NODE_READS_MAX: usize = 16;
 
 /// Read-aheads use at most the shard's fetch memory divided by this number.
-const MEMORY_PART: u64 = 16;
+const MEMORY_DIVISOR: u64 = 16;
 
 /// A read-ahead that no fetch claims within this time is dropped.
-const KEPT_MS: u64 = 3_000;
+const UNCLAIMED_TTL_MS: u64 = 3_000;
 
 /// The read-aheads of one shard.
 #[derive(Debug, Default)]
-pub(crate) struct ReadsAhead(Vec<ReadAhead>);
+pub(crate) struct ReadAheads(Vec<ReadAhead>);
 
 #[derive(Debug)]
 struct ReadAhead {
@@ -50,16 +50,16 @@ impl ReadAhead {
     }
 }
 
-impl ReadsAhead {
+impl ReadAheads {
     /// Starts a read-ahead of the batches that follow `read`, if `read` came close to its size limit and a
     /// backlog remains.
-    pub(super) fn follow(&mut self, context: &mut ShardContext, item: &FetchItem, read: &ReadBatches) {
+    pub(super) fn start_next(&mut self, context: &mut ShardContext, item: &FetchItem, read: &ReadBatches) {
         let max_bytes = FILE_READ_BYTES_MAX.min(item.max_bytes as usize);
         // A read that the response size limit cut short is not followed up, because the next read would be
         // cut short too.
         let is_full = read.data.len() * 2 > max_bytes;
         let is_backlog = read.left_bytes.min(read.data.len() as u64) >= context.limits.read_ahead_from_bytes;
-        let by_memory = context.limits.fetch_bytes_max / MEMORY_PART / FILE_READ_BYTES_MAX as u64;
+        let by_memory = context.limits.fetch_bytes_max / MEMORY_DIVISOR / FILE_READ_BYTES_MAX as u64;
         let count_max = (NODE_READS_MAX / usize::from(context.shard_count)).min(by_memory as usize).max(1);
         if !is_full || !is_backlog || self.0.len() >= count_max || !context.serves() {
             return;
@@ -71,31 +71,33 @@ impl ReadsAhead {
             return;
         };
         let (segment, number, started_ms) =
-            (partition.files.segment_id(from), context.number(), context.now.mono_ms);
+            (partition.files.segment_id(from), context.allocate_number(), context.now.mono_ms);
         self.0.push(ReadAhead { number, group, from, segment, started_ms, outcome: None, claimed_by: None });
         context.start_job(JobOwner::ReadAhead(number), Job::File(job));
     }
 
     /// Claims a matching read-ahead for `read`. Returns whether there is one.
     pub(super) fn claim(&mut self, read: FileRead) -> bool {
-        let is_it = |ahead: &&mut ReadAhead| {
+        let is_match = |ahead: &&mut ReadAhead| {
             (ahead.group, ahead.from) == (read.group, read.from) && ahead.claimed_by.is_none()
         };
-        self.0.iter_mut().find(is_it).map(|ahead| ahead.claimed_by = Some(read)).is_some()
+        self.0.iter_mut().find(is_match).map(|ahead| ahead.claimed_by = Some(read)).is_some()
     }
 
     /// Drops the reads that have waited too long for a fetch.
     fn expire(&mut self, now_ms: u64) {
         self.0.retain(|ahead| {
-            ahead.outcome.is_none() || ahead.claimed_by.is_some() || now_ms < ahead.started_ms + KEPT_MS
+            ahead.outcome.is_none()
+                || ahead.claimed_by.is_some()
+                || now_ms < ahead.started_ms + UNCLAIMED_TTL_MS
         });
     }
 
     /// Takes a read-ahead that has completed and is claimed.
     fn take_due(&mut self) -> Option<(FileRead, Option<u64>, Option<ReadBatches>)> {
         let at = self.0.iter().position(ReadAhead::is_due)?;
-        let ReadAhead { segment, outcome, claimed_by: wanted_by, .. } = self.0.remove(at);
-        Some((wanted_by?, segment, outcome?))
+        let ReadAhead { segment, outcome, claimed_by: claimant, .. } = self.0.remove(at);
+        Some((claimant?, segment, outcome?))
     }
 }
 
@@ -103,20 +105,20 @@ impl ClientRequests {
     /// Handles a completed read-ahead.
     pub(crate) fn read_ahead_done(&mut self, number: u64, done: FileDone) {
         let FileDone::Read(result) = done else { return };
-        if let Some(ahead) = self.reads_ahead.0.iter_mut().find(|ahead| ahead.number == number) {
+        if let Some(ahead) = self.read_aheads.0.iter_mut().find(|ahead| ahead.number == number) {
             ahead.outcome = Some(result.ok());
         }
     }
 
-    /// Returns whether [`Self::use_reads_ahead`] has a result to deliver.
+    /// Returns whether [`Self::deliver_read_aheads`] has a result to deliver.
     pub(crate) fn has_read_ahead_due(&self) -> bool {
-        self.reads_ahead.0.iter().any(ReadAhead::is_due)
+        self.read_aheads.0.iter().any(ReadAhead::is_due)
     }
 
     /// Gives the fetches the batches that were read ahead for them. Called in every step of the shard.
-    pub(crate) fn use_reads_ahead(&mut self, context: &mut ShardContext) {
-        self.reads_ahead.expire(context.now.mono_ms);
-        while let Some((wanted, segment, read)) = self.reads_ahead.take_due() {
+    pub(crate) fn deliver_read_aheads(&mut self, context: &mut ShardContext) {
+        self.read_aheads.expire(context.now.mono_ms);
+        while let Some((wanted, segment, read)) = self.read_aheads.take_due() {
             let present = context.partitions.get(&wanted.group).and_then(|p| p.files.segment_id(wanted.from));
             let fits = |read: &ReadBatches| {
                 (present == segment || is_planted(Bug::AheadOfOldSegment))
@@ -125,7 +127,7 @@ impl ClientRequests {
             };
             let read = read.filter(fits);
             context.metrics.read_ahead_bytes.add(read.as_ref().map_or(0, |read| read.data.len() as u64));
-            self.item_read(context, wanted.fetch, wanted.item, read.map(Ok));
+            self.on_item_read(context, wanted.fetch, wanted.item, read.map(Ok));
         }
     }
 }

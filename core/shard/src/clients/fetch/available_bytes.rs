@@ -30,7 +30,7 @@ impl FollowingRange {
 impl ClientRequests {
     /// Returns the bytes that count towards `min_bytes` for an item of which `read_bytes` were read. `rest`
     /// is `None` for a read from the tail.
-    pub(crate) fn found_for(
+    pub(crate) fn available_bytes(
         &self,
         context: &ShardContext,
         slice: &FetchSlice,
@@ -67,13 +67,13 @@ impl ClientRequests {
             return wanted;
         }
         let max_bytes = u64::from(item.max_bytes);
-        let there = match rest {
+        let available = match rest {
             Some(rest) => {
                 let in_file = read_bytes + rest.bytes;
                 in_file + tail.bytes_between(rest.end, below, max_bytes.saturating_sub(in_file))
             }
             None => tail.bytes_between(item.offset, below, max_bytes),
         };
-        read_bytes.max(there.min(max_bytes))
+        read_bytes.max(available.min(max_bytes))
     }
 }

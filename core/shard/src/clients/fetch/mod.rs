@@ -23,7 +23,7 @@ use chronik_raft::leadership::Leadership;
 use chronik_wal::partition::{FileDone, FilesError, ReadBatches};
 use chronik_wal::types::{KafkaOffset, NodeId, RaftGroupId};
 
-pub(super) use self::ahead::ReadsAhead;
+pub(super) use self::ahead::ReadAheads;
 use self::available_bytes::FollowingRange;
 use self::remote::read_remote;
 use self::skipping::{MARKER_BYTES, gap_batch, gets_marker, hide_empty, skip_to};
@@ -70,9 +70,9 @@ pub struct PendingFetch {
     held_bytes: u64,
     deadline_ms: u64,
     registered: bool,
-    now: bool,
+    is_expedited: bool,
     /// Items to read again, because their segment was deleted or had no visible records.
-    gone: Vec<usize>,
+    items_to_reread: Vec<usize>,
     /// Items whose offset has been advanced past empty batches.
     skipped: BTreeSet<usize>,
     /// The size and the next offset of each item's last read from a file.
@@ -81,7 +81,7 @@ pub struct PendingFetch {
 
 impl PendingFetch {
     /// Counts the bytes and offsets that the fetch returns.
-    fn count_out(&self, context: &mut ShardContext) {
+    fn record_traffic(&self, context: &mut ShardContext) {
         for (index, (item, outcome)) in self.slice.items.iter().zip(&self.outcomes).enumerate() {
             let Some(last) = outcome.records.last() else { continue };
             // A file's batches are not walked here, because their pages may be mapped from the disk.
@@ -130,10 +130,10 @@ impl PendingFetch {
         })
     }
 
-    fn decided(&mut self, context: &ShardContext) -> bool {
+    fn can_complete(&mut self, context: &ShardContext) -> bool {
         let marker_bytes =
             self.gaps(context).filter(|(.., is_marker)| *is_marker).count() as u64 * MARKER_BYTES;
-        self.now
+        self.is_expedited
             || context.now.mono_ms >= self.deadline_ms
             || self.outcomes.iter().any(FetchOutcome::is_urgent)
             || self.found_bytes().saturating_add(marker_bytes) >= u64::from(self.slice.min_bytes)
@@ -161,7 +161,7 @@ impl ClientRequests {
         if !slice.items.is_empty() {
             slice.min_bytes = slice.min_bytes.min(slice.max_bytes);
         }
-        let number = context.number();
+        let number = context.allocate_number();
         let mut budget = slice.max_bytes as usize;
         let mut empty_so_far = true;
         let mut reads = Vec::new();
@@ -188,20 +188,20 @@ impl ClientRequests {
             empty_so_far &= outcome.records.is_empty();
             outcomes.push(outcome);
         }
-        let unsure = self.groups_needing_quorum_check(context, &slice, &outcomes);
-        if !unsure.is_empty() {
+        let unconfirmed_groups = self.groups_needing_quorum_check(context, &slice, &outcomes);
+        if !unconfirmed_groups.is_empty() {
             let request = match rack {
                 Some(rack) => Request::FetchFrom { slice, rack },
                 None => Request::Fetch(slice),
             };
-            return self.wait_for_contact(context, call, request, unsure);
+            return self.wait_for_contact(context, call, request, unconfirmed_groups);
         }
         self.watch(context, &slice);
         let is_marked = slice.awaited_marks().is_some_and(|marks| !marks.wait(call));
         let deadline_ms = context.now.mono_ms + remote::wait_ms(context, &slice);
         let items = slice.items.iter().zip(&outcomes);
         let found = items
-            .map(|(item, outcome)| self.found_for(context, &slice, item, outcome.bytes(), None))
+            .map(|(item, outcome)| self.available_bytes(context, &slice, item, outcome.bytes(), None))
             .collect();
         let pending = PendingFetch {
             call,
@@ -214,15 +214,15 @@ impl ClientRequests {
             held_bytes: 0,
             deadline_ms,
             registered: false,
-            now: is_marked,
-            gone: Vec::new(),
+            is_expedited: is_marked,
+            items_to_reread: Vec::new(),
             skipped,
             file_reads: BTreeMap::new(),
         };
         self.fetches.insert(number, pending);
         self.fetch_calls.insert(call, number);
         reads.into_iter().for_each(|read| self.start_read(context, read));
-        self.decide_fetch(context, number);
+        self.try_complete_fetch(context, number);
     }
 
     /// Returns the Raft groups for which the fetch offset is beyond the log end while this leader lacks
@@ -246,14 +246,14 @@ impl ClientRequests {
     /// Rejects a fetch because this node is shutting down, and reports the new leaders.
     fn reject_fetch(&mut self, context: &mut ShardContext, call: Call, slice: &FetchSlice) {
         let outcomes: Vec<_> =
-            slice.items.iter().map(|item| self.fetch_elsewhere(context, item.group)).collect();
+            slice.items.iter().map(|item| self.not_leader_fetch_outcome(context, item.group)).collect();
         let is_any_led = outcomes.iter().any(|outcome| outcome.leader.is_some());
         context.reply(call, if is_any_led { Reply::Fetch(outcomes) } else { Reply::Unavailable });
     }
 
-    fn fetch_elsewhere(&self, context: &ShardContext, group: RaftGroupId) -> FetchOutcome {
-        let mut rejected = FetchOutcome::refused(ErrorCode::NotLeaderOrFollower);
-        (rejected.leader, rejected.is_orphaned) = context.leader_elsewhere(group);
+    fn not_leader_fetch_outcome(&self, context: &ShardContext, group: RaftGroupId) -> FetchOutcome {
+        let mut rejected = FetchOutcome::rejected(ErrorCode::NotLeaderOrFollower);
+        (rejected.leader, rejected.is_orphaned) = context.leader_hint_and_orphaned(group);
         rejected
     }
 
@@ -287,7 +287,7 @@ impl ClientRequests {
         rack: Option<&str>,
     ) -> Source {
         let Some(partition) = context.partitions.get(&item.group) else {
-            return Source::Done(FetchOutcome::refused(context.absence(item.group)));
+            return Source::Done(FetchOutcome::rejected(context.missing_partition_error(item.group)));
         };
         if let (Some(Leadership::Follower { term, .. }), Some(tail), Some(rack)) =
             (context.driver.leadership(item.group), context.driver.tail(item.group), rack)
@@ -295,44 +295,49 @@ impl ClientRequests {
             let log = LeaderLog { term, tail, end: partition.high_watermark };
             let source = partition.read_follower(item, reading, &log);
             return match rack.is_empty() {
-                true => self.serve_for_leader(context, item.group, source),
-                false => self.name_leader(context, item.group, source),
+                true => self.check_rackless_follower_read(context, item.group, source),
+                false => self.add_leader_hint(context, item.group, source),
             };
         }
         let (Some(Leadership::Leader { term }), Some(tail)) =
             (context.driver.leadership(item.group), context.driver.tail(item.group))
         else {
-            return Source::Done(self.fetch_elsewhere(context, item.group));
+            return Source::Done(self.not_leader_fetch_outcome(context, item.group));
         };
         if let Some(preferred) = rack
             .filter(|rack| !rack.is_empty())
-            .and_then(|rack| self.replica_near(context, partition, rack, item.offset))
+            .and_then(|rack| self.preferred_read_replica(context, partition, rack, item.offset))
         {
             let elsewhere = Source::Done(partition.read_elsewhere(item, term, preferred));
-            return self.name_leader(context, item.group, elsewhere);
+            return self.add_leader_hint(context, item.group, elsewhere);
         }
         let end = context.driver.log_end_offset(item.group).unwrap_or_default();
         let source = partition.read(item, reading, &LeaderLog { term, tail, end });
-        self.name_leader(context, item.group, source)
+        self.add_leader_hint(context, item.group, source)
     }
 
     /// Checks a follower's read for a client without a rack, which takes this node for the leader. Some clients fail
     /// unless a former leader serves them, as Kafka's does. They are sent away if this replica may be falling behind.
-    fn serve_for_leader(&self, context: &ShardContext, group: RaftGroupId, mut source: Source) -> Source {
+    fn check_rackless_follower_read(
+        &self,
+        context: &ShardContext,
+        group: RaftGroupId,
+        mut source: Source,
+    ) -> Source {
         let is_in_sync = context.placement(group).is_some_and(|view| view.in_sync.contains(&context.node));
         let (Source::Done(outcome)
         | Source::Memory(outcome)
         | Source::Remote(outcome, _)
         | Source::Files { outcome, .. }) = &mut source;
         if outcome.is_urgent() || !is_in_sync || context.fitness.of(context.node).impairment.is_some() {
-            return Source::Done(self.fetch_elsewhere(context, group));
+            return Source::Done(self.not_leader_fetch_outcome(context, group));
         }
         outcome.leader = context.leader_hint(group);
         source
     }
 
     /// Adds the current leader to the outcome if the client's leader epoch is stale.
-    fn name_leader(&self, context: &ShardContext, group: RaftGroupId, mut source: Source) -> Source {
+    fn add_leader_hint(&self, context: &ShardContext, group: RaftGroupId, mut source: Source) -> Source {
         if let Source::Done(outcome) = &mut source
             && matches!(outcome.error, ErrorCode::FencedLeaderEpoch)
         {
@@ -349,7 +354,7 @@ impl ClientRequests {
     /// Returns an in-sync replica in the client's rack from which the client should fetch this offset.
     /// Returns `None` if this node is in the client's rack itself, or the rack-aware replica selector is
     /// disabled.
-    fn replica_near(
+    fn preferred_read_replica(
         &self,
         context: &ShardContext,
         partition: &Partition,
@@ -379,13 +384,13 @@ impl ClientRequests {
         if let Some(pending) = self.fetches.get_mut(&fetch) {
             pending.reads += 1;
         }
-        if !self.reads_ahead.claim(read) {
+        if !self.read_aheads.claim(read) {
             context.start_job(JobOwner::Fetch { fetch, item }, Job::File(job));
         }
     }
 
     /// Handles a completed file read.
-    pub(crate) fn fetch_read(
+    pub(crate) fn on_fetch_read(
         &mut self,
         context: &mut ShardContext,
         fetch: u64,
@@ -393,11 +398,11 @@ impl ClientRequests {
         done: FileDone,
     ) {
         let FileDone::Read(result) = done else { return };
-        self.item_read(context, fetch, index, Some(result));
+        self.on_item_read(context, fetch, index, Some(result));
     }
 
     /// Applies the result of a read. If `result` is `None`, the item is read again.
-    fn item_read(
+    fn on_item_read(
         &mut self,
         context: &mut ShardContext,
         fetch: u64,
@@ -419,29 +424,29 @@ impl ClientRequests {
                 {
                     skip_to(&mut pending.slice.items[index], read.next_offset);
                     pending.skipped.insert(index);
-                    pending.gone.push(index);
+                    pending.items_to_reread.push(index);
                 }
                 Some(Ok(read)) => {
-                    self.reads_ahead.follow(context, &pending.slice.items[index], &read);
+                    self.read_aheads.start_next(context, &pending.slice.items[index], &read);
                     rest = Some(FollowingRange::of(&read));
                     pending.file_reads.insert(index, (read.data.len(), read.next_offset));
                     outcome.records = vec![read.data];
                 }
                 // The segment was deleted meanwhile. Read the item again; its offset is then below the log
                 // start.
-                Some(Err(FilesError::Gone { .. })) | None => pending.gone.push(index),
+                Some(Err(FilesError::Gone { .. })) | None => pending.items_to_reread.push(index),
                 Some(Err(error)) => {
                     // The disk layer logs a lack of file descriptors itself, and the repair logs corruption.
                     if !error.lacks_descriptor() && !error.is_corruption() {
                         tracing::error!(%error, "reading a segment failed");
                     }
-                    *outcome = FetchOutcome::refused(ErrorCode::KafkaStorageError);
+                    *outcome = FetchOutcome::rejected(ErrorCode::KafkaStorageError);
                 }
             }
         }
         self.count_found(context, fetch, index, rest);
-        self.read_gone(context, fetch);
-        self.decide_fetch(context, fetch);
+        self.reread_items(context, fetch);
+        self.try_complete_fetch(context, fetch);
     }
 
     /// Updates the bytes found for a fetch item after it was read again.
@@ -454,15 +459,15 @@ impl ClientRequests {
     ) {
         let Some(pending) = self.fetches.get(&fetch) else { return };
         let (item, outcome) = (&pending.slice.items[index], &pending.outcomes[index]);
-        let found = self.found_for(context, &pending.slice, item, outcome.bytes(), rest);
+        let found = self.available_bytes(context, &pending.slice, item, outcome.bytes(), rest);
         if let Some(pending) = self.fetches.get_mut(&fetch) {
             pending.found[index] = found;
         }
     }
 
-    fn read_gone(&mut self, context: &mut ShardContext, fetch: u64) {
+    fn reread_items(&mut self, context: &mut ShardContext, fetch: u64) {
         let Some(pending) = self.fetches.get_mut(&fetch) else { return };
-        for index in std::mem::take(&mut pending.gone) {
+        for index in std::mem::take(&mut pending.items_to_reread) {
             let group =
                 self.fetches.get(&fetch).and_then(|pending| pending.slice.items.get(index)).map(|i| i.group);
             if let Some(group) = group {
@@ -471,7 +476,7 @@ impl ClientRequests {
         }
     }
 
-    pub(crate) fn decide_fetch(&mut self, context: &mut ShardContext, fetch: u64) {
+    pub(crate) fn try_complete_fetch(&mut self, context: &mut ShardContext, fetch: u64) {
         let Some(pending) = self.fetches.get_mut(&fetch) else { return };
         let reading_bytes = (pending.reads * FILE_READ_BYTES_MAX).min(pending.slice.max_bytes as usize);
         let held_bytes = (pending.bytes() + reading_bytes) as u64;
@@ -480,7 +485,7 @@ impl ClientRequests {
         if pending.reads > 0 {
             return;
         }
-        if pending.decided(context) {
+        if pending.can_complete(context) {
             return self.finish_fetch(context, fetch);
         }
         self.register_fetch(context, fetch);
@@ -509,7 +514,7 @@ impl ClientRequests {
         }
         // ORDER: filter the list of aborted transactions only when all reads have completed. A read in flight
         // could still return records that belong to those transactions.
-        pending.outcomes.iter_mut().for_each(FetchOutcome::leave_later_aborted);
+        pending.outcomes.iter_mut().for_each(FetchOutcome::remove_later_aborted);
         let batches = pending.gaps(context).filter_map(|(index, partition, is_marker)| {
             Some((index, gap_batch(partition, pending.slice.items[index].offset, is_marker)?))
         });
@@ -524,15 +529,15 @@ impl ClientRequests {
                 }
             }
         }
-        pending.count_out(context);
+        pending.record_traffic(context);
         context.reply(pending.call, Reply::Fetch(pending.outcomes));
     }
 
     /// Completes a fetch with the available data, because it has timed out or another shard has found enough.
     pub(crate) fn fetch_due(&mut self, context: &mut ShardContext, fetch: u64) {
         let Some(pending) = self.fetches.get_mut(&fetch) else { return };
-        pending.now = true;
-        self.decide_fetch(context, fetch);
+        pending.is_expedited = true;
+        self.try_complete_fetch(context, fetch);
     }
 
     /// Completes every fetch with the available data, because the node is shutting down.
@@ -541,7 +546,7 @@ impl ClientRequests {
         fetches.into_iter().for_each(|fetch| self.fetch_due(context, fetch));
     }
 
-    pub(crate) fn fetch_now(&mut self, context: &mut ShardContext, call: Call) {
+    pub(crate) fn expedite_fetch(&mut self, context: &mut ShardContext, call: Call) {
         match self.fetch_calls.get(&call) {
             Some(number) => self.fetch_due(context, *number),
             None => self.commit_waits.expedite(call),

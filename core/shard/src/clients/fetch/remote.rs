@@ -56,7 +56,7 @@ pub(super) fn read_remote(
         Err(Unavailable::Failed) if is_planted(Bug::MissingIsOutOfRange) => {
             outcome.error = ErrorCode::OffsetOutOfRange;
         }
-        Err(Unavailable::Failed) => *outcome = FetchOutcome::refused(ErrorCode::KafkaStorageError),
+        Err(Unavailable::Failed) => *outcome = FetchOutcome::rejected(ErrorCode::KafkaStorageError),
     }
     None
 }

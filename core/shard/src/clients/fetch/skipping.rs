@@ -68,7 +68,7 @@ pub(super) fn gap_batch(partition: &Partition, end: KafkaOffset, is_marker: bool
     let last = end.plus(-1);
     let epoch = partition.epochs.epoch_at(last)?;
     if !is_marker {
-        return Some(empty::in_place_of(last, end, epoch));
+        return Some(empty::replacement_for(last, end, epoch));
     }
     let mut marker = Marker { commits: true, coordinator_epoch: 0 }.batch(NO_PRODUCER_ID, -1, NO_TIMESTAMP);
     assign(&mut marker, last, epoch);

@@ -47,7 +47,7 @@ impl ClientRequests {
         self.wake_watchers(context, woken);
         for (fetch, groups) in waiting {
             self.read_again(context, fetch, &groups);
-            self.decide_fetch(context, fetch);
+            self.try_complete_fetch(context, fetch);
         }
     }
 
@@ -58,14 +58,14 @@ impl ClientRequests {
         self.wake_watchers(context, woken);
         for fetch in std::mem::take(&mut partition.fetch_waiters) {
             self.read_again(context, fetch, &[partition.group]);
-            self.decide_fetch(context, fetch);
+            self.try_complete_fetch(context, fetch);
         }
     }
 
     fn wake_watchers(&mut self, context: &mut ShardContext, woken: Vec<Call>) {
         for fetch in woken {
             if fetch.origin == context.id {
-                self.fetch_now(context, fetch);
+                self.expedite_fetch(context, fetch);
             } else {
                 // Id 0 means that no caller waits for a reply.
                 let (call, request) = (Call { origin: context.id, id: 0 }, Request::FetchNow { fetch });

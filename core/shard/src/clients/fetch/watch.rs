@@ -94,7 +94,7 @@ impl FetchWatch {
             high_watermark,
             last_stable_offset,
             log_start_offset,
-            ..FetchOutcome::refused(ErrorCode::None)
+            ..FetchOutcome::rejected(ErrorCode::None)
         })
     }
 
@@ -140,11 +140,11 @@ mod tests {
 
     fn outcome() -> FetchOutcome {
         let (high_watermark, last_stable_offset) = (KafkaOffset(9), KafkaOffset(5));
-        FetchOutcome { high_watermark, last_stable_offset, ..FetchOutcome::refused(ErrorCode::None) }
+        FetchOutcome { high_watermark, last_stable_offset, ..FetchOutcome::rejected(ErrorCode::None) }
     }
 
     #[test]
-    fn a_summary_answers_only_at_the_end_and_with_the_accepted_epochs() {
+    fn a_summary_is_used_only_at_the_end_and_with_the_accepted_epochs() {
         let mut watch = FetchWatch::default();
         watch.begin_read(GROUP);
         watch.end_read(item(0), &outcome());

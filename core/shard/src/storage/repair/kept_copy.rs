@@ -8,11 +8,11 @@ use std::collections::BTreeMap;
 
 use chronik_core_health::scrub::ScrubProgress;
 use chronik_core_metadata::command::Replica;
-use chronik_net_codec::peer_protocol::KEPT_COPY_CHECK_FROM;
+use chronik_net_codec::peer_protocol::REPLICA_VERIFICATION_FROM;
 use chronik_wal::types::{KafkaOffset, NodeId, RaftGroupId};
 
 use super::wire::RepairMessage;
-use super::{RESPONSE_MS, SUPPLYING_MAX, send};
+use super::{RESPONSE_MS, SOURCE_READS_MAX, send};
 use crate::context::ShardContext;
 use crate::storage::Storage;
 
@@ -54,8 +54,8 @@ impl ShardContext {
             let is_ready = Some(*replica) == current || self.driver.is_caught_up(group, replica.peer);
             replica.node == self.node
                 || is_ready
-                    && self.reachable(group, replica.peer).is_some()
-                    && !self.is_older_than(replica.node, KEPT_COPY_CHECK_FROM)
+                    && self.reachable_node(group, replica.peer).is_some()
+                    && !self.is_older_than(replica.node, REPLICA_VERIFICATION_FROM)
         };
         let usable = kept.iter().copied().filter(is_usable);
         let best = usable.min_by_key(|replica| (Some(*replica) != current, replica.node != self.node));
@@ -114,10 +114,10 @@ impl Storage {
         group: RaftGroupId,
         from: KafkaOffset,
     ) {
-        if self.repairs.supplying >= SUPPLYING_MAX || self.repairs.has_corrupt(group) {
+        if self.repairs.source_reads >= SOURCE_READS_MAX || self.repairs.has_corrupt(group) {
             return send(context, node, group, &RepairMessage::Verified { from, next: from });
         }
-        self.repairs.supplying += 1;
+        self.repairs.source_reads += 1;
         self.scrub_for_leader(context, node, group, from);
     }
 
@@ -128,7 +128,7 @@ impl Storage {
         group: RaftGroupId,
         progress: &ScrubProgress,
     ) {
-        self.repairs.supplying -= 1;
+        self.repairs.source_reads -= 1;
         let is_intact = progress.errors.is_empty() && !context.lost_files.contains_key(&group);
         let next = match context.partitions.get(&group).filter(|_| is_intact) {
             // The batches that are not in the files yet are in memory.

@@ -37,7 +37,7 @@ const RESPONSE_MS: u64 = 5_000;
 const RETRY_MS: u64 = 3_000;
 
 /// Maximum number of concurrent reads for the repairs and checks of other nodes.
-const SUPPLYING_MAX: usize = 8;
+const SOURCE_READS_MAX: usize = 8;
 
 /// A partition, and the base offset of one of its segments.
 pub(crate) type SegmentKey = (RaftGroupId, KafkaOffset);
@@ -72,7 +72,7 @@ impl CorruptSegment {
 
 /// The piece in flight.
 #[derive(Clone, Copy, Debug)]
-struct Piece {
+struct Chunk {
     key: SegmentKey,
     id: u64,
     source: NodeId,
@@ -84,12 +84,12 @@ struct Piece {
 #[derive(Debug, Default)]
 pub(crate) struct Repairs {
     pub(crate) segments: BTreeMap<SegmentKey, CorruptSegment>,
-    piece: Option<Piece>,
+    chunk: Option<Chunk>,
     /// The segment that is being replaced.
     replacing: Option<SegmentKey>,
     /// The segment that was repaired last, and the newest job that may have read its old files.
     repaired: Option<(SegmentKey, JobId)>,
-    supplying: usize,
+    source_reads: usize,
 }
 
 impl Repairs {
@@ -104,7 +104,7 @@ impl Repairs {
     }
 
     pub(super) fn is_writing(&self, group: RaftGroupId) -> bool {
-        self.piece.is_some_and(|piece| piece.key.0 == group && piece.deadline_ms.is_none())
+        self.chunk.is_some_and(|chunk| chunk.key.0 == group && chunk.deadline_ms.is_none())
     }
 
     /// Returns whether a node's replica is not known to lack what the local one lacks.
@@ -113,9 +113,9 @@ impl Repairs {
     }
 
     /// Returns the piece in flight, if this response is for it.
-    fn take_for_response(&mut self, group: RaftGroupId, id: u64, node: NodeId) -> Option<Piece> {
-        self.piece.take_if(|piece| {
-            (piece.key.0, piece.id, piece.source) == (group, id, node) && piece.deadline_ms.is_some()
+    fn take_for_response(&mut self, group: RaftGroupId, id: u64, node: NodeId) -> Option<Chunk> {
+        self.chunk.take_if(|chunk| {
+            (chunk.key.0, chunk.id, chunk.source) == (group, id, node) && chunk.deadline_ms.is_some()
         })
     }
 
@@ -183,10 +183,10 @@ impl Storage {
     }
 
     /// Starts the next step of a repair, if there is one.
-    pub(crate) fn proceed_repairs(&mut self, context: &mut ShardContext) {
+    pub(crate) fn advance_repairs(&mut self, context: &mut ShardContext) {
         let now_ms = context.now.mono_ms;
-        self.repairs.piece.take_if(|piece| piece.deadline_ms.is_some_and(|at_ms| at_ms <= now_ms));
-        if self.repairs.piece.is_some() || self.repairs.replacing.is_some() || !context.serves() {
+        self.repairs.chunk.take_if(|chunk| chunk.deadline_ms.is_some_and(|at_ms| at_ms <= now_ms));
+        if self.repairs.chunk.is_some() || self.repairs.replacing.is_some() || !context.serves() {
             return;
         }
         let Some((&key, segment)) =
@@ -218,7 +218,7 @@ impl Storage {
             return segment.postpone(now_ms);
         }
         match segment.rebuild.as_ref().map(|rebuild| rebuild.next_index()) {
-            Some(Some(from)) => self.request_piece(context, key, from, bounds.compacted_to),
+            Some(Some(from)) => self.request_chunk(context, key, from, bounds.compacted_to),
             Some(None) => self.replace_segment(context, key),
             None => self.begin_rebuild(context, key, &bounds),
         }
@@ -239,13 +239,13 @@ impl Storage {
                 .rebuild(base_offset, partition.is_compacted() && context.snapshot.compacts)
                 .map(Box::new);
             if segment.rebuild.is_some() {
-                return self.request_piece(context, key, *bounds.indexes.start(), bounds.compacted_to);
+                return self.request_chunk(context, key, *bounds.indexes.start(), bounds.compacted_to);
             }
         }
         segment.retry_at_ms = context.now.mono_ms + crate::step::PERIODIC_TASKS_EVERY_MS / 2;
         if written.segment_base == base_offset {
             partition.files.close_segment();
-            context.wal.take_ground(group);
+            context.wal.revoke_direct_write_region(group);
             self.write_behind.expedite(group);
         } else if partition.files.synced().segment_base <= base_offset {
             self.flush_soon(context, group, written.index);
@@ -254,20 +254,21 @@ impl Storage {
         }
     }
 
-    fn request_piece(
+    fn request_chunk(
         &mut self,
         context: &mut ShardContext,
         key: SegmentKey,
         from: RaftIndex,
         compacted_to: KafkaOffset,
     ) {
-        let (group, id, now_ms) = (key.0, context.number(), context.now.mono_ms);
+        let (group, id, now_ms) = (key.0, context.allocate_number(), context.now.mono_ms);
         let (Some(partition), Some(segment)) =
             (context.partitions.get(&group), self.repairs.segments.get_mut(&key))
         else {
             return;
         };
-        let reachable = partition.members.iter().filter_map(|member| context.reachable(group, member.peer));
+        let reachable =
+            partition.members.iter().filter_map(|member| context.reachable_node(group, member.peer));
         let others = reachable.filter(|node| {
             !context.is_older_than(*node, SELF_REPAIR_FROM) && !context.fitness.silent.contains(node)
         });
@@ -278,7 +279,7 @@ impl Storage {
             return segment.postpone(now_ms);
         };
         segment.tried.insert(source);
-        self.repairs.piece = Some(Piece { key, id, source, from, deadline_ms: Some(now_ms + RESPONSE_MS) });
+        self.repairs.chunk = Some(Chunk { key, id, source, from, deadline_ms: Some(now_ms + RESPONSE_MS) });
         let compacted_to = if source == context.node { KafkaOffset(0) } else { compacted_to };
         send(context, source, group, &RepairMessage::Request { id, from, compacted_to });
     }
@@ -298,11 +299,11 @@ impl Storage {
                     self.compactor.request(group);
                 }
                 match files
-                    .filter(|_| self.repairs.supplying < SUPPLYING_MAX)
+                    .filter(|_| self.repairs.source_reads < SOURCE_READS_MAX)
                     .and_then(|files| files.read_entries(from, READ_BYTES_MAX))
                 {
                     Some(job) => {
-                        self.repairs.supplying += 1;
+                        self.repairs.source_reads += 1;
                         context.start_job(JobOwner::RepairSource { group, node, id }, Job::File(job));
                     }
                     None => send(context, node, group, &RepairMessage::Declined { id }),
@@ -311,18 +312,18 @@ impl Storage {
             Some(RepairMessage::Corrupt) => {
                 if let Some(partition) = context.partitions.get_mut(&group) {
                     partition.keeps_leadership_until_ms = context.now.mono_ms + RETRY_MS;
-                    context.driver.ask_quorum(group);
+                    context.driver.request_quorum_check(group);
                 }
             }
             Some(RepairMessage::Verify { from }) => self.verify_for_leader(context, node, group, from),
             Some(RepairMessage::Verified { from, next }) => context.on_part_verified(group, node, from, next),
             Some(RepairMessage::Declined { id }) => _ = self.repairs.take_for_response(group, id, node),
             Some(RepairMessage::Response { id, batches }) => {
-                let Some(piece) = self.repairs.take_for_response(group, id, node) else { return };
+                let Some(chunk) = self.repairs.take_for_response(group, id, node) else { return };
                 if let Some(rebuild) =
-                    self.repairs.segments.get_mut(&piece.key).and_then(|segment| segment.rebuild.take())
+                    self.repairs.segments.get_mut(&chunk.key).and_then(|segment| segment.rebuild.take())
                 {
-                    self.repairs.piece = Some(Piece { deadline_ms: None, ..piece });
+                    self.repairs.chunk = Some(Chunk { deadline_ms: None, ..chunk });
                     context.start_job(
                         JobOwner::Integrity,
                         Job::Integrity(IntegrityJob(Work::Rebuild(rebuild, batches))),
@@ -342,7 +343,7 @@ impl Storage {
         id: u64,
         done: FileDone,
     ) {
-        self.repairs.supplying -= 1;
+        self.repairs.source_reads -= 1;
         let FileDone::Entries(entries) = done else { return };
         let batches = entries
             .into_iter()
@@ -351,13 +352,13 @@ impl Storage {
         send(context, node, group, &RepairMessage::Response { id, batches: batches.collect() });
     }
 
-    pub(super) fn piece_written(
+    pub(super) fn on_chunk_written(
         &mut self,
         context: &mut ShardContext,
         rebuild: Box<SegmentRebuild>,
         result: Result<(), FilesError>,
     ) {
-        let Some(Piece { key, source, from, .. }) = self.repairs.piece.take() else { return };
+        let Some(Chunk { key, source, from, .. }) = self.repairs.chunk.take() else { return };
         match (self.repairs.segments.get_mut(&key), result) {
             (Some(segment), Ok(())) => {
                 if rebuild.next_index() == Some(from) {
@@ -426,7 +427,7 @@ fn fall_back_on_store(context: &mut ShardContext, group: RaftGroupId, bounds: &S
     };
     if partition.files.written().segment_base == bounds.base_offset {
         partition.files.close_segment();
-        context.wal.take_ground(group);
+        context.wal.revoke_direct_write_region(group);
         return true;
     }
     if let Some(tiered) = partition.tiered.as_mut().filter(|tiered| bounds.next_offset <= tiered.list.end()) {

@@ -17,7 +17,7 @@ fn is_dynamic(cluster: &Source, name: &str) -> bool {
 
 /// Returns the lost cluster's defaults. An older release did not save those of the node files, so retention then
 /// counts as unlimited unless a dynamic config has set it.
-pub(super) fn of_lost(lost: &Source) -> ConfigMap {
+pub(super) fn lost_cluster_defaults(lost: &Source) -> ConfigMap {
     let mut defaults = lost.defaults.clone();
     if defaults.is_empty() {
         defaults.extend(["retention.ms", "retention.bytes"].map(|name| (name.to_owned(), "-1".to_owned())));
@@ -31,7 +31,7 @@ pub(super) fn of_lost(lost: &Source) -> ConfigMap {
 /// Returns the lost cluster's defaults that the new cluster will not have, even once the dynamic configs are restored.
 pub(super) fn differing(lost: &Source, new: &Source) -> ConfigMap {
     let is_restored = |name: &str| is_dynamic(lost, name) && !is_dynamic(new, name);
-    of_lost(lost)
+    lost_cluster_defaults(lost)
         .into_iter()
         .filter(|(name, value)| new.defaults.get(name) != Some(value) && !is_restored(name))
         .collect()

@@ -31,7 +31,7 @@ use chronik_net::rt::clock;
 use chronik_net_client::brokers::Brokers;
 use chronik_net_client::client::Deadline;
 use chronik_net_client::coordinator::Coordinator;
-use chronik_net_client::error::said;
+use chronik_net_client::error::error_text;
 use chronik_wal::tiered::{Backup, StoreRequest, layout};
 use kafka_protocol::ResponseError;
 
@@ -97,7 +97,7 @@ pub(crate) fn run(cluster: &ClusterArgs, args: &RestoreArgs) -> Result<Outcome, 
     send(&mut brokers, "creating topics", topics, deadline)?;
     // ORDER: after the topics, so that the old cluster stays untouched if this one rejects them.
     if args.take_over {
-        for cluster in plan.source.heirs.iter().rev().chain([&plan.source.cluster_id]) {
+        for cluster in plan.source.successors.iter().rev().chain([&plan.source.cluster_id]) {
             let marker = format!("{cluster}/{}", layout::TAKEN_OVER);
             bucket.execute(&StoreRequest::Put(marker, vec![bucket.cluster.cluster_id.clone().into()]))?;
         }
@@ -160,14 +160,14 @@ fn send(
             .with_timeout_ms(STEP_TIMEOUT_MS)
             .with_unknown_tagged_field(tags::RESTORE, format!("[{step}]").into());
         loop {
-            let response: UpdateFeaturesResponse = brokers.client.ask(ApiKey::UpdateFeatures, &request)?;
+            let response: UpdateFeaturesResponse = brokers.client.send(ApiKey::UpdateFeatures, &request)?;
             match ResponseError::try_from_code(response.error_code) {
                 None => break,
                 Some(error) if error.is_retriable() && deadline.pause() => {}
                 Some(_) => {
                     return Err(Failure::Refused(format!(
                         "{activity}: {}",
-                        said(response.error_code, response.error_message.as_ref())
+                        error_text(response.error_code, response.error_message.as_ref())
                     )));
                 }
             }
@@ -191,7 +191,7 @@ fn commit(brokers: &mut Brokers, group: &GroupPlan) -> Result<Option<String>, Fa
             Some(ResponseError::UnknownMemberId) => {
                 return Ok(Some("it already has members; stop them".to_owned()));
             }
-            Some(error) => return Ok(Some(said(error.code(), None))),
+            Some(error) => return Ok(Some(error_text(error.code(), None))),
         }
     }
     Ok(None)

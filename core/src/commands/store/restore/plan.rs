@@ -77,7 +77,8 @@ impl Plan {
     ) -> Result<Self, Failure> {
         let offsets = source.offsets(bucket)?;
         let state = &source.state;
-        let (lost_defaults, differing) = (defaults::of_lost(&source), defaults::differing(&source, new));
+        let (lost_defaults, differing) =
+            (defaults::lost_cluster_defaults(&source), defaults::differing(&source, new));
         let default_policy = lost_defaults.get("cleanup.policy");
         let compacts_by_default =
             default_policy.map_or(bucket.cluster.compacts_by_default, |policy| is_compacting(policy));
@@ -199,7 +200,11 @@ fn find_point(
     if source.has_transactions()
         || newest_ms.is_some_and(|ms| (0..METADATA_LAG_MS).contains(&ms.saturating_sub(source.wall_ms)))
     {
-        let found = transactions::find_cut(&fixture, &point, source.number("transaction.max.timeout.ms"))?;
+        let found = transactions::find_cut_transactions(
+            &fixture,
+            &point,
+            source.number("transaction.max.timeout.ms"),
+        )?;
         let is_new = |new: &&(i64, _, _)| !cut.iter().any(|known: &(i64, _, _)| known.0 == new.0);
         let new: Vec<_> = found.iter().filter(is_new).copied().collect();
         cut.extend(new);

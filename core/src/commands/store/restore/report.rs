@@ -16,7 +16,7 @@ use crate::config::cli::RestoreArgs;
 use crate::metadata::controller::restore::RestoreItem;
 
 /// The losses of every restore.
-const ALWAYS_GONE: [&str; 3] = [
+const NEVER_RESTORED: [&str; 3] = [
     "records that were not uploaded yet; a transaction may therefore be restored in only some of its partitions",
     "open transactions and the state of producers; restart the producers",
     "the members of groups, the positions of share groups, and delegation tokens",
@@ -159,28 +159,28 @@ fn notes(plan: &Plan, now_ms: i64) -> Vec<String> {
             group.id
         )
     });
-    let heirs = plan.source.heirs.iter().map(|successor| {
+    let successors = plan.source.successors.iter().map(|successor| {
         format!(
             "cluster {successor} was restored from the same objects; what it has uploaded since is not restored, \
              and --take-over stops its uploads"
         )
     });
-    topics.chain(groups).chain(heirs).collect()
+    topics.chain(groups).chain(successors).collect()
 }
 
 fn losses(plan: &Plan) -> Vec<String> {
-    let mut gone: Vec<String> = ALWAYS_GONE.map(str::to_owned).into();
+    let mut lost: Vec<String> = NEVER_RESTORED.map(str::to_owned).into();
     let local = plan.topics.iter().filter(|topic| topic.kind == Kind::Local).count();
-    gone.extend((local > 0).then(|| {
+    lost.extend((local > 0).then(|| {
         format!("all records of the {local} topics that were not uploaded; they begin again at offset 0")
     }));
     let fewer = plan.topics.iter().filter(|topic| topic.item.replicas < topic.replicas_before).count();
-    gone.extend((fewer > 0).then(|| {
+    lost.extend((fewer > 0).then(|| {
         format!(
             "some replicas of {fewer} topics, because this cluster has fewer nodes than they had replicas"
         )
     }));
-    gone
+    lost
 }
 
 pub(super) fn report(bucket: &Bucket, plan: &Plan, args: &RestoreArgs, grace_ms: i64) -> Outcome {
@@ -207,7 +207,7 @@ pub(super) fn report(bucket: &Bucket, plan: &Plan, args: &RestoreArgs, grace_ms:
         .chain(plan.topics.iter().flat_map(TopicPlan::problems))
         .chain(rejected)
         .collect();
-    let (gone, notes) = (losses(plan), notes(plan, now_ms));
+    let (lost, notes) = (losses(plan), notes(plan, now_ms));
     let transactional: Vec<_> =
         plan.groups.iter().filter(|group| group.is_transactional).map(|group| &group.id).collect();
 
@@ -231,7 +231,7 @@ pub(super) fn report(bucket: &Bucket, plan: &Plan, args: &RestoreArgs, grace_ms:
     };
     let rows: Vec<_> = plan.topics.iter().map(|topic| topic.row(now_ms)).collect();
     text += &table(&["TOPIC", "KIND", "PARTITIONS", "OFFSETS", "SIZE", "NEWEST RECORD"], &rows);
-    gone.iter().for_each(|line| _ = writeln!(text, "gone: {line}"));
+    lost.iter().for_each(|line| _ = writeln!(text, "gone: {line}"));
     notes.iter().for_each(|line| _ = writeln!(text, "note: {line}"));
     problems.iter().for_each(|line| _ = writeln!(text, "problem: {line}"));
     text += &match args.take_over {
@@ -251,7 +251,7 @@ pub(super) fn report(bucket: &Bucket, plan: &Plan, args: &RestoreArgs, grace_ms:
         "from_cluster_id": source.cluster_id, "cluster_id": bucket.cluster.cluster_id, "dry_run": args.dry_run,
         "taken_over": args.take_over, "metadata_saved_ms": source.wall_ms, "offsets_saved_ms": plan.offsets_wall_ms,
         "topics": plan.topics.iter().map(TopicPlan::json).collect::<Vec<_>>(), "groups": plan.groups.len(),
-        "offsets_lowered": lowered, "users": users, "acls": acls, "quotas": quotas, "gone": gone, "problems": problems,
+        "offsets_lowered": lowered, "users": users, "acls": acls, "quotas": quotas, "gone": lost, "problems": problems,
         "notes": notes, "transactional_groups": transactional, "grace_ms": grace_ms });
     Outcome::new(text, json, problems.is_empty())
 }

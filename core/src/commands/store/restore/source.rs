@@ -37,7 +37,7 @@ pub(super) struct Source {
     /// The cluster's defaults of the topic configs that decide when records expire. Empty in an older release's backup.
     pub(super) defaults: ConfigMap,
     /// The clusters of earlier restores that have taken this one over, one after the other.
-    pub(super) heirs: Vec<String>,
+    pub(super) successors: Vec<String>,
 }
 
 /// The committed offsets of the lost cluster.
@@ -74,8 +74,9 @@ impl Source {
         }
         let mut source = Self::read(bucket, cluster)?
             .ok_or_else(|| bucket.failure(&format!("it has no metadata backup of a cluster {cluster}")))?;
-        while let Some(successor) = successor(bucket, source.heirs.last().map_or(cluster, String::as_str))?
-            .filter(|successor| successor != cluster && !source.heirs.contains(successor))
+        while let Some(successor) =
+            successor(bucket, source.successors.last().map_or(cluster, String::as_str))?
+                .filter(|successor| successor != cluster && !source.successors.contains(successor))
         {
             if !is_in_grace_period(bucket, &successor)? {
                 return Err(bucket.failure(&format!(
@@ -83,7 +84,7 @@ impl Source {
                      since; restore from {url}/{successor}"
                 )));
             }
-            source.heirs.push(successor);
+            source.successors.push(successor);
         }
         Ok(source)
     }
@@ -153,7 +154,7 @@ impl Source {
             wall_ms: backup.wall_ms,
             faults,
             defaults,
-            heirs: Vec::new(),
+            successors: Vec::new(),
         }))
     }
 

@@ -42,7 +42,7 @@ impl Search {
 }
 
 /// Returns the producer id and the offsets of each transaction that is cut.
-pub(super) fn find_cut(
+pub(super) fn find_cut_transactions(
     directory: &PartitionDirectory<'_>,
     point: &RestorePoint,
     timeout_ms: i64,

@@ -25,7 +25,7 @@ use chronik_security::principal::Principal;
 use regex::Regex;
 
 use self::requests::text;
-use self::rules::{Need, OTHERS, PARTS, Rule, rules};
+use self::rules::{OTHERS, PARTS, RequiredPermission, Rule, rules};
 use super::*;
 use crate::config::server::security::AuthorizationConfig;
 use crate::handlers::tests::World;
@@ -33,15 +33,15 @@ use crate::metadata::security::SecurityState;
 use crate::security::NodeSecurity;
 use crate::security::identity::Identity;
 
-type Right<'a> = (Operation, ResourceType, &'a str);
+type GrantedPermission<'a> = (Operation, ResourceType, &'a str);
 
 /// Returns a client with exactly these permissions.
-fn client(permissions: &[Right<'_>]) -> Access {
+fn client(permissions: &[GrantedPermission<'_>]) -> Access {
     client_where(true, permissions)
 }
 
-fn client_where(enforce: bool, permissions: &[Right<'_>]) -> Access {
-    let binding = |(operation, resource, name): &Right<'_>| Binding {
+fn client_where(enforce: bool, permissions: &[GrantedPermission<'_>]) -> Access {
+    let binding = |(operation, resource, name): &GrantedPermission<'_>| Binding {
         resource: *resource,
         pattern: PatternType::Literal,
         name: (*name).to_owned(),
@@ -59,7 +59,7 @@ fn client_where(enforce: bool, permissions: &[Right<'_>]) -> Access {
 }
 
 /// Returns a client with the permissions in `needs`, for a request that names `parts`.
-fn client_with(needs: &[Need], parts: &[&'static str]) -> Access {
+fn client_with(needs: &[RequiredPermission], parts: &[&'static str]) -> Access {
     let permissions = needs.iter().flat_map(|(operation, resource, name, _)| {
         let names = if *name == PARTS { parts.to_vec() } else { vec![*name] };
         names.into_iter().map(|name| (*operation, *resource, name))
@@ -101,18 +101,18 @@ fn for_each_rule(check: impl Fn(&Rule, i16)) {
 
 #[test]
 fn every_api_has_a_rule() {
-    let ruled: BTreeSet<&str> = rules().iter().map(|rule| rule.api.name()).collect();
+    let apis_with_rule: BTreeSet<&str> = rules().iter().map(|rule| rule.api.name()).collect();
     let others = OTHERS.iter().map(|api| api.name());
     let all: BTreeSet<&str> = SUPPORTED.iter().map(|range| range.api.name()).collect();
-    assert_eq!(ruled.iter().copied().chain(others).collect::<BTreeSet<_>>(), all);
-    assert_eq!(ruled.len() + OTHERS.len(), all.len(), "an API is in both lists");
+    assert_eq!(apis_with_rule.iter().copied().chain(others).collect::<BTreeSet<_>>(), all);
+    assert_eq!(apis_with_rule.len() + OTHERS.len(), all.len(), "an API is in both lists");
 }
 
 #[test]
 fn required_permissions_are_sufficient() {
     let world = world();
     for_each_rule(|rule, version| {
-        let access = client_with(rule.needs, &["mine"]);
+        let access = client_with(rule.required, &["mine"]);
         let request = (rule.build)(version, &["mine"]);
         match authorize_request(&access, world.builder.current(), version, request.clone()) {
             AuthorizationResult::Allowed(allowed) => assert_eq!(allowed, request),
@@ -127,21 +127,21 @@ fn required_permissions_are_sufficient() {
 fn each_missing_permission_gives_its_error() {
     let (world, empty) = (world(), World::new());
     for_each_rule(|rule, version| {
-        for (missing, (operation, resource, name, code)) in rule.needs.iter().enumerate() {
-            let mut others = rule.needs.to_vec();
+        for (missing, (operation, resource, name, code)) in rule.required.iter().enumerate() {
+            let mut others = rule.required.to_vec();
             others.remove(missing);
-            let lacks = client_with(&others, &["mine"]);
+            let lacking_client = client_with(&others, &["mine"]);
             let mut elsewhere = others.clone();
             if *name != CLUSTER_NAME {
                 elsewhere.push((*operation, *resource, "elsewhere", 0));
             }
-            for access in [lacks, client_with(&elsewhere, &["mine"])] {
+            for access in [lacking_client, client_with(&elsewhere, &["mine"])] {
                 let at = format!("{} {version} without {operation} on {resource}", rule.api.name());
                 let rejection = |world: &World| {
                     let request = (rule.build)(version, &["mine"]);
                     match authorize_request(&access, world.builder.current(), version, request) {
                         AuthorizationResult::Denied(Some(response)) => response,
-                        AuthorizationResult::Partly(left, response) => {
+                        AuthorizationResult::PartlyAllowed(left, response) => {
                             assert!(!format!("{left:?}").contains("mine"), "{at}: {left:?}");
                             response
                         }
@@ -174,11 +174,11 @@ fn partly_authorized_request_continues_with_its_allowed_part() {
         let send = |access: &Access, parts: &[&str]| {
             authorize_request(access, world.builder.current(), version, (rule.build)(version, parts))
         };
-        if !rule.needs.iter().any(|(_, _, name, _)| *name == PARTS) {
+        if !rule.required.iter().any(|(_, _, name, _)| *name == PARTS) {
             return;
         }
-        let access = client_with(rule.needs, &["mine"]);
-        let AuthorizationResult::Partly(request, rejected) = send(&access, &["mine", "theirs"]) else {
+        let access = client_with(rule.required, &["mine"]);
+        let AuthorizationResult::PartlyAllowed(request, rejected) = send(&access, &["mine", "theirs"]) else {
             // These requests have a single key, or are atomic.
             assert!(
                 matches!(rule.api.name(), "FindCoordinator" | "AddPartitionsToTxn"),
@@ -189,14 +189,14 @@ fn partly_authorized_request_continues_with_its_allowed_part() {
         };
         assert_eq!(request, (rule.build)(version, &["mine"]), "{}", rule.api.name());
         // Use the response for a client without permissions in place of the handler's response.
-        let unauthorized = client_with(&rule.needs[..rule.needs.len() - 1], &[]);
-        let (AuthorizationResult::Denied(Some(response)) | AuthorizationResult::Partly(_, response)) =
+        let unauthorized = client_with(&rule.required[..rule.required.len() - 1], &[]);
+        let (AuthorizationResult::Denied(Some(response)) | AuthorizationResult::PartlyAllowed(_, response)) =
             send(&unauthorized, &["mine"])
         else {
             panic!("{}", rule.api.name());
         };
         let both = finish(&Access::default(), response, Some(rejected));
-        let (AuthorizationResult::Denied(Some(expected)) | AuthorizationResult::Partly(_, expected)) =
+        let (AuthorizationResult::Denied(Some(expected)) | AuthorizationResult::PartlyAllowed(_, expected)) =
             send(&unauthorized, &["mine", "theirs"])
         else {
             panic!("{}", rule.api.name());
@@ -225,7 +225,7 @@ fn everything_is_allowed_unless_acls_are_enforced() {
 /// Java producers are idempotent by default.
 #[test]
 fn a_producer_that_may_write_to_one_topic_gets_its_id() {
-    let send = |permissions: &[Right<'_>]| {
+    let send = |permissions: &[GrantedPermission<'_>]| {
         let request = Request::InitProducerId(InitProducerIdRequest::default().with_transactional_id(None));
         authorize_request(&client(permissions), World::new().builder.current(), 5, request)
     };
@@ -242,7 +242,7 @@ fn a_producer_that_may_write_to_one_topic_gets_its_id() {
 #[test]
 fn delete_topics_errors_reveal_only_what_the_client_may_describe() {
     let world = world();
-    let rows = |permissions: &[Right<'_>], request: Request| match authorize_request(
+    let rows = |permissions: &[GrantedPermission<'_>], request: Request| match authorize_request(
         &client(permissions),
         world.builder.current(),
         6,
@@ -272,7 +272,7 @@ fn delete_topics_errors_reveal_only_what_the_client_may_describe() {
 
 #[test]
 fn listings_omit_what_the_client_may_not_describe() {
-    let shown = |permissions: &[Right<'_>], response: Response| {
+    let shown = |permissions: &[GrantedPermission<'_>], response: Response| {
         let shown = format!("{:?}", finish(&client(permissions), response, None));
         ["mine", "theirs"].map(|name| shown.contains(name))
     };
@@ -288,27 +288,27 @@ fn listings_omit_what_the_client_may_not_describe() {
     let row = |name| ListedTransaction::default().with_transactional_id(TransactionalId(text(name)));
     let listed =
         ListTransactionsResponse::default().with_transaction_states(vec![row("mine"), row("theirs")]);
-    let right = [(describe, ResourceType::TransactionalId, "mine")];
-    assert_eq!(shown(&right, Response::ListTransactions(listed)), [true, false]);
+    let permission = [(describe, ResourceType::TransactionalId, "mine")];
+    assert_eq!(shown(&permission, Response::ListTransactions(listed)), [true, false]);
 
     let topic = |name| TopicData::default().with_topic(TopicName(text(name)));
     let state = TransactionState::default().with_topics(vec![topic("mine"), topic("theirs")]);
     let described = DescribeTransactionsResponse::default().with_transaction_states(vec![state]);
-    let right = [(describe, ResourceType::Topic, "mine")];
-    assert_eq!(shown(&right, Response::DescribeTransactions(described)), [true, false]);
+    let permission = [(describe, ResourceType::Topic, "mine")];
+    assert_eq!(shown(&permission, Response::DescribeTransactions(described)), [true, false]);
 
     let topic = |name| OffsetFetchResponseTopics::default().with_name(TopicName(text(name)));
     let group = OffsetFetchResponseGroup::default().with_topics(vec![topic("mine"), topic("theirs")]);
     let fetched = Response::OffsetFetch(OffsetFetchResponse::default().with_groups(vec![group]));
-    assert_eq!(shown(&right, fetched), [true, false]);
+    assert_eq!(shown(&permission, fetched), [true, false]);
 }
 
 #[test]
 fn configs_of_a_new_topic_need_describe_configs() {
-    let created = |right| {
+    let created = |permission| {
         let row = CreatableTopicResult::default().with_name(TopicName(text("mine"))).with_num_partitions(4);
         let response = Response::CreateTopics(CreateTopicsResponse::default().with_topics(vec![row]));
-        match finish(&client(&[(right, ResourceType::Topic, "mine")]), response, None) {
+        match finish(&client(&[(permission, ResourceType::Topic, "mine")]), response, None) {
             Response::CreateTopics(response) => {
                 (response.topics[0].topic_config_error_code, response.topics[0].num_partitions)
             }

@@ -55,7 +55,7 @@ pub(super) fn list_offsets(_: i16, parts: Parts<'_>) -> Request {
     Request::ListOffsets(ListOffsetsRequest::default().with_topics(topics))
 }
 
-pub(super) fn epoch_ends(_: i16, parts: Parts<'_>) -> Request {
+pub(super) fn offset_for_leader_epoch(_: i16, parts: Parts<'_>) -> Request {
     let one = epochs::OffsetForLeaderTopic::default().with_partitions(vec![Default::default()]);
     let topics = each(parts, |name| one.clone().with_topic(topic(name)));
     Request::OffsetForLeaderEpoch(OffsetForLeaderEpochRequest::default().with_topics(topics))
@@ -102,13 +102,13 @@ pub(super) fn describe_configs<const KIND: i8>(_: i16, parts: Parts<'_>) -> Requ
     Request::DescribeConfigs(DescribeConfigsRequest::default().with_resources(resources))
 }
 
-pub(super) fn replace_configs<const KIND: i8>(_: i16, parts: Parts<'_>) -> Request {
+pub(super) fn legacy_alter_configs<const KIND: i8>(_: i16, parts: Parts<'_>) -> Request {
     let one = alter_configs::AlterConfigsResource::default().with_resource_type(KIND);
     let resources = each(parts, |name| one.clone().with_resource_name(text(name)));
     Request::AlterConfigs(AlterConfigsRequest::default().with_resources(resources))
 }
 
-pub(super) fn change_configs<const KIND: i8>(_: i16, parts: Parts<'_>) -> Request {
+pub(super) fn incremental_alter_configs<const KIND: i8>(_: i16, parts: Parts<'_>) -> Request {
     let one = incremental::AlterConfigsResource::default().with_resource_type(KIND);
     let resources = each(parts, |name| one.clone().with_resource_name(text(name)));
     Request::IncrementalAlterConfigs(IncrementalAlterConfigsRequest::default().with_resources(resources))
@@ -257,7 +257,7 @@ pub(super) fn elect_leaders(_: i16, _: Parts<'_>) -> Request {
     Request::ElectLeaders(ElectLeadersRequest::default().with_topic_partitions(Some(vec![topic])))
 }
 
-pub(super) fn move_logs(_: i16, _: Parts<'_>) -> Request {
+pub(super) fn alter_replica_log_dirs(_: i16, _: Parts<'_>) -> Request {
     let topic = move_logs::AlterReplicaLogDirTopic::default().with_partitions(vec![0]);
     let directory = move_logs::AlterReplicaLogDir::default().with_topics(vec![topic]);
     Request::AlterReplicaLogDirs(AlterReplicaLogDirsRequest::default().with_dirs(vec![directory]))

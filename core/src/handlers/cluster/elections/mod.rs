@@ -32,7 +32,7 @@ struct Row {
 
 /// The result of validating a request, before any leader is contacted.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-struct Triage {
+struct ElectionPlan {
     rows: Vec<Row>,
     /// The elections to run, each with the index of its row.
     elections: Vec<(usize, Election)>,
@@ -44,26 +44,26 @@ pub async fn elect(context: &Rc<HandlerContext>, request: ElectLeadersRequest) -
         let code = ResponseError::InvalidRequest.code();
         return Response::ElectLeaders(ElectLeadersResponse::default().with_error_code(code));
     }
-    let mut triage = triage(&context.router.snapshot(), &request);
-    if !triage.elections.is_empty() {
-        let elections = triage.elections.iter().map(|(_, election)| *election).collect();
+    let mut plan = plan_elections(&context.router.snapshot(), &request);
+    if !plan.elections.is_empty() {
+        let elections = plan.elections.iter().map(|(_, election)| *election).collect();
         let timeout_ms = u32::try_from(request.timeout_ms).unwrap_or(0).min(WAIT_MS_MAX);
         let query = Question::Elect { elections, timeout_ms };
         let left = match context.router.request(ShardId(0), query).1.await {
             Some(Reply::Elected(left)) => Some(left),
             _ => None,
         };
-        triage.note(left.as_deref());
+        plan.mark_unfinished(left.as_deref());
     }
     // As in Kafka, the response to a request for all partitions lists only those that needed an election.
     let lists_all = request.topic_partitions.is_some();
-    Response::ElectLeaders(response(triage.rows, lists_all))
+    Response::ElectLeaders(response(plan.rows, lists_all))
 }
 
-impl Triage {
+impl ElectionPlan {
     /// Marks the unfinished elections, given in `left`, as failed. If `left` is `None`, marks all elections
     /// as failed.
-    fn note(&mut self, left: Option<&[Election]>) {
+    fn mark_unfinished(&mut self, left: Option<&[Election]>) {
         for (row, election) in &self.elections {
             if left.is_none_or(|left| left.contains(election)) {
                 let message = format!("Broker {} did not become the leader in time.", election.to);
@@ -92,35 +92,35 @@ impl Triage {
     }
 }
 
-fn triage(snapshot: &Snapshot, request: &ElectLeadersRequest) -> Triage {
-    let mut triage = Triage::default();
+fn plan_elections(snapshot: &Snapshot, request: &ElectLeadersRequest) -> ElectionPlan {
+    let mut plan = ElectionPlan::default();
     let kind = request.election_type;
     let Some(named) = &request.topic_partitions else {
         for view in snapshot.topics.values() {
             for (partition, index) in view.partitions.iter().zip(0..) {
-                triage.add(view, index, partition, snapshot, kind);
+                plan.add(view, index, partition, snapshot, kind);
             }
         }
-        return triage;
+        return plan;
     };
     for topic in named {
         let view = snapshot.topic(&topic.topic);
         for index in &topic.partitions {
             let name: &str = &topic.topic;
             match view.and_then(|view| Some((view, view.partition(*index)?))) {
-                Some((view, partition)) => triage.add(view, *index, partition, snapshot, kind),
+                Some((view, partition)) => plan.add(view, *index, partition, snapshot, kind),
                 None => {
                     let message = match view {
                         None => format!("No such topic as {name}"),
                         Some(_) => format!("No such partition as {name}-{index}"),
                     };
                     let error = Some((ResponseError::UnknownTopicOrPartition, message));
-                    triage.rows.push(Row { topic: topic.topic.clone(), index: *index, error });
+                    plan.rows.push(Row { topic: topic.topic.clone(), index: *index, error });
                 }
             }
         }
     }
-    triage
+    plan
 }
 
 /// Returns the replica that should become the leader, or the reason why there is no election.

@@ -50,8 +50,8 @@ fn rows(response: &ElectLeadersResponse) -> Vec<(String, i32, i16, String)> {
 }
 
 fn reported(world: &World, request: &ElectLeadersRequest) -> Vec<(String, i32, i16, String)> {
-    let triage = triage(world.builder.current(), request);
-    rows(&response(triage.rows, request.topic_partitions.is_some()))
+    let plan = plan_elections(world.builder.current(), request);
+    rows(&response(plan.rows, request.topic_partitions.is_some()))
 }
 
 fn row(topic: &str, index: i32, code: i16, message: &str) -> (String, i32, i16, String) {
@@ -87,13 +87,13 @@ fn a_preferred_leader_is_elected_if_it_can_take_over() {
     let index = 1;
     let to = preferred(&world, index);
     let request = send(PREFERRED, Some(&[("t", index)]));
-    let mut requested = triage(world.builder.current(), &request);
+    let mut requested = plan_elections(world.builder.current(), &request);
     let view = world.builder.current().topic("t").unwrap().partition(index).unwrap();
     let election = Election { topic_id: Uuid::from_u128(7), partition: index, group: view.group, to };
     assert_eq!(requested.elections, [(0, election)]);
-    requested.note(Some(&[]));
+    requested.mark_unfinished(Some(&[]));
     assert_eq!(rows(&response(requested.rows.clone(), true)), [row("t", index, 0, "")]);
-    requested.note(Some(&[election]));
+    requested.mark_unfinished(Some(&[election]));
     let late = format!("Broker {to} did not become the leader in time.");
     assert_eq!(rows(&response(requested.rows, true)), [row("t", index, 80, &late)]);
 
@@ -110,14 +110,14 @@ fn an_unclean_leader_is_never_elected() {
     let reported = reported(&world, &send(UNCLEAN, Some(&[("t", 0)])));
     assert_eq!(reported[0].2, 83);
     assert!(reported[0].3.contains("recover --unsafe"), "{}", reported[0].3);
-    assert!(triage(world.builder.current(), &send(UNCLEAN, None)).elections.is_empty());
+    assert!(plan_elections(world.builder.current(), &send(UNCLEAN, None)).elections.is_empty());
 }
 
 #[test]
 fn elections_fail_when_shard_0_does_not_reply() {
     let world = world();
-    let mut requested = triage(world.builder.current(), &send(PREFERRED, None));
+    let mut requested = plan_elections(world.builder.current(), &send(PREFERRED, None));
     assert!(!requested.elections.is_empty());
-    requested.note(None);
+    requested.mark_unfinished(None);
     assert!(rows(&response(requested.rows, false)).iter().all(|row| row.2 == 80));
 }

@@ -23,12 +23,12 @@ use chronik_security::principal::Principal;
 use chronik_wal::batch;
 use chronik_wal::types::{KafkaOffset, LeaderEpoch};
 
-use self::reading::Reading;
+use self::reading::PendingFetch;
 use self::response::Responder;
 pub(crate) use self::watches::FetchWatches;
 use self::watches::{ConnectionWatch, SessionPosition};
-use super::fetch_session::{PartitionKey, Plan, SessionRequest, TopicKey, Wanted, next_epoch};
-use crate::handlers::authorization::topic_authorizer::{Subject, TopicAuthorizer, Waiting};
+use super::fetch_session::{PartitionFetchParams, PartitionKey, Plan, SessionRequest, TopicKey, next_epoch};
+use crate::handlers::authorization::topic_authorizer::{Subject, TopicAuthorizer, WaitingClient};
 use crate::handlers::context::{Connection, HandlerContext, group_of, resolve_topic};
 use crate::handlers::dispatch::{Later, Outcome, frame, frame_or_close};
 use crate::handlers::quotas::QuotaMeter;
@@ -62,8 +62,8 @@ pub fn start(
     meter: QuotaMeter,
 ) -> Later {
     let snapshot = context.router.snapshot();
-    let who = connection.client.identity().map(|identity| &identity.principal);
-    let session = session_request(&request, header.api_version, who);
+    let principal = connection.client.identity().map(|identity| &identity.principal);
+    let session = session_request(&request, header.api_version, principal);
     let planned = context.sessions.borrow_mut().accept(session, clock::monotonic_ms());
     context.count_sessions();
     let (plan, slots) = match planned {
@@ -92,31 +92,31 @@ pub fn start(
     let watch = context.watches.borrow_mut().take(connection_id, rack, &snapshot, partition_count);
     let mut authorizer =
         TopicAuthorizer { context, connection, snapshot: &snapshot, api, operation: Operation::Read };
-    let mut reading = prepare(&mut authorizer, watch, (plan, slots), position, limits);
-    connection.note_owners(&context.router, reading.watch.owners.iter().copied());
-    reading.send(&context.router, false);
+    let mut pending_fetch = prepare(&mut authorizer, watch, (plan, slots), position, limits);
+    connection.record_owners(&context.router, pending_fetch.watch.owners.iter().copied());
+    pending_fetch.send(&context.router, false);
     let context = context.clone();
     let listener = connection.listener.clone();
-    let client = Waiting::new(&context, connection, &snapshot);
+    let client = WaitingClient::new(&context, connection, &snapshot);
     Box::pin(async move {
-        reading.complete(&context, &snapshot, is_incremental.then_some(next)).await;
-        if client.as_ref().is_some_and(|client| client.is_turned_away(&context)) {
-            return Outcome::Refuse(STALE_ACLS_REASON);
+        pending_fetch.complete(&context, &snapshot, is_incremental.then_some(next)).await;
+        if client.as_ref().is_some_and(|client| client.is_rejected(&context)) {
+            return Outcome::Reject(STALE_ACLS_REASON);
         }
         if let Some(access) = client.and_then(|client| client.changed_access(&context, api)) {
-            withhold(&access, &snapshot, &mut reading);
+            withhold(&access, &snapshot, &mut pending_fetch);
         }
-        fit_records(&context, &mut reading.outcomes, header.api_version, max_bytes).await;
-        let may_send = meter.may_send(|| record_bytes(&reading.outcomes));
-        let is_orphaned = may_send && reading.outcomes.iter().any(|outcome| outcome.is_orphaned);
+        fit_records(&context, &mut pending_fetch.outcomes, header.api_version, max_bytes).await;
+        let may_send = meter.may_send(|| record_bytes(&pending_fetch.outcomes));
+        let is_orphaned = may_send && pending_fetch.outcomes.iter().any(|outcome| outcome.is_orphaned);
         let responder = Responder { context: &context, next, is_incremental };
         let mut response = match may_send {
-            true => responder.respond(&mut reading, &snapshot, &listener),
-            false => responder.throttle(&mut reading),
+            true => responder.respond(&mut pending_fetch, &snapshot, &listener),
+            false => responder.throttle(&mut pending_fetch),
         };
-        if !reading.is_rejected {
-            reading.watch.expected = is_incremental.then_some(next);
-            context.watches.borrow_mut().put(connection_id, reading.watch);
+        if !pending_fetch.is_rejected {
+            pending_fetch.watch.expected = is_incremental.then_some(next);
+            context.watches.borrow_mut().put(connection_id, pending_fetch.watch);
         }
         response.throttle_time_ms = meter.throttle_ms();
         frame_or_close(response.encode(&header), is_orphaned)
@@ -126,8 +126,8 @@ pub fn start(
 /// Removes the records that the client's version, its byte limit or the memory budget does not allow.
 async fn fit_records(context: &HandlerContext, outcomes: &mut [FetchOutcome], version: i16, max_bytes: u32) {
     if version < EMPTY_BATCH_FROM {
-        let is_empty = |piece: &Bytes| batch::peek(piece).is_ok_and(|info| info.is_without_records());
-        outcomes.iter_mut().for_each(|outcome| outcome.records.retain(|piece| !is_empty(piece)));
+        let is_empty = |chunk: &Bytes| batch::peek(chunk).is_ok_and(|info| info.is_without_records());
+        outcomes.iter_mut().for_each(|outcome| outcome.records.retain(|chunk| !is_empty(chunk)));
     }
     let allowance = context.response_allowance();
     trim(outcomes, max_bytes.min(allowance) as usize);
@@ -144,7 +144,7 @@ fn record_bytes(outcomes: &[FetchOutcome]) -> usize {
 fn session_request<'a>(
     request: &FetchRequest,
     version: i16,
-    who: Option<&'a Principal>,
+    principal: Option<&'a Principal>,
 ) -> SessionRequest<'a> {
     let (id, epoch) =
         if version >= SESSIONS_FROM { (request.session_id, request.session_epoch) } else { (0, -1) };
@@ -162,7 +162,7 @@ fn session_request<'a>(
         let keys = topic.partitions.iter().map(|p| PartitionKey { topic: key.clone(), partition: *p });
         forgotten.extend(keys);
     }
-    SessionRequest { who, id, epoch, by_id: version >= BY_ID_FROM, partitions, forgotten }
+    SessionRequest { principal, id, epoch, by_id: version >= BY_ID_FROM, partitions, forgotten }
 }
 
 /// Copies a topic's name or id out of the request frame, because the session outlives the frame.
@@ -173,8 +173,8 @@ fn topic_key(topic: &TopicRef) -> TopicKey {
     }
 }
 
-fn fetch_params(partition: &FetchPartition) -> Wanted {
-    Wanted {
+fn fetch_params(partition: &FetchPartition) -> PartitionFetchParams {
+    PartitionFetchParams {
         offset: KafkaOffset(partition.fetch_offset),
         max_bytes: u32::try_from(partition.partition_max_bytes).unwrap_or(0),
         current_epoch: LeaderEpoch(partition.current_leader_epoch),
@@ -206,7 +206,7 @@ fn prepare(
     (plan, mut slots): (Plan, Vec<u64>),
     position: SessionPosition,
     limits: FetchSlice,
-) -> Reading {
+) -> PendingFetch {
     let (context, snapshot) = (authorizer.context, authorizer.snapshot);
     let sessions = context.sessions.borrow();
     let partition_count = sessions.size_of(&plan);
@@ -224,7 +224,7 @@ fn prepare(
     if entry_count >= partition_count {
         watch.owners.clear();
     }
-    let mut reading = Reading::new(watch, limits, partition_count, entry_count);
+    let mut pending_fetch = PendingFetch::new(watch, limits, partition_count, entry_count);
     let in_session =
         slots.into_iter().filter_map(|slot| Some((slot, sessions.partition(plan.session_id, slot)?)));
     let mut last_topic = None;
@@ -235,17 +235,17 @@ fn prepare(
             false => (key.topic.clone(), Err(ErrorCode::TopicAuthorizationFailed)),
         });
         let group = topic.and_then(|topic| group_of(topic, key.partition));
-        reading.add(&context.router, slot, (key, params), group);
+        pending_fetch.add(&context.router, slot, (key, params), group);
     }
-    reading
+    pending_fetch
 }
 
 /// Replaces the results that the client is no longer authorized to read with an error.
-fn withhold(access: &Access, snapshot: &Snapshot, reading: &mut Reading) {
-    for (entry, outcome) in reading.entries.iter().zip(&mut reading.outcomes) {
+fn withhold(access: &Access, snapshot: &Snapshot, pending_fetch: &mut PendingFetch) {
+    for (entry, outcome) in pending_fetch.entries.iter().zip(&mut pending_fetch.outcomes) {
         let named = Subject::from(&entry.key.topic).resource(snapshot);
         if named.is_some_and(|(resource, name)| !access.may(Operation::Read, resource, name)) {
-            *outcome = FetchOutcome::refused(ErrorCode::TopicAuthorizationFailed);
+            *outcome = FetchOutcome::rejected(ErrorCode::TopicAuthorizationFailed);
         }
     }
 }

@@ -15,7 +15,7 @@ use chronik_wal::types::{RaftGroupId, ShardId};
 
 use super::watches::{ConnectionWatch, SessionPosition};
 use crate::handlers::context::{HandlerContext, resolve_key};
-use crate::handlers::data::fetch_session::{PartitionKey, Wanted};
+use crate::handlers::data::fetch_session::{PartitionFetchParams, PartitionKey};
 use crate::handlers::gather::slice_for;
 use crate::metadata::snapshot::Snapshot;
 use crate::runtime::router::Router;
@@ -54,7 +54,7 @@ struct Replies {
 }
 
 /// A fetch whose outcomes are being collected.
-pub(super) struct Reading {
+pub(super) struct PendingFetch {
     pub(super) watch: Box<ConnectionWatch>,
     pub(super) entries: Vec<Entry>,
     /// In the order of `entries`.
@@ -73,7 +73,7 @@ pub(super) struct Reading {
     marks_wait: Option<Part>,
 }
 
-impl Reading {
+impl PendingFetch {
     /// Begins a fetch of `partition_count` partitions, of which `entry_count` will be added.
     pub(super) fn new(
         watch: Box<ConnectionWatch>,
@@ -102,10 +102,10 @@ impl Reading {
         &mut self,
         router: &Router,
         slot: u64,
-        (key, params): (PartitionKey, Wanted),
+        (key, params): (PartitionKey, PartitionFetchParams),
         group: Result<RaftGroupId, ErrorCode>,
     ) {
-        let Wanted { offset, max_bytes, current_epoch, last_fetched_epoch } = params;
+        let PartitionFetchParams { offset, max_bytes, current_epoch, last_fetched_epoch } = params;
         let item =
             group.map(|group| FetchItem { group, offset, max_bytes, current_epoch, last_fetched_epoch });
         self.entries.push(Entry { slot, key, item: item.ok(), is_idle: item.is_ok() });
@@ -114,7 +114,7 @@ impl Reading {
             Err(error) => {
                 // Report errors to the client immediately.
                 (self.limits.max_wait_ms, self.deadline_ms) = (0, 0);
-                return self.outcomes.push(FetchOutcome::refused(error));
+                return self.outcomes.push(FetchOutcome::rejected(error));
             }
         };
         if self.watch.owners.len() < 2 && !self.watch.owners.contains(&router.owner(item.group)) {
@@ -244,5 +244,5 @@ impl Reading {
 
 /// Returns the outcome of a partition whose shard cannot serve the request.
 fn unavailable() -> FetchOutcome {
-    FetchOutcome::refused(ErrorCode::NotLeaderOrFollower)
+    FetchOutcome::rejected(ErrorCode::NotLeaderOrFollower)
 }

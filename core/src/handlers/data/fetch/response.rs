@@ -9,10 +9,10 @@ use chronik_net::codec::{
 };
 use chronik_wal::producer_state;
 
-use super::reading::{Entry, Reading};
+use super::reading::{Entry, PendingFetch};
 use super::watches::SessionPosition;
 use crate::handlers::context::HandlerContext;
-use crate::handlers::data::fetch_session::{Told, TopicKey};
+use crate::handlers::data::fetch_session::{ReportedState, TopicKey};
 use crate::handlers::data::produce::endpoints;
 use crate::metadata::snapshot::Snapshot;
 use crate::shard::message::{FetchOutcome, Isolation};
@@ -28,7 +28,7 @@ pub(super) struct Responder<'a> {
 impl Responder<'_> {
     pub(super) fn respond(
         &self,
-        reading: &mut Reading,
+        pending_fetch: &mut PendingFetch,
         snapshot: &Snapshot,
         listener: &str,
     ) -> FetchResponse {
@@ -38,8 +38,10 @@ impl Responder<'_> {
         // A fetch that another connection has overtaken must not move the slots on which that one relies.
         let is_current = sessions.expects(id, epoch);
         let (mut leaders, mut failed, mut last_topic) = (Vec::new(), 0, None);
-        for (Entry { key, item, .. }, outcome) in reading.entries.drain(..).zip(reading.outcomes.drain(..)) {
-            let state = Told {
+        for (Entry { key, item, .. }, outcome) in
+            pending_fetch.entries.drain(..).zip(pending_fetch.outcomes.drain(..))
+        {
+            let state = ReportedState {
                 high_watermark: outcome.high_watermark,
                 log_start_offset: outcome.log_start_offset,
                 error: outcome.error != ErrorCode::None,
@@ -47,8 +49,9 @@ impl Responder<'_> {
             failed += u64::from(state.error);
             let reported = is_current.then(|| sessions.report(id, &key, state, !outcome.records.is_empty()));
             if let Some((slot, should_log)) = reported.flatten().filter(|_| self.is_incremental) {
-                if item.and_then(|item| reading.watch.partitions.idle(&item, isolation, slot)).is_none() {
-                    reading.watch.active.push(slot);
+                if item.and_then(|item| pending_fetch.watch.partitions.idle(&item, isolation, slot)).is_none()
+                {
+                    pending_fetch.watch.active.push(slot);
                 }
                 if !should_log && outcome.diverging.is_none() && outcome.preferred.is_none() {
                     continue;
@@ -76,13 +79,13 @@ impl Responder<'_> {
     ///
     /// A new session is dropped, because a client treats a first response without partitions as "no session" and
     /// starts over. An existing session is unchanged, so its next response still reports every pending update.
-    pub(super) fn throttle(&self, reading: &mut Reading) -> FetchResponse {
+    pub(super) fn throttle(&self, pending_fetch: &mut PendingFetch) -> FetchResponse {
         if !self.is_incremental {
             drop(self.context.sessions.borrow_mut().take(self.next.id));
             self.context.count_sessions();
             return FetchResponse::default();
         }
-        reading.watch.active.extend(reading.entries.iter().map(|entry| entry.slot));
+        pending_fetch.watch.active.extend(pending_fetch.entries.iter().map(|entry| entry.slot));
         FetchResponse { session_id: self.next.id, ..FetchResponse::default() }
     }
 }
@@ -100,7 +103,7 @@ fn partition_response(
     outcome: FetchOutcome,
     is_committed_only: bool,
 ) -> FetchPartitionResponse {
-    let mut response = FetchPartitionResponse::refused(partition, outcome.error);
+    let mut response = FetchPartitionResponse::rejected(partition, outcome.error);
     response.high_watermark = outcome.high_watermark.0;
     response.last_stable_offset = outcome.last_stable_offset.0;
     response.log_start_offset = outcome.log_start_offset.0;

@@ -22,7 +22,9 @@ use chronik_net::codec::modern::{
     DescribeGroups, DescribeShareOffsets, InternalTopic, ModernRequest, ModernResponse, Status,
     StreamsHeartbeatResponse,
 };
-use chronik_net::codec::{ErrorCode, Fault, RequestHeader, Response, StrBytes, encode_response, sentence};
+use chronik_net::codec::{
+    ErrorCode, Fault, RequestHeader, Response, StrBytes, encode_response, truncate_message,
+};
 use chronik_net::rt::clock;
 use chronik_security::acl::{Operation, ResourceType};
 use chronik_wal::types::RaftGroupId;
@@ -53,40 +55,43 @@ pub(crate) fn start(
     meter: &QuotaMeter,
 ) -> ControlFlow<Outcome, Later> {
     let (access, snapshot) = (connection.access(context, header.api.name()), context.router.snapshot());
-    let renewal = Renewal::of(&request, header.client_id.as_deref().unwrap_or_default(), &connection.host);
-    let Some(renewal) = renewal.filter(|_| check_enabled(&snapshot, kind_of(&request)).is_ok()) else {
+    let fast_heartbeat =
+        Renewal::of(&request, header.client_id.as_deref().unwrap_or_default(), &connection.host);
+    let Some(fast_heartbeat) = fast_heartbeat.filter(|_| check_enabled(&snapshot, kind_of(&request)).is_ok())
+    else {
         let (context, caller, meter) = (context.clone(), Caller::new(&header, connection), meter.clone());
         return Continue(Box::pin(async move {
             encode(&header, &meter, handle(&context, &caller, &access, &meter, *request).await)
         }));
     };
-    let group = renewal.group_id;
+    let group = fast_heartbeat.group_id;
     if let Err(fault) = authorization::check_group(&access, Operation::Read, group) {
         return Break(encode(&header, meter, request.rejected(fault)));
     }
     let partition = snapshot.coordinator_partition(CONSUMER_OFFSETS, group).map(|(_, view)| view.group);
-    let started = match partition.and_then(|partition| renew_here(context, partition, &renewal)) {
-        Some(response) => Break(encode(&header, meter, response)),
-        None => {
-            let (caller, group, meter) = (Caller::new(&header, connection), group.clone(), meter.clone());
-            let reply = send_to_coordinator(context, &caller, &access, &group, *request);
-            Continue(Box::pin(async move { encode(&header, &meter, reply.await) }) as Later)
-        }
-    };
-    connection.note_owners(&context.router, partition.into_iter().map(|group| context.router.owner(group)));
+    let started =
+        match partition.and_then(|partition| try_fast_heartbeat(context, partition, &fast_heartbeat)) {
+            Some(response) => Break(encode(&header, meter, response)),
+            None => {
+                let (caller, group, meter) = (Caller::new(&header, connection), group.clone(), meter.clone());
+                let reply = send_to_coordinator(context, &caller, &access, &group, *request);
+                Continue(Box::pin(async move { encode(&header, &meter, reply.await) }) as Later)
+            }
+        };
+    connection.record_owners(&context.router, partition.into_iter().map(|group| context.router.owner(group)));
     started
 }
 
 /// Handles a heartbeat directly on this thread's shard, if that shard owns the group and has no pending
 /// messages. This is a fast path. A shard that wakes up for a heartbeat has cold CPU caches, so spawning a
 /// task and running a shard step would cost more than the rest of the request.
-fn renew_here(
+fn try_fast_heartbeat(
     context: &HandlerContext,
     partition: RaftGroupId,
-    renewal: &Renewal<'_>,
+    fast_heartbeat: &Renewal<'_>,
 ) -> Option<ModernResponse> {
     let shard = context.own_shard.upgrade().filter(|_| !context.router.has_inbound())?;
-    shard.borrow_mut().renew(partition, renewal, clock::boottime_ms())
+    shard.borrow_mut().renew(partition, fast_heartbeat, clock::boottime_ms())
 }
 
 fn encode(header: &RequestHeader, meter: &QuotaMeter, response: ModernResponse) -> Outcome {
@@ -110,7 +115,7 @@ async fn handle(
         return request.rejected(Fault::new(ErrorCode::InvalidRequest, reason));
     }
     let Some((none, each)) = split(&request) else {
-        let mut response = one(context, caller, access, request).await;
+        let mut response = handle_one(context, caller, access, request).await;
         if let ModernResponse::StreamsGroupHeartbeat(reply) = &mut response {
             create_internal_topics(context, access, meter, reply).await;
         }
@@ -118,7 +123,7 @@ async fn handle(
     };
     let mut response = none.rejected(ErrorCode::None);
     for request in each {
-        response.extend(one(context, caller, access, request).await);
+        response.extend(handle_one(context, caller, access, request).await);
     }
     response
 }
@@ -137,25 +142,32 @@ fn split(request: &ModernRequest) -> Option<(ModernRequest, Vec<ModernRequest>)>
         ModernRequest::ShareGroupDescribe(requested) => (requested, ModernRequest::ShareGroupDescribe),
         ModernRequest::StreamsGroupDescribe(requested) => (requested, ModernRequest::StreamsGroupDescribe),
         ModernRequest::DescribeShareGroupOffsets(requested) => {
-            let about = |groups| ModernRequest::DescribeShareGroupOffsets(DescribeShareOffsets { groups });
+            let request_for =
+                |groups| ModernRequest::DescribeShareGroupOffsets(DescribeShareOffsets { groups });
             return Some((
-                about(Vec::new()),
+                request_for(Vec::new()),
                 BTreeSet::from_iter(&requested.groups)
                     .into_iter()
-                    .map(|group| about(vec![group.clone()]))
+                    .map(|group| request_for(vec![group.clone()]))
                     .collect(),
             ));
         }
         _ => return None,
     };
-    let (about, mut seen) = (|group_ids| wrap(DescribeGroups { group_ids, ..*requested }), BTreeSet::new());
+    let (request_for, mut seen) =
+        (|group_ids| wrap(DescribeGroups { group_ids, ..*requested }), BTreeSet::new());
     Some((
-        about(Vec::new()),
-        requested.group_ids.iter().filter(|id| seen.insert(*id)).map(|id| about(vec![id.clone()])).collect(),
+        request_for(Vec::new()),
+        requested
+            .group_ids
+            .iter()
+            .filter(|id| seen.insert(*id))
+            .map(|id| request_for(vec![id.clone()]))
+            .collect(),
     ))
 }
 
-async fn one(
+async fn handle_one(
     context: &Rc<HandlerContext>,
     caller: &Caller,
     access: &Access,
@@ -179,11 +191,12 @@ fn send_to_coordinator(
     group: &str,
     request: ModernRequest,
 ) -> impl Future<Output = ModernResponse> + use<> {
-    let (request, sight) = (
+    let (request, topic_visibility) = (
         Arc::new(request),
         access.is_limited().then(|| Arc::new(access.clone()) as Arc<dyn TopicVisibility>),
     );
-    let reply = groups::send(context, group, caller.request(RequestKind::Modern(request.clone(), sight)));
+    let reply =
+        groups::send(context, group, caller.request(RequestKind::Modern(request.clone(), topic_visibility)));
     async move {
         match reply.await {
             Some(GroupResponse::Modern(response)) => response,
@@ -208,7 +221,7 @@ fn check_enabled(snapshot: &Snapshot, kind: Kind) -> Result<(), Fault> {
             "{} is 0: it was turned off, or not every node of the cluster has been upgraded and is up.",
             kind.feature()
         )
-    } else if snapshot.groups.turned_off.contains(&kind) {
+    } else if snapshot.groups.disabled_kinds.contains(&kind) {
         format!("group.coordinator.rebalance.protocols does not include {}.", kind.name())
     } else {
         return Ok(());
@@ -219,13 +232,13 @@ fn check_enabled(snapshot: &Snapshot, kind: Kind) -> Result<(), Fault> {
 /// Asks the active controller for the metadata changes that must precede the first group of a type. Returns
 /// whether the request can proceed.
 async fn is_ready_for(context: &Rc<HandlerContext>, request: &ModernRequest) -> bool {
-    let makes_group = match request {
+    let creates_group = match request {
         ModernRequest::ConsumerGroupHeartbeat(heartbeat) => heartbeat.member_epoch == 0,
         ModernRequest::ShareGroupHeartbeat(heartbeat) => heartbeat.member_epoch == 0,
         ModernRequest::StreamsGroupHeartbeat(heartbeat) => heartbeat.member_epoch == 0,
         other => matches!(other, ModernRequest::AlterShareGroupOffsets(_)),
     };
-    if !makes_group {
+    if !creates_group {
         return true;
     }
     // ORDER: record the use of these group types before creating the share state topic. An active controller
@@ -262,23 +275,29 @@ async fn create_internal_topics(
     };
     let names = topics.iter().map(|topic| &*topic.name);
     let denied: Vec<&str> = names
-        .filter(|name| !access.may_here_or_everywhere(Operation::Create, ResourceType::Topic, name))
+        .filter(|name| !access.may_on_resource_or_cluster(Operation::Create, ResourceType::Topic, name))
         .collect();
     if !denied.is_empty() {
-        status.detail =
-            sentence(&format!("Unauthorized to CREATE on topics {}. {}", denied.join(", "), status.detail));
+        status.detail = truncate_message(&format!(
+            "Unauthorized to CREATE on topics {}. {}",
+            denied.join(", "),
+            status.detail
+        ));
         return;
     }
     let request = CreateTopicsRequest::default().with_topics(topics.iter().map(creatable).collect());
-    let request = meter.limited(ControllerRequest::CreateTopics(request), true);
+    let request = meter.with_mutation_quota(ControllerRequest::CreateTopics(request), true);
     let ControllerReply::CreateTopics(created) = send(context, request, CHANGE_MS).await else { return };
     // Another member may have created the topic first.
     if let Some(row) =
         created.topics.iter().find(|row| ![0, ErrorCode::TopicAlreadyExists.code()].contains(&row.error_code))
     {
         let reason = row.error_message.as_deref().unwrap_or(ErrorCode::from_wire(row.error_code).name());
-        status.detail =
-            sentence(&format!("Creation of {} failed: {reason} {}", row.name.as_str(), status.detail));
+        status.detail = truncate_message(&format!(
+            "Creation of {} failed: {reason} {}",
+            row.name.as_str(),
+            status.detail
+        ));
     }
 }
 

@@ -16,9 +16,9 @@ use chronik_security::principal::Principal;
 use crate::coordinator::share::window::Holder;
 
 /// The epoch that opens a session.
-pub(crate) const OPENS: i32 = 0;
+pub(crate) const INITIAL_EPOCH: i32 = 0;
 /// The epoch that closes a session.
-pub(crate) const CLOSES: i32 = -1;
+pub(crate) const FINAL_EPOCH: i32 = -1;
 
 /// Group id, member id and principal. The principal is part of the key because member ids are not secret.
 pub(crate) type SessionKey = (Name, Name, Principal);
@@ -55,9 +55,9 @@ impl State {
     /// Handles a partition that cannot be served. The partition normally stays in the session, because this
     /// node may not know about the partition yet. If the session is very large, the partition is removed, so
     /// that a client cannot fill memory with such partitions.
-    pub fn forget_if_crowded(&mut self, key: &(Uuid, i32)) {
-        const CROWDED: usize = 10_000;
-        if self.partitions.len() > CROWDED {
+    pub fn evict_if_over_threshold(&mut self, key: &(Uuid, i32)) {
+        const EVICTION_THRESHOLD: usize = 10_000;
+        if self.partitions.len() > EVICTION_THRESHOLD {
             self.partitions.remove(key);
         }
     }
@@ -84,30 +84,30 @@ impl Session {
 
 impl ShareSessions {
     /// Finds, opens or closes the session for a request, depending on `epoch`, and advances the session's
-    /// epoch. `most` is the maximum number of sessions on the node.
+    /// epoch. `sessions_max` is the maximum number of sessions on the node.
     ///
     /// # Errors
     /// The error code for the client.
-    pub fn enter(
+    pub fn resolve(
         &self,
         (connection, used): (u64, &mut UsedSessions),
         key: SessionKey,
         epoch: i32,
-        most: usize,
+        sessions_max: usize,
     ) -> Result<Arc<Session>, ErrorCode> {
         used.0.retain(|session| !session.has_ended());
-        let session = match used.0.iter().find(|session| epoch != OPENS && session.key == key) {
+        let session = match used.0.iter().find(|session| epoch != INITIAL_EPOCH && session.key == key) {
             Some(session) => session.clone(),
             None => {
                 let found = match epoch {
-                    OPENS => self.open(connection, key, most)?,
+                    INITIAL_EPOCH => self.open(connection, key, sessions_max)?,
                     _ => self.table().0.get(&key).cloned().ok_or(ErrorCode::ShareSessionNotFound)?,
                 };
                 used.0.push(found.clone());
                 found
             }
         };
-        if epoch == CLOSES {
+        if epoch == FINAL_EPOCH {
             self.end(&session);
             return Ok(session);
         }
@@ -120,20 +120,25 @@ impl ShareSessions {
 
     /// Ends and returns the sessions of a closed connection, except those that were reopened on another
     /// connection.
-    pub fn leave(&self, connection: u64, used: UsedSessions) -> impl Iterator<Item = Arc<Session>> {
+    pub fn end_for_connection(
+        &self,
+        connection: u64,
+        used: UsedSessions,
+    ) -> impl Iterator<Item = Arc<Session>> {
         used.0.into_iter().filter(move |session| session.connection == connection && self.end(session))
     }
 
-    fn open(&self, connection: u64, key: SessionKey, most: usize) -> Result<Arc<Session>, ErrorCode> {
+    fn open(&self, connection: u64, key: SessionKey, sessions_max: usize) -> Result<Arc<Session>, ErrorCode> {
         let (sessions, opened) = &mut *self.table();
         if let Some(older) = sessions.remove(&key) {
             older.state().epoch = None;
         }
-        if sessions.len() >= most {
+        if sessions.len() >= sessions_max {
             return Err(ErrorCode::ShareSessionLimitReached);
         }
         *opened += 1;
-        let state = Mutex::new(State { epoch: Some(OPENS), partitions: BTreeSet::new(), fetch_count: 0 });
+        let state =
+            Mutex::new(State { epoch: Some(INITIAL_EPOCH), partitions: BTreeSet::new(), fetch_count: 0 });
         let holder = Holder { member: format!("{:?} of {}", key.1, key.2).into(), session: *opened };
         let session = Arc::new(Session { key: key.clone(), holder, connection, state });
         sessions.insert(key, session.clone());
@@ -163,7 +168,7 @@ mod tests {
     fn session_epoch_is_shared_across_connections() {
         let (sessions, mut used) = (ShareSessions::default(), <[UsedSessions; 2]>::default());
         let mut enter =
-            |at: usize, key, epoch| sessions.enter((at as u64, &mut used[at]), key, epoch, 1).err();
+            |at: usize, key, epoch| sessions.resolve((at as u64, &mut used[at]), key, epoch, 1).err();
         assert_eq!(enter(0, key("a", "u"), 1), Some(ErrorCode::ShareSessionNotFound));
         assert_eq!(
             [(0, 0), (0, 1), (1, 2), (0, 3)].map(|(at, epoch)| enter(at, key("a", "u"), epoch)),
@@ -171,27 +176,28 @@ mod tests {
         );
         assert_eq!(enter(0, key("a", "u"), 5), Some(ErrorCode::InvalidShareSessionEpoch));
         assert_eq!(enter(1, key("a", "other"), 4), Some(ErrorCode::ShareSessionNotFound));
-        assert_eq!(enter(1, key("b", "u"), OPENS), Some(ErrorCode::ShareSessionLimitReached));
-        assert_eq!(enter(1, key("a", "u"), CLOSES), None);
+        assert_eq!(enter(1, key("b", "u"), INITIAL_EPOCH), Some(ErrorCode::ShareSessionLimitReached));
+        assert_eq!(enter(1, key("a", "u"), FINAL_EPOCH), None);
         assert_eq!(enter(0, key("a", "u"), 4), Some(ErrorCode::ShareSessionNotFound));
-        assert_eq!(enter(1, key("b", "u"), OPENS), None);
+        assert_eq!(enter(1, key("b", "u"), INITIAL_EPOCH), None);
     }
 
     #[test]
     fn same_member_id_of_another_user_is_a_different_holder() {
         let (sessions, mut used) = (ShareSessions::default(), UsedSessions::default());
-        let [one, again, other] = ["u", "u", "other"]
-            .map(|user| sessions.enter((1, &mut used), key("a", user), OPENS, 2).unwrap().holder().1.member);
+        let [one, again, other] = ["u", "u", "other"].map(|user| {
+            sessions.resolve((1, &mut used), key("a", user), INITIAL_EPOCH, 2).unwrap().holder().1.member
+        });
         assert!(one == again && one != other);
     }
 
     #[test]
     fn closing_an_old_connection_does_not_end_the_new_session() {
         let (sessions, [mut old, mut new]) = (ShareSessions::default(), <[UsedSessions; 2]>::default());
-        sessions.enter((1, &mut old), key("a", "u"), OPENS, 1).unwrap();
-        sessions.enter((2, &mut new), key("a", "u"), OPENS, 1).unwrap();
-        assert_eq!(sessions.leave(1, old).count(), 0);
-        sessions.enter((2, &mut new), key("a", "u"), 1, 1).unwrap();
-        assert_eq!(sessions.leave(2, new).count(), 1);
+        sessions.resolve((1, &mut old), key("a", "u"), INITIAL_EPOCH, 1).unwrap();
+        sessions.resolve((2, &mut new), key("a", "u"), INITIAL_EPOCH, 1).unwrap();
+        assert_eq!(sessions.end_for_connection(1, old).count(), 0);
+        sessions.resolve((2, &mut new), key("a", "u"), 1, 1).unwrap();
+        assert_eq!(sessions.end_for_connection(2, new).count(), 1);
     }
 }

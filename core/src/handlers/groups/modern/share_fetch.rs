@@ -27,12 +27,12 @@ use chronik_security::principal::Principal;
 use chronik_wal::types::{NodeId, ShardId};
 
 use super::check_enabled;
-use super::sessions::{CLOSES, OPENS, Session};
+use super::sessions::{FINAL_EPOCH, INITIAL_EPOCH, Session};
 use crate::coordinator::modern::Kind;
 use crate::coordinator::share::MEMBER_ID_BYTES_MAX;
 use crate::coordinator::share::window::RENEW;
 use crate::handlers::authorization::modern as authorization;
-use crate::handlers::authorization::topic_authorizer::Waiting;
+use crate::handlers::authorization::topic_authorizer::WaitingClient;
 use crate::handlers::context::{Connection, HandlerContext, resolve};
 use crate::handlers::dispatch::{Later, Outcome, frame};
 use crate::handlers::gather::{First, first, slice_for};
@@ -41,7 +41,7 @@ use crate::handlers::users::sasl::STALE_ACLS_REASON;
 use crate::metadata::snapshot::Snapshot;
 use crate::security::access::Access;
 use crate::shard::message::{Reply, Request};
-use crate::shard::shares::{Budget, ShareItem, ShareRequest, ShareSlice, Wish};
+use crate::shard::shares::{Budget, ShareFetchParams, ShareItem, ShareRequest, ShareSlice};
 
 type PartitionKey = (Uuid, i32);
 /// The items for each shard, each with the response row that receives its result.
@@ -68,15 +68,17 @@ pub(crate) fn start(
     let (rejection, request) = (request.rejected(ErrorCode::None), as_fetch(request));
     let bytes_max = meter.fetch_bytes_max().min(context.response_allowance().max(1));
     let (fetch_params, closes) =
-        (fetch_params(&request, &snapshot, bytes_max), request.session_epoch == CLOSES);
+        (fetch_params(&request, &snapshot, bytes_max), request.session_epoch == FINAL_EPOCH);
     let pause = Duration::from_millis(u64::try_from(request.max_wait_ms).unwrap_or(0));
     let access = connection.access(context, api.name());
-    let planned = enter(context, connection, &access, api, &request)
+    let planned = plan_request(context, connection, &access, api, &request)
         .map(|session| Plan::new(session, &snapshot, &access, api, request, fetch_params.is_some()));
-    connection
-        .note_owners(&context.router, planned.iter().flat_map(|plan| &plan.slices).map(|(shard, _)| *shard));
+    connection.record_owners(
+        &context.router,
+        planned.iter().flat_map(|plan| &plan.slices).map(|(shard, _)| *shard),
+    );
     let (context, listener, client) =
-        (context.clone(), connection.listener.clone(), Waiting::new(context, connection, &snapshot));
+        (context.clone(), connection.listener.clone(), WaitingClient::new(context, connection, &snapshot));
     Box::pin(async move {
         let mut response = Response::Modern(match planned {
             Ok(mut plan) => {
@@ -86,15 +88,15 @@ pub(crate) fn start(
                 }
                 // The client must not get these records. Closing the connection ends the session, which
                 // releases the records that the session has just acquired.
-                let is_withheld = |client: &Waiting| {
+                let is_withheld = |client: &WaitingClient| {
                     client
                         .changed_access(&context, api.name())
                         .is_some_and(|access| !plan.may_read_acquired(&access, &snapshot))
                 };
-                if client.is_some_and(|client| client.is_turned_away(&context) || is_withheld(&client)) {
-                    return Outcome::Refuse(STALE_ACLS_REASON);
+                if client.is_some_and(|client| client.is_rejected(&context) || is_withheld(&client)) {
+                    return Outcome::Reject(STALE_ACLS_REASON);
                 }
-                meter.delivered(
+                meter.charge_share_fetch(
                     plan.rows.values().flat_map(|row| &row.records.0).map(bytes::Bytes::len).sum(),
                 );
                 plan.into_response(api, &snapshot, &listener)
@@ -136,10 +138,10 @@ fn as_fetch(request: ModernRequest) -> ShareFetch {
     }
 }
 
-fn fetch_params(request: &ShareFetch, snapshot: &Snapshot, bytes_max: u32) -> Option<Wish> {
+fn fetch_params(request: &ShareFetch, snapshot: &Snapshot, bytes_max: u32) -> Option<ShareFetchParams> {
     let positive = |number: i32| u32::try_from(number).unwrap_or(0);
     let bytes = positive(request.max_bytes.min(snapshot.config.fetch_max_bytes)).min(bytes_max);
-    (request.max_records > 0 && request.session_epoch != CLOSES).then(|| Wish {
+    (request.max_records > 0 && request.session_epoch != FINAL_EPOCH).then(|| ShareFetchParams {
         min_bytes: positive(request.min_bytes).min(bytes) as usize,
         max_wait_ms: positive(request.max_wait_ms).into(),
         only_waits: false,
@@ -149,7 +151,7 @@ fn fetch_params(request: &ShareFetch, snapshot: &Snapshot, bytes_max: u32) -> Op
     })
 }
 
-fn enter(
+fn plan_request(
     context: &HandlerContext,
     connection: &mut Connection,
     access: &Access,
@@ -173,21 +175,23 @@ fn enter(
     }
     let mut named = request.topics.iter().flat_map(|topic| &topic.partitions);
     match request.session_epoch {
-        OPENS if api == ApiKey::ShareAcknowledge => return Err(ErrorCode::InvalidShareSessionEpoch.into()),
-        OPENS if named.any(|row| !row.batches.is_empty()) => {
+        INITIAL_EPOCH if api == ApiKey::ShareAcknowledge => {
+            return Err(ErrorCode::InvalidShareSessionEpoch.into());
+        }
+        INITIAL_EPOCH if named.any(|row| !row.batches.is_empty()) => {
             return Err(invalid("A request that opens a share session must not contain acknowledgements."));
         }
         _ => {}
     }
-    let who =
+    let principal =
         connection.client.identity().map_or_else(Principal::anonymous, |identity| identity.principal.clone());
-    let (own, most) =
+    let (own, sessions_max) =
         ((connection.id, &mut connection.share_sessions), snapshot.config.group_share_max_share_sessions);
-    Ok(context.share_sessions.enter(
+    Ok(context.share_sessions.resolve(
         own,
-        (group, member, who),
+        (group, member, principal),
         request.session_epoch,
-        most.unsigned_abs() as usize,
+        sessions_max.unsigned_abs() as usize,
     )?)
 }
 
@@ -246,26 +250,27 @@ impl Plan {
                 Ok(partition) => slice_for(&mut plan.slices, snapshot.shard_of(partition), Vec::new)
                     .push((key, ShareItem { partition, acknowledged, is_fetched, is_new })),
                 Err(error) => {
-                    plan.take_in(key, Delivery::refused(error, is_fetched, !acknowledged.is_empty()));
-                    state.forget_if_crowded(&key);
+                    plan.record_outcome(key, Delivery::rejected(error, is_fetched, !acknowledged.is_empty()));
+                    state.evict_if_over_threshold(&key);
                 }
             }
         }
         plan
     }
 
-    async fn run(&mut self, context: &HandlerContext, fetch_params: Option<Wish>) {
+    async fn run(&mut self, context: &HandlerContext, fetch_params: Option<ShareFetchParams>) {
         let mut slices = std::mem::take(&mut self.slices);
-        let at_once = fetch_params.clone().map(|fetch_params| Wish { max_wait_ms: 0, ..fetch_params });
+        let no_wait_params =
+            fetch_params.clone().map(|fetch_params| ShareFetchParams { max_wait_ms: 0, ..fetch_params });
         if self.has_changes() {
-            return self.run_round(context, slices, |_| at_once.clone()).await;
+            return self.run_round(context, slices, |_| no_wait_params.clone()).await;
         }
         let Some(mut fetch_params) = fetch_params.clone().filter(|_| slices.len() > 1) else {
             return self.run_round(context, slices, |_| fetch_params.clone()).await;
         };
         if fetch_params.min_bytes > 1 {
             self.run_round(context, round(&mut slices), |_| {
-                Some(Wish { only_waits: true, ..fetch_params.clone() })
+                Some(ShareFetchParams { only_waits: true, ..fetch_params.clone() })
             })
             .await;
             fetch_params.max_wait_ms = 0;
@@ -273,7 +278,7 @@ impl Plan {
         let fetch_count = slices[0].0;
         if fetch_params.min_bytes <= 1 || !self.session.has_ended() {
             self.run_round(context, round(&mut slices), |shard| {
-                at_once.clone().filter(|_| shard == fetch_count)
+                no_wait_params.clone().filter(|_| shard == fetch_count)
             })
             .await;
         }
@@ -287,7 +292,7 @@ impl Plan {
         &mut self,
         context: &HandlerContext,
         slices: Slices,
-        fetch_params: impl Fn(ShardId) -> Option<Wish>,
+        fetch_params: impl Fn(ShardId) -> Option<ShareFetchParams>,
     ) {
         let mut waiting = Vec::with_capacity(slices.len());
         for (shard, items) in slices {
@@ -309,10 +314,10 @@ impl Plan {
                 if let Some(Reply::Share(outcomes)) = value { outcomes } else { Vec::new() }.into_iter();
             let is_ready = fetch_params(waiting[key].0).is_some_and(|fetch_params| fetch_params.only_waits);
             for (key, is_fetched, acknowledges) in waiting.swap_remove(key).1 {
-                self.take_in(
+                self.record_outcome(
                     key,
                     outcomes.next().unwrap_or_else(|| {
-                        Delivery::refused(ErrorCode::NotLeaderOrFollower, is_fetched, acknowledges)
+                        Delivery::rejected(ErrorCode::NotLeaderOrFollower, is_fetched, acknowledges)
                     }),
                 );
             }
@@ -328,8 +333,8 @@ impl Plan {
         self.rows.entry(key).or_insert_with(Delivery::empty)
     }
 
-    fn take_in(&mut self, key: PartitionKey, outcome: Delivery) {
-        if outcome.has_news() {
+    fn record_outcome(&mut self, key: PartitionKey, outcome: Delivery) {
+        if outcome.has_records_or_error() {
             let before = std::mem::replace(self.row(key), outcome).acknowledge_fault;
             if !before.is_none() {
                 self.row(key).acknowledge_fault = before;
@@ -338,7 +343,7 @@ impl Plan {
     }
 
     fn has_changes(&self) -> bool {
-        self.rows.values().any(Delivery::has_news)
+        self.rows.values().any(Delivery::has_records_or_error)
     }
 
     /// Returns whether the client may still read the records that it acquired, after the ACLs changed during
@@ -411,10 +416,10 @@ fn may_read(access: &Access, snapshot: &Snapshot, topic_id: &Uuid) -> bool {
 
 fn is_well_formed(batches: &[Acknowledgement], may_renew: bool) -> bool {
     let known = 0..RENEW + i8::from(may_renew);
-    let is_good = |batch: &Acknowledgement| {
+    let is_valid = |batch: &Acknowledgement| {
         (0..=batch.last_offset).contains(&batch.first_offset)
             && [1, batch.last_offset.abs_diff(batch.first_offset) + 1].contains(&(batch.types.len() as u64))
             && batch.types.iter().all(|kind| known.contains(kind))
     };
-    batches.iter().all(is_good) && batches.is_sorted_by(|one, next| one.last_offset < next.first_offset)
+    batches.iter().all(is_valid) && batches.is_sorted_by(|one, next| one.last_offset < next.first_offset)
 }

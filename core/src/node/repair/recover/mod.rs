@@ -21,7 +21,7 @@ use chronik_wal::disk::Disk;
 use chronik_wal::entry::LogStart;
 use chronik_wal::identity::Identity;
 use chronik_wal::partition::{PartitionIdentity, PartitionLog, SetAside};
-use chronik_wal::reshard::{RepairedGroup, finish_switch, mend};
+use chronik_wal::reshard::{RepairedGroup, finish_switch, repair_wals};
 use chronik_wal::shard_wal::{WalConfig, WalError};
 use chronik_wal::types::{NodeId, PeerId, RaftGroupId, RaftIndex, ShardId, Term};
 use uuid::Uuid;
@@ -41,12 +41,12 @@ pub struct Recovery<'a> {
     data_dir: &'a Path,
     identity: Identity,
     template: WalConfig,
-    summary: Survey,
+    summary: RecoverySummary,
 }
 
 /// A summary of what the recovery keeps and what it abandons.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Survey {
+pub struct RecoverySummary {
     /// The surviving node.
     pub node: NodeId,
     /// The cluster id.
@@ -65,7 +65,7 @@ pub struct Survey {
 ///
 /// # Errors
 /// See [`RepairError`].
-pub fn survey<'a>(disk: &'a dyn Disk, data_dir: &'a Path) -> Result<Recovery<'a>, RepairError> {
+pub fn plan<'a>(disk: &'a dyn Disk, data_dir: &'a Path) -> Result<Recovery<'a>, RepairError> {
     let identity = load_identity(disk, data_dir, None)?;
     let template = WalConfig::new(identity.wal_root(data_dir), identity.wal(ShardId(0)));
     plan_with(disk, data_dir, identity, template)
@@ -84,13 +84,13 @@ pub(crate) fn plan_with<'a>(
     let Some((prefix, state)) = repair.metadata_prefix(&identity)? else {
         return Err(RepairError::NoData(data_dir.to_owned()));
     };
-    let survey = Survey {
+    let summary = RecoverySummary {
         node: identity.node,
         cluster_id: state.cluster_id().map(ToString::to_string).unwrap_or_default(),
         others: state.brokers().keys().copied().filter(|node| *node != identity.node).collect(),
-        ..Survey::default()
+        ..RecoverySummary::default()
     };
-    let mut recovery = Recovery { repair, data_dir, identity, template, summary: survey };
+    let mut recovery = Recovery { repair, data_dir, identity, template, summary };
     let state = recovery.partitions(state)?;
     recovery.metadata(prefix, state);
     Ok(recovery)
@@ -99,7 +99,7 @@ pub(crate) fn plan_with<'a>(
 impl Recovery<'_> {
     /// Returns what the recovery keeps and abandons.
     #[must_use]
-    pub fn survey(&self) -> &Survey {
+    pub fn summary(&self) -> &RecoverySummary {
         &self.summary
     }
 
@@ -112,16 +112,16 @@ impl Recovery<'_> {
     ///
     /// # Errors
     /// See [`RepairError`]; nothing has been changed then.
-    pub fn carry_out(self) -> Result<Survey, RepairError> {
-        let Self { repair, data_dir, identity, template, summary: survey } = self;
+    pub fn execute(self) -> Result<RecoverySummary, RepairError> {
+        let Self { repair, data_dir, identity, template, summary } = self;
         // ORDER: the files must be durable up to the checkpoint that the new WALs will record.
         for (name, salvaged) in &repair.files {
             PartitionLog::sync_salvaged(repair.disk, &repair.store, name, salvaged)?;
         }
-        mend(repair.disk, data_dir, identity, &template, &repair.repaired)?;
+        repair_wals(repair.disk, data_dir, identity, &template, &repair.repaired)?;
         outdated::clear(repair.disk, data_dir)
             .map_err(WalError::io("removal of the outdated marker", data_dir))?;
-        Ok(survey)
+        Ok(summary)
     }
 
     /// Makes each replica on this node the only replica of its partition. Returns the updated metadata.
@@ -155,14 +155,14 @@ impl Recovery<'_> {
                 assign_sole_replica(&mut state, topic.id, index, (fresh, last));
                 self.summary.kept += 1;
                 if let Some(prefix) = prefix {
-                    self.go_on(name, prefix, fresh.peer);
+                    self.continue_as_sole_voter(name, prefix, fresh.peer);
                 }
             }
         }
         Ok(state)
     }
 
-    fn go_on(&mut self, name: PartitionIdentity, mut prefix: Prefix, peer: PeerId) {
+    fn continue_as_sole_voter(&mut self, name: PartitionIdentity, mut prefix: Prefix, peer: PeerId) {
         if let Some(reason) = &prefix.corruption {
             self.summary.damaged.push((name.directory_name(), reason.clone()));
         }
@@ -251,3 +251,6 @@ fn remove_other_nodes(state: &mut MetadataState, identity: &Identity) -> PeerId 
 
 #[cfg(test)]
 mod tests;
+
+#[doc(hidden)]
+pub use crate::former::names::node_repair_recover::*;

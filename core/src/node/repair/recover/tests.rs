@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use chronik_wal::disk::SimDisk;
-use chronik_wal::disk::sim::Survival;
+use chronik_wal::disk::sim::CrashPolicy;
 use chronik_wal::entry::{EntryKind, GroupState, HardState, LogEntry, LogSink};
 use chronik_wal::recovery::Recovered;
 use chronik_wal::shard_wal::ShardWal;
@@ -32,9 +32,9 @@ fn register(node: i32) -> Command {
 
 fn voters(peers: &[u64]) -> GroupState {
     let peers: Vec<PeerId> = peers.iter().copied().map(PeerId).collect();
-    let hard = HardState { term: Term(3), vote: PeerId(2), commit: RaftIndex(1) };
+    let hard_state = HardState { term: Term(3), vote: PeerId(2), commit: RaftIndex(1) };
     let configuration = chronik_raft::configuration_of(&peers);
-    GroupState { hard, peer: peers[0], configuration, ..GroupState::default() }
+    GroupState { hard: hard_state, peer: peers[0], configuration, ..GroupState::default() }
 }
 
 /// Creates node 1 of three, with the topic `orders`. Each of its two local partitions has five records, none
@@ -85,10 +85,10 @@ fn configuration_entry(index: u64) -> LogEntry {
     LogEntry { kind: EntryKind::ConfChangeV2, ..empty(index, 3, 0) }
 }
 
-fn run(disk: &SimDisk) -> Result<Survey, RepairError> {
+fn run(disk: &SimDisk) -> Result<RecoverySummary, RepairError> {
     let data = Path::new(DATA);
     let identity = load_identity(disk, data, None)?;
-    plan_with(disk, data, identity, wal_config())?.carry_out()
+    plan_with(disk, data, identity, wal_config())?.execute()
 }
 
 fn metadata_of(disk: &SimDisk) -> (GroupState, MetadataState) {
@@ -100,13 +100,13 @@ fn metadata_of(disk: &SimDisk) -> (GroupState, MetadataState) {
 }
 
 #[test]
-fn survey_reports_and_changes_nothing() {
+fn planning_reports_and_changes_nothing() {
     let disk = node_of_three();
     let before = recovered(&disk);
     let data = Path::new(DATA);
     let identity = load_identity(&disk, data, None).unwrap();
     let recovery = plan_with(&disk, data, identity, wal_config()).unwrap();
-    let expected = Survey {
+    let expected = RecoverySummary {
         node: NODE,
         cluster_id: CLUSTER.to_owned(),
         others: vec![NodeId(2), NodeId(3)],
@@ -114,7 +114,7 @@ fn survey_reports_and_changes_nothing() {
         elsewhere: vec!["orders-2".to_owned()],
         damaged: Vec::new(),
     };
-    assert_eq!(*recovery.survey(), expected);
+    assert_eq!(*recovery.summary(), expected);
     drop(recovery);
     assert_eq!(recovered(&disk).groups, before.groups);
 }
@@ -136,7 +136,7 @@ fn each_replica_becomes_sole_voter_with_a_new_peer_id_and_all_its_entries() {
     let topic = metadata.topic("orders").unwrap();
     for (at, id) in GROUPS.iter().enumerate().take(2) {
         let found = &after.groups[id];
-        let (state, was) = (found.state.as_ref().unwrap(), before.groups[id].state.as_ref().unwrap());
+        let (state, old_state) = (found.state.as_ref().unwrap(), before.groups[id].state.as_ref().unwrap());
         assert_eq!(
             found.entries.len(),
             7,
@@ -144,7 +144,7 @@ fn each_replica_becomes_sole_voter_with_a_new_peer_id_and_all_its_entries() {
         );
         assert_eq!(state.hard.commit, RaftIndex(7));
         assert!(state.hard.term.0 >= 3 + TERM_INCREASE && state.hard.vote == PeerId(0));
-        assert!(state.peer > was.peer, "the replica must get a new peer id");
+        assert!(state.peer > old_state.peer, "the replica must get a new peer id");
         assert_eq!(chronik_raft::voters(&state.configuration), Some(vec![state.peer]));
         assert_eq!(
             state.configuration_index,
@@ -172,13 +172,14 @@ fn a_second_recovery_finds_one_node() {
 fn recovery_is_atomic_under_a_crash_at_any_write() {
     let before = node_of_three();
     for step in 1.. {
-        let disk = before.crash(Survival::All);
+        let disk = before.crash(CrashPolicy::All);
         disk.crash_after(step);
         let done = run(&disk).is_ok();
-        let crash_policy = [Survival::SyncedOnly, Survival::Random, Survival::All][(step % 3) as usize];
+        let crash_policy =
+            [CrashPolicy::SyncedOnly, CrashPolicy::Random, CrashPolicy::All][(step % 3) as usize];
         let disk = disk.crash(crash_policy);
-        let survey = run(&disk).unwrap();
-        assert!(survey.others.len() == 2 || survey.others.is_empty(), "step {step}: {survey:?}");
+        let summary = run(&disk).unwrap();
+        assert!(summary.others.len() == 2 || summary.others.is_empty(), "step {step}: {summary:?}");
         let after = recovered(&disk);
         assert!(after.damage.is_empty(), "step {step}");
         assert_eq!(after.groups[&GROUPS[1]].entries.len(), 7, "step {step}");
@@ -195,5 +196,5 @@ fn recovery_is_atomic_under_a_crash_at_any_write() {
 #[test]
 fn rejects_a_directory_that_was_never_started() {
     let disk = SimDisk::new(7);
-    assert!(matches!(survey(&disk, Path::new(DATA)), Err(RepairError::NoData(_))));
+    assert!(matches!(plan(&disk, Path::new(DATA)), Err(RepairError::NoData(_))));
 }

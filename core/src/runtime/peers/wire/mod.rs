@@ -24,7 +24,7 @@
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use chronik_net::codec::{Reader, Wire};
-use chronik_net::peer::{Frame, KnownSum};
+use chronik_net::peer::{Frame, KnownChecksum};
 use chronik_raft::eraftpb::{Message, MessageType};
 use chronik_raft::frames::{self, Encoded, FrameFault};
 use chronik_wal::batch;
@@ -52,14 +52,14 @@ const KIND_REPAIR: u8 = 15;
 
 /// A batch of at least this size contributes its own CRC to the frame's checksum, instead of being
 /// checksummed again. For a smaller batch, computing the checksum again is just as fast.
-const SUMMED_BYTES_MIN: usize = 8 << 10;
+const CRC_REUSE_BYTES_MIN: usize = 8 << 10;
 
 /// Maximum number of leader events per frame; a longer list is split. A full frame is about 200 KiB if each
 /// event lists three in-sync replicas.
 const LEADERS_PER_FRAME_MAX: usize = 4_096;
 
 /// Maximum number of nodes in one ISR: more than any replica assignment has.
-const IN_SYNC_MAX: usize = 1_024;
+const ISR_MAX: usize = 1_024;
 
 /// Format version of a leader list.
 const LEADERS_VERSION: u8 = 1;
@@ -95,8 +95,8 @@ pub(crate) fn encode(message: PeerMessage, shard_count: u16, mut take: impl FnMu
             // The encoding of a heartbeat list has no field for a Raft context, so a heartbeat that carries a
             // context is sent in its own frame.
             let with_context = list.extract_if(.., |(_, message)| !message.context.is_empty());
-            let alone: Vec<(RaftGroupId, Message)> = with_context.collect();
-            alone.into_iter().for_each(|(group, message)| take(raft_frame(group, message, shard_count)));
+            let unbatched: Vec<(RaftGroupId, Message)> = with_context.collect();
+            unbatched.into_iter().for_each(|(group, message)| take(raft_frame(group, message, shard_count)));
             for (target, list) in by_shard(list, shard_count) {
                 for Encoded { small, parts } in frames::encode_heartbeats(&list) {
                     take(Frame { small, parts, ..Frame::new(KIND_HEARTBEATS, target.0, 0) });
@@ -208,19 +208,20 @@ pub(crate) fn decode(frame: Frame) -> Result<PeerMessage, Malformed> {
 fn raft_frame(group: RaftGroupId, message: Message, shard_count: u16) -> Frame {
     let is_append = message.get_msg_type() == MessageType::MsgAppend;
     let Encoded { small, parts } = frames::encode(message);
-    let sums = if is_append { batch_sums(&parts) } else { Vec::new() };
-    Frame { small, parts, sums, ..Frame::new(KIND_RAFT, shard_of(group, shard_count).0, group.0) }
+    let crcs = if is_append { batch_crcs(&parts) } else { Vec::new() };
+    Frame { small, parts, sums: crcs, ..Frame::new(KIND_RAFT, shard_of(group, shard_count).0, group.0) }
 }
 
 /// Returns the CRCs of the batches in a Raft append message. Each batch was verified against its CRC when it
 /// was received. The first part of the frame is skipped, because it is not the payload of an entry.
-fn batch_sums(parts: &[Bytes]) -> Vec<KnownSum> {
-    let payloads = parts.iter().enumerate().skip(1).filter(|(_, payload)| payload.len() >= SUMMED_BYTES_MIN);
-    let sums = payloads.filter_map(|(part, payload)| {
+fn batch_crcs(parts: &[Bytes]) -> Vec<KnownChecksum> {
+    let payloads =
+        parts.iter().enumerate().skip(1).filter(|(_, payload)| payload.len() >= CRC_REUSE_BYTES_MIN);
+    let crcs = payloads.filter_map(|(part, payload)| {
         let batch = batch::peek(payload).ok().filter(|batch| batch.size_bytes == payload.len())?;
-        Some(KnownSum { part, from: batch::CRC_START, crc: batch.crc })
+        Some(KnownChecksum { part, from: batch::CRC_START, crc: batch.crc })
     });
-    sums.collect()
+    crcs.collect()
 }
 
 fn sole_part(frame: Frame) -> Result<Bytes, Malformed> {
@@ -272,8 +273,8 @@ fn encode_leaders(events: &[LeaderEvent]) -> Frame {
         body.put_i32_le(event.leader.0);
         match &event.in_sync {
             Some(nodes) => {
-                let nodes = &nodes[..nodes.len().min(IN_SYNC_MAX)];
-                // The length is at most `IN_SYNC_MAX`, so it fits.
+                let nodes = &nodes[..nodes.len().min(ISR_MAX)];
+                // The length is at most `ISR_MAX`, so it fits.
                 body.put_i16_le(nodes.len() as i16);
                 nodes.iter().for_each(|node| body.put_i32_le(node.0));
             }
@@ -310,16 +311,16 @@ fn decode_leader(body: &mut Bytes) -> Option<LeaderEvent> {
     let partition = body.try_get_i32_le().ok()?;
     let term = Term(body.try_get_u64_le().ok()?);
     let leader = NodeId(body.try_get_i32_le().ok()?);
-    let in_sync = match body.try_get_i16_le().ok()? {
+    let isr = match body.try_get_i16_le().ok()? {
         -1 => None,
         count => {
-            let count = usize::try_from(count).ok().filter(|count| *count <= IN_SYNC_MAX)?;
+            let count = usize::try_from(count).ok().filter(|count| *count <= ISR_MAX)?;
             let nodes = (0..count).map(|_| body.try_get_i32_le().ok().map(NodeId));
             Some(nodes.collect::<Option<Vec<_>>>()?.into())
         }
     };
     let valid = partition >= 0 && leader.0 >= 0;
-    valid.then(|| LeaderEvent { topic_id: Uuid::from_bytes(topic_id), partition, term, leader, in_sync })
+    valid.then(|| LeaderEvent { topic_id: Uuid::from_bytes(topic_id), partition, term, leader, in_sync: isr })
 }
 
 #[cfg(test)]

@@ -11,10 +11,10 @@ fn frames(message: PeerMessage, shard_count: u16) -> Vec<Frame> {
     frames
 }
 
-fn leader(partition: i32, in_sync: Option<&[i32]>) -> LeaderEvent {
-    let in_sync = in_sync.map(|nodes| nodes.iter().copied().map(NodeId).collect::<Arc<[NodeId]>>());
+fn leader(partition: i32, isr: Option<&[i32]>) -> LeaderEvent {
+    let isr = isr.map(|nodes| nodes.iter().copied().map(NodeId).collect::<Arc<[NodeId]>>());
     let topic_id = Uuid::from_u128(7 + partition as u128);
-    LeaderEvent { topic_id, partition, term: Term(u64::MAX - 3), leader: NodeId(i32::MAX), in_sync }
+    LeaderEvent { topic_id, partition, term: Term(u64::MAX - 3), leader: NodeId(i32::MAX), in_sync: isr }
 }
 
 #[test]

@@ -12,7 +12,7 @@ use proptest::prelude::*;
 use serde_json::json;
 use tempfile::NamedTempFile;
 
-use super::super::{ClientExchange, Credential, Exchange, Mechanism, Refusal, Step, Verifiers};
+use super::super::{AuthenticationError, ClientExchange, Credential, Exchange, Mechanism, Step, Verifiers};
 use super::*;
 
 const NOW_S: u64 = 1_800_000_000;
@@ -161,8 +161,8 @@ fn the_token_does_not_choose_how_it_is_checked() {
 
     let own_key = json!({ "alg": "RS256", "kid": "x", "jwk": provider.jwk(), "jku": "https://x.example" });
     assert_eq!(check(&keys, &provider.sign_with(&own_key, &claims())), Err(TokenError::UnknownKey));
-    let demanding = json!({ "alg": "RS256", "kid": "r", "crit": ["b64"], "b64": false });
-    assert_eq!(check(&keys, &provider.sign_with(&demanding, &claims())), Err(TokenError::NotJwt));
+    let critical_header = json!({ "alg": "RS256", "kid": "r", "crit": ["b64"], "b64": false });
+    assert_eq!(check(&keys, &provider.sign_with(&critical_header, &claims())), Err(TokenError::NotJwt));
 }
 
 #[test]
@@ -221,7 +221,7 @@ fn rejects_modified_or_truncated_token() {
 }
 
 #[test]
-fn settings_without_issuer_or_safe_key_set_are_refused() {
+fn settings_without_issuer_or_safe_key_set_are_rejected() {
     let start = |change: fn(&mut Settings)| {
         let mut settings = settings("/nowhere/jwks.json");
         change(&mut settings);
@@ -272,15 +272,15 @@ fn exchange_accepts_a_valid_token_and_rejects_an_invalid_one_in_two_steps() {
         assert_eq!(response, br#"{"status":"invalid_token"}"#);
         assert_eq!(client.step(&response), Ok(Some(vec![1])));
         let Step::Refused(rejection) = step(&mut server, reply) else { panic!("not refused") };
-        assert_eq!(rejection == Refusal::Token(TokenError::Expired), reply == [1]);
-        assert!(matches!(step(&mut server, &client.first()), Step::Refused(Refusal::Over)));
+        assert_eq!(rejection == AuthenticationError::Token(TokenError::Expired), reply == [1]);
+        assert!(matches!(step(&mut server, &client.first()), Step::Refused(AuthenticationError::Over)));
     }
 
     let as_other = format!("n,a=admin,\u{1}auth=Bearer {}\u{1}\u{1}", provider.sign(&claims()));
     let rejected = step(&mut Exchange::new(Mechanism::OauthBearer), as_other.as_bytes());
-    assert!(matches!(rejected, Step::Refused(Refusal::ActAsOther(_))));
+    assert!(matches!(rejected, Step::Refused(AuthenticationError::ActAsOther(_))));
     let elsewhere = Exchange::new(Mechanism::OauthBearer).step(&client.first(), &Node(None), NOW_S * 1000);
-    assert!(matches!(elsewhere, Step::Refused(Refusal::NoTokens)));
+    assert!(matches!(elsewhere, Step::Refused(AuthenticationError::NoTokens)));
 }
 
 fn any_token() -> impl Strategy<Value = String> {

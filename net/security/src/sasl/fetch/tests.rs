@@ -102,7 +102,7 @@ fn sends_no_request_to_a_provider_with_an_untrusted_certificate() {
 #[test]
 fn does_not_follow_redirects_to_another_host() {
     let from = "https://id.example:8443/keys".parse().unwrap();
-    let to = |location| redirected(&from, location).map(|url| url.to_string());
+    let to = |location| redirect_target(&from, location).map(|url| url.to_string());
     assert_eq!(to("/a?b"), Some("https://id.example:8443/a?b".into()));
     assert_eq!(to("https://ID.example:8443/a"), Some("https://ID.example:8443/a".into()));
     for other in [
@@ -119,7 +119,7 @@ fn does_not_follow_redirects_to_another_host() {
 }
 
 #[test]
-fn a_long_file_is_refused() {
+fn a_long_file_is_rejected() {
     let mut file = NamedTempFile::new().unwrap();
     file.write_all(&vec![b' '; SET_BYTES_MAX as usize]).unwrap();
     assert!(read_file(file.path()).is_ok());

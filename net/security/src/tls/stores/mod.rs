@@ -149,7 +149,7 @@ fn explain(file: &Path, problem: Problem, usage: Usage, passwords: &FilePassword
     let store_config =
         if usage == Usage::Trust { "ssl.truststore.password" } else { "ssl.keystore.password" };
     let convert = "copy the entries that are needed into a new store with keytool -importkeystore";
-    let (wrong, remedy) = match problem {
+    let (description, remedy) = match problem {
         Problem::StorePassword if passwords.store.is_none() => {
             ("the store needs a password", format!("set {store_config}"))
         }
@@ -173,5 +173,5 @@ fn explain(file: &Path, problem: Problem, usage: Usage, passwords: &FilePassword
             "copy or export the file again".to_owned(),
         ),
     };
-    TlsError::new(file.display(), wrong, remedy)
+    TlsError::new(file.display(), description, remedy)
 }

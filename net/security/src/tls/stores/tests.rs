@@ -5,7 +5,7 @@ use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 
 use super::*;
 use crate::client::ClientSecurity;
-use crate::tls::{Files, Keeper, TlsSettings, client_of};
+use crate::tls::{Files, Reloader, TlsSettings, client_of};
 
 const STORE: Option<&str> = Some("store-secret");
 
@@ -69,8 +69,8 @@ fn every_key_store_and_encrypted_key_serves_a_listener_and_a_client() {
         client_of(&security).unwrap();
         assert!(!format!("{security:?} {passwords:?}").contains("secret"));
         let mut reloader =
-            Keeper::with_passwords(TlsSettings { files, ..TlsSettings::default() }, &passwords).unwrap();
-        assert!(reloader.look().is_none() && reloader.reload().is_ok(), "{key}");
+            Reloader::with_passwords(TlsSettings { files, ..TlsSettings::default() }, &passwords).unwrap();
+        assert!(reloader.reload_if_changed().is_none() && reloader.reload().is_ok(), "{key}");
     }
 }
 
@@ -98,31 +98,43 @@ fn an_encrypted_key_may_share_its_file_with_the_certificates() {
 
 #[test]
 fn a_mistake_is_named_without_the_password() {
-    let wrong = Some("wrong-secret");
+    let wrong_password = Some("wrong-secret");
     for (name, usage, store, key, output) in [
         (
             "keytool.jks",
             Usage::Identity,
-            wrong,
+            wrong_password,
             None,
             "password is wrong, or the file is corrupt; check ssl.keystore.password",
         ),
         (
             "keytool.p12",
             Usage::Identity,
-            wrong,
+            wrong_password,
             None,
             "password is wrong, or the file is corrupt; check ssl.keystore.password",
         ),
-        ("legacy.p12", Usage::Identity, wrong, None, "password is wrong"),
-        ("trust.p12", Usage::Trust, wrong, None, "check ssl.truststore.password"),
+        ("legacy.p12", Usage::Identity, wrong_password, None, "password is wrong"),
+        ("trust.p12", Usage::Trust, wrong_password, None, "check ssl.truststore.password"),
         ("trust.p12", Usage::Trust, None, None, "needs a password; set ssl.truststore.password"),
         ("keytool.jks", Usage::Identity, None, None, "needs a password; set ssl.keystore.password"),
         ("key-password.jks", Usage::Identity, STORE, None, "set ssl.key.password"),
-        ("key-password.jks", Usage::Identity, STORE, wrong, "password is wrong; check ssl.key.password"),
+        (
+            "key-password.jks",
+            Usage::Identity,
+            STORE,
+            wrong_password,
+            "password is wrong; check ssl.key.password",
+        ),
         ("pkcs8.key", Usage::Identity, None, None, "set ssl.key.password"),
-        ("pkcs8.key", Usage::Identity, None, wrong, "password is wrong; check ssl.key.password"),
-        ("traditional.key", Usage::Identity, None, wrong, "password is wrong; check ssl.key.password"),
+        ("pkcs8.key", Usage::Identity, None, wrong_password, "password is wrong; check ssl.key.password"),
+        (
+            "traditional.key",
+            Usage::Identity,
+            None,
+            wrong_password,
+            "password is wrong; check ssl.key.password",
+        ),
         ("two-keys.jks", Usage::Identity, STORE, None, "several private keys"),
         ("two-keys.p12", Usage::Identity, STORE, None, "several private keys"),
         ("trust.jks", Usage::Identity, STORE, None, "no private key"),

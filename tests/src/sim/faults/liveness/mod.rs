@@ -80,7 +80,7 @@ impl Liveness {
 impl World {
     /// Runs one step. Returns whether the workload phase may end.
     pub(crate) fn liveness_step(&mut self) -> Result<bool, String> {
-        let Some(fault) = self.plan.lasting.filter(|_| !self.liveness.is_done) else { return Ok(true) };
+        let Some(fault) = self.plan.lasting_fault.filter(|_| !self.liveness.is_done) else { return Ok(true) };
         let now_us = self.now_us();
         match self.liveness.faulty.as_deref() {
             None if now_us >= FAULT_US => self.begin_fault(fault),
@@ -88,7 +88,7 @@ impl World {
             Some(&[node]) if fault == LastingFault::Starved && !self.nodes[node].paused => {
                 self.pause(node);
                 let pause_us = self.rng.random_range(50_000..900_000);
-                self.queue.after(pause_us, WorldEvent::Resume(node));
+                self.queue.schedule_after(pause_us, WorldEvent::Resume(node));
             }
             Some(_) if fault == LastingFault::Overloaded => {
                 if let Some(one) = self.conditions().iter().find(|one| one.is(Kind::DiskStalled)) {
@@ -103,7 +103,7 @@ impl World {
                         .free_space(Path::new(DATA))
                         .is_ok_and(|free| free > FREE_BYTES) =>
             {
-                self.leave_free(node, FREE_BYTES)
+                self.fill_disk(node, FREE_BYTES)
             }
             Some(_)
                 if fault == LastingFault::CrashDuringRepair
@@ -146,18 +146,18 @@ impl World {
                 self.nodes.iter_mut().for_each(|node| node.slow_write_us = 60_000);
                 faulty.clear();
             }
-            LastingFault::FullDisk => self.leave_free(node, FREE_BYTES),
+            LastingFault::FullDisk => self.fill_disk(node, FREE_BYTES),
             LastingFault::Starved => {}
             LastingFault::Overloaded => self.nodes[node].step_us = write_us / 20,
             LastingFault::Firewall(bits) => {
                 let pairs = [(0, 1), (1, 0), (0, 2), (2, 0), (1, 2), (2, 1)].into_iter().enumerate();
                 let blocked: Vec<_> =
                     pairs.filter(|(bit, _)| bits >> bit & 1 == 1).map(|(_, pair)| pair).collect();
-                blocked.iter().for_each(|(from, to)| self.block_dialling(*from, *to));
-                let is_apart = |one, other| {
+                blocked.iter().for_each(|(from, to)| self.block_connecting(*from, *to));
+                let is_unreachable = |one, other| {
                     one == other || blocked.contains(&(one, other)) || blocked.contains(&(other, one))
                 };
-                faulty = (0..3).filter(|one| (0..3).all(|other| is_apart(*one, other))).collect();
+                faulty = (0..3).filter(|one| (0..3).all(|other| is_unreachable(*one, other))).collect();
             }
             LastingFault::Corruption | LastingFault::CrashDuringRepair => {
                 (0..3).for_each(|node| self.corrupt_segments(node, |group| group.0 as usize % 3 == node));

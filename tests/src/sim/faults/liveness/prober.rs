@@ -109,7 +109,7 @@ impl World {
             return Err(format!("{operation:?} is stuck ({:.200})", prober.last_reply));
         }
         if let Some((id, _)) = prober.in_flight.take_if(|(_, until_us)| *until_us <= now_us) {
-            self.clients.gone.extend(self.pending.remove(&id).map(|_| id));
+            self.clients.abandoned.extend(self.pending.remove(&id).map(|_| id));
         }
         if now_us < prober.since_us || prober.in_flight.is_some() {
             return Ok(());

@@ -248,7 +248,7 @@ impl Cursor {
         }
         while self.end < offset {
             let next = offset.min(self.end.plus(EMPTY_OFFSETS_MAX));
-            out.push(empty::in_place_of(self.end, next, LeaderEpoch::UNKNOWN).into());
+            out.push(empty::replacement_for(self.end, next, LeaderEpoch::UNKNOWN).into());
             self.end = next;
         }
         Ok(())

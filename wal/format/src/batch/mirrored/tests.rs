@@ -94,7 +94,7 @@ fn a_late_log_start_is_reached_in_bounded_steps() {
 fn batches_that_the_mirror_has_are_skipped_and_an_incomplete_one_is_dropped() {
     let mut incomplete = plain(9, 1);
     incomplete.truncate(HEADER_BYTES + 1);
-    let empty = empty::in_place_of(KafkaOffset(2), KafkaOffset(7), LeaderEpoch(7)).into();
+    let empty = empty::replacement_for(KafkaOffset(2), KafkaOffset(7), LeaderEpoch(7)).into();
     assert_eq!(convert(&mut from(4), &[plain(0, 2), empty, plain(7, 2), incomplete], &[], 10), "4-6:0 7-8:2");
 }
 

@@ -115,13 +115,13 @@ fn security_configs_cannot_be_changed_dynamically() {
     use crate::broker::check_dynamic;
     use crate::definition::Support;
     use crate::tables::broker_configs;
-    let is_of_security = |name: &str| {
+    let is_security_config = |name: &str| {
         ["ssl.", "sasl.", "authorizer.", "security."].iter().any(|prefix| name.starts_with(prefix))
             || ["connections.max.reauth.ms", "listener.security.protocol.map", "principal.builder.class"]
                 .contains(&name)
     };
     let mut honoured = 0;
-    for config in broker_configs().iter().filter(|config| is_of_security(config.name)) {
+    for config in broker_configs().iter().filter(|config| is_security_config(config.name)) {
         honoured += usize::from(config.support == Support::Honoured);
         for for_all in [true, false] {
             let changed = check_dynamic(config.name, "PEM", for_all);

@@ -13,7 +13,7 @@ pub use self::tasks::{Worker, sticky};
 
 /// Maximum number of rounds that move partitions between members with different subscriptions. Each round
 /// improves the balance.
-const LEVELLING_ROUNDS_MAX: usize = 16;
+const BALANCING_ROUNDS_MAX: usize = 16;
 
 /// The index of a topic or subtopology, and a partition or task number.
 pub type Slot = (usize, usize);
@@ -54,17 +54,17 @@ impl Assignor {
     /// Returns the partitions of each member, given the partition count of each topic.
     #[must_use]
     pub fn assign(self, counts: &[usize], members: &[Subscriber]) -> Vec<Vec<Slot>> {
-        let mut sharing = Sharing {
+        let mut builder = AssignmentBuilder {
             counts,
             members,
-            holders: counts.iter().map(|count| vec![0; *count]).collect(),
-            given: vec![Vec::new(); members.len()],
+            owner_counts: counts.iter().map(|count| vec![0; *count]).collect(),
+            assigned: vec![Vec::new(); members.len()],
         };
         let Some(first) = members.first() else { return Vec::new() };
         let is_shared = self == Self::Simple;
         if self != Self::Range && members.iter().all(|member| member.topics == first.topics) {
-            sharing.spread(&first.topics, &(0..members.len()).collect::<Vec<_>>(), is_shared);
-            return sharing.given;
+            builder.assign_homogeneous(&first.topics, &(0..members.len()).collect::<Vec<_>>(), is_shared);
+            return builder.assigned;
         }
         let mut readers = vec![Vec::new(); counts.len()];
         for (index, member) in members.iter().enumerate() {
@@ -72,93 +72,101 @@ impl Assignor {
         }
         let read = readers.into_iter().enumerate().filter(|(_, readers)| !readers.is_empty());
         match self {
-            Self::Range => read.for_each(|(topic, readers)| sharing.assign_ranges(topic, &readers)),
-            Self::Simple => read.for_each(|(topic, readers)| sharing.spread(&[topic], &readers, true)),
-            Self::Uniform => sharing.level(read.collect()),
+            Self::Range => read.for_each(|(topic, readers)| builder.assign_ranges(topic, &readers)),
+            Self::Simple => {
+                read.for_each(|(topic, readers)| builder.assign_homogeneous(&[topic], &readers, true))
+            }
+            Self::Uniform => builder.assign_heterogeneous(read.collect()),
         }
-        sharing.given
+        builder.assigned
     }
 }
 
 /// An assignment under construction.
-struct Sharing<'a> {
+struct AssignmentBuilder<'a> {
     counts: &'a [usize],
     members: &'a [Subscriber],
     /// Number of members that each partition has been assigned to.
-    holders: Vec<Vec<usize>>,
-    given: Vec<Vec<Slot>>,
+    owner_counts: Vec<Vec<usize>>,
+    assigned: Vec<Vec<Slot>>,
 }
 
-impl Sharing<'_> {
+impl AssignmentBuilder<'_> {
     fn assign_ranges(&mut self, topic: usize, readers: &[usize]) {
         let count = self.counts[topic];
         let mut slots = (0..count).map(|number| (topic, number));
         for (index, member) in readers.iter().enumerate() {
-            self.given[*member].extend(slots.by_ref().take(share(count, readers.len(), index)));
+            self.assigned[*member].extend(slots.by_ref().take(member_quota(count, readers.len(), index)));
         }
     }
 
     /// Returns the partitions of these topics that the member had before and that still exist.
-    fn had_of(&self, member: usize, topics: &[usize]) -> Vec<Slot> {
+    fn previous_partitions(&self, member: usize, topics: &[usize]) -> Vec<Slot> {
         let had = self.members[member].had.iter().copied();
         had.filter(|(topic, number)| topics.binary_search(topic).is_ok() && *number < self.counts[*topic])
             .collect()
     }
 
     /// Distributes topics among members that all subscribe to every one of them.
-    fn spread(&mut self, topics: &[usize], readers: &[usize], is_shared: bool) {
+    fn assign_homogeneous(&mut self, topics: &[usize], readers: &[usize], is_shared: bool) {
         let total: usize = topics.iter().map(|topic| self.counts[*topic]).sum();
         let copies = if is_shared { readers.len().div_ceil(total.max(1)) } else { 1 };
-        let quota = |index| share(total * copies, readers.len(), index);
+        let quota = |index| member_quota(total * copies, readers.len(), index);
         // The larger quotas go to the members that previously had the most partitions.
-        let mut hands: Vec<(usize, Vec<Slot>)> =
-            readers.iter().map(|one| (*one, self.had_of(*one, topics))).collect();
-        hands.sort_by_key(|(_, had)| std::cmp::Reverse(had.len()));
-        for (index, (_, hand)) in hands.iter_mut().enumerate() {
-            hand.retain(|(topic, number)| self.holders[*topic][*number] < copies);
-            hand.truncate(quota(index));
-            hand.iter().for_each(|(topic, number)| self.holders[*topic][*number] += 1);
+        let mut slots_by_member: Vec<(usize, Vec<Slot>)> =
+            readers.iter().map(|one| (*one, self.previous_partitions(*one, topics))).collect();
+        slots_by_member.sort_by_key(|(_, had)| std::cmp::Reverse(had.len()));
+        for (index, (_, member_slots)) in slots_by_member.iter_mut().enumerate() {
+            member_slots.retain(|(topic, number)| self.owner_counts[*topic][*number] < copies);
+            member_slots.truncate(quota(index));
+            member_slots.iter().for_each(|(topic, number)| self.owner_counts[*topic][*number] += 1);
         }
         let mut free = VecDeque::new();
         for copy in 0..copies {
             let all = topics.iter().flat_map(|topic| (0..self.counts[*topic]).map(|number| (*topic, number)));
-            free.extend(all.filter(|(topic, number)| self.holders[*topic][*number] <= copy));
+            free.extend(all.filter(|(topic, number)| self.owner_counts[*topic][*number] <= copy));
         }
-        for (index, (_, hand)) in hands.iter_mut().enumerate() {
-            while hand.len() < quota(index)
-                && let Some(at) = free.iter().position(|slot| copies == 1 || !hand.contains(slot))
+        for (index, (_, member_slots)) in slots_by_member.iter_mut().enumerate() {
+            while member_slots.len() < quota(index)
+                && let Some(at) = free.iter().position(|slot| copies == 1 || !member_slots.contains(slot))
             {
-                hand.extend(free.remove(at));
+                member_slots.extend(free.remove(at));
             }
         }
         // A partition is left over if every member below its quota already holds it. Assign it to the least
         // loaded member that does not hold it.
         for slot in free {
-            let without = hands.iter_mut().map(|(_, hand)| hand).filter(|hand| !hand.contains(&slot));
-            if let Some(hand) = without.min_by_key(|hand| hand.len()) {
-                hand.push(slot);
+            let without = slots_by_member
+                .iter_mut()
+                .map(|(_, member_slots)| member_slots)
+                .filter(|member_slots| !member_slots.contains(&slot));
+            if let Some(member_slots) = without.min_by_key(|member_slots| member_slots.len()) {
+                member_slots.push(slot);
             }
         }
-        hands.into_iter().for_each(|(member, hand)| self.given[member].extend(hand));
+        slots_by_member
+            .into_iter()
+            .for_each(|(member, member_slots)| self.assigned[member].extend(member_slots));
     }
 
     /// Assigns partitions for heterogeneous subscriptions. Members keep their previous partitions, unassigned
     /// partitions go to the least loaded subscribers, and then partitions move from more loaded to less
     /// loaded subscribers.
-    fn level(&mut self, mut topics: Vec<(usize, Vec<usize>)>) {
+    fn assign_heterogeneous(&mut self, mut topics: Vec<(usize, Vec<usize>)>) {
         let mut owners: Vec<Vec<Option<usize>>> =
             self.counts.iter().map(|count| vec![None; *count]).collect();
         let mut loads = vec![0; self.members.len()];
         for (member, subscriber) in self.members.iter().enumerate() {
-            for (topic, number) in self.had_of(member, &subscriber.topics) {
+            for (topic, number) in self.previous_partitions(member, &subscriber.topics) {
                 loads[member] += usize::from(*owners[topic][number].get_or_insert(member) == member);
             }
         }
         // Start with the topics that have the most partitions per subscriber, so that the other topics can
         // even out the load.
-        topics.sort_by(|(one, of_one), (other, of_other)| {
-            let weight = (self.counts[*other] * of_one.len()).cmp(&(self.counts[*one] * of_other.len()));
-            weight.then(of_one.len().cmp(&of_other.len()))
+        topics.sort_by(|(one, one_subscribers), (other, other_subscribers)| {
+            let weight = (self.counts[*other] * one_subscribers.len())
+                .cmp(&(self.counts[*one] * other_subscribers.len()));
+            weight.then(one_subscribers.len().cmp(&other_subscribers.len()))
         });
         for (topic, readers) in &topics {
             let mut by_load: BTreeSet<(usize, usize)> =
@@ -169,39 +177,39 @@ impl Sharing<'_> {
                 by_load.insert((load + 1, member));
             }
         }
-        for _ in 0..LEVELLING_ROUNDS_MAX {
+        for _ in 0..BALANCING_ROUNDS_MAX {
             let moves =
-                topics.iter().map(|(topic, readers)| level_topic(&mut owners[*topic], readers, &mut loads));
+                topics.iter().map(|(topic, readers)| balance_topic(&mut owners[*topic], readers, &mut loads));
             if moves.sum::<usize>() == 0 {
                 break;
             }
         }
         for (topic, owners) in owners.iter().enumerate() {
             let owned = owners.iter().enumerate().filter_map(|(number, owner)| Some((number, (*owner)?)));
-            owned.for_each(|(number, owner)| self.given[owner].push((topic, number)));
+            owned.for_each(|(number, owner)| self.assigned[owner].push((topic, number)));
         }
     }
 }
 
 /// Moves partitions of one topic from the most loaded owners to the least loaded subscribers. Returns the
 /// number moved.
-fn level_topic(owners: &mut [Option<usize>], readers: &[usize], loads: &mut [usize]) -> usize {
+fn balance_topic(owners: &mut [Option<usize>], readers: &[usize], loads: &mut [usize]) -> usize {
     let mut held: BTreeSet<(usize, usize)> =
         owners.iter().zip(0..).filter_map(|(owner, number)| Some(((*owner)?, number))).collect();
-    let mut givers: BTreeSet<(usize, usize)> = held.iter().map(|(one, _)| (loads[*one], *one)).collect();
-    let mut takers: BTreeSet<(usize, usize)> = readers.iter().map(|one| (loads[*one], *one)).collect();
+    let mut donors: BTreeSet<(usize, usize)> = held.iter().map(|(one, _)| (loads[*one], *one)).collect();
+    let mut recipients: BTreeSet<(usize, usize)> = readers.iter().map(|one| (loads[*one], *one)).collect();
     let mut moved = 0;
-    while let (Some((_, giver)), Some(&(least, taker))) = (givers.pop_last(), takers.first())
-        && loads[giver] > least + 1
+    while let (Some((_, donor)), Some(&(least, recipient))) = (donors.pop_last(), recipients.first())
+        && loads[donor] > least + 1
     {
-        let Some(&(_, number)) = held.range((giver, 0)..(giver + 1, 0)).next_back() else { continue };
-        held.remove(&(giver, number));
-        owners[number] = Some(taker);
-        for (member, load) in [(giver, loads[giver] - 1), (taker, least + 1)] {
-            takers.remove(&(std::mem::replace(&mut loads[member], load), member));
-            takers.insert((load, member));
+        let Some(&(_, number)) = held.range((donor, 0)..(donor + 1, 0)).next_back() else { continue };
+        held.remove(&(donor, number));
+        owners[number] = Some(recipient);
+        for (member, load) in [(donor, loads[donor] - 1), (recipient, least + 1)] {
+            recipients.remove(&(std::mem::replace(&mut loads[member], load), member));
+            recipients.insert((load, member));
         }
-        givers.insert((loads[giver], giver));
+        donors.insert((loads[donor], donor));
         moved += 1;
     }
     moved
@@ -209,6 +217,6 @@ fn level_topic(owners: &mut [Option<usize>], readers: &[usize], loads: &mut [usi
 
 /// Returns the quota of the member at index `index`. If the partitions do not divide evenly, the first
 /// members get one more each.
-fn share(total: usize, member_count: usize, index: usize) -> usize {
+fn member_quota(total: usize, member_count: usize, index: usize) -> usize {
     total / member_count + usize::from(index < total % member_count)
 }

@@ -37,13 +37,13 @@ pub fn sticky(subtopologies: &[(usize, bool)], standby_count: usize, before: &[W
         }
         holders
     };
-    let formers = [holders(|worker| &worker.active), holders(|worker| &worker.standby)];
+    let previous_owners = [holders(|worker| &worker.active), holders(|worker| &worker.standby)];
     let mut floor = TaskAssignment::new(before);
     let copies = standby_count.min(floor.processes.len() - 1);
     let with_state = tasks.iter().filter(|(part, _)| subtopologies[*part].1);
     let standbys = with_state.flat_map(|task| std::iter::repeat_n(*task, copies)).collect();
-    floor.hand_out(tasks, &formers, |worker| &mut worker.active);
-    floor.hand_out(standbys, &formers, |worker| &mut worker.standby);
+    floor.assign_tasks(tasks, &previous_owners, |worker| &mut worker.active);
+    floor.assign_tasks(standbys, &previous_owners, |worker| &mut worker.standby);
     floor.workers
 }
 
@@ -75,23 +75,34 @@ impl TaskAssignment {
 
     /// Assigns each task to a worker that held it before, if that worker is below its quota. The remaining
     /// tasks go to the least loaded workers.
-    fn hand_out(&mut self, mut tasks: Vec<Slot>, formers: &[BTreeMap<Slot, Vec<usize>>], role: Role) {
-        let everybody = 0..self.workers.len();
-        let total = tasks.len() + everybody.clone().map(|one| self.load(one)).sum::<usize>();
-        let share = total / everybody.len();
-        let mut larger_shares =
-            (total % everybody.len()).saturating_sub(everybody.filter(|one| self.load(*one) > share).count());
+    fn assign_tasks(
+        &mut self,
+        mut tasks: Vec<Slot>,
+        previous_owners: &[BTreeMap<Slot, Vec<usize>>],
+        role: Role,
+    ) {
+        let all_workers = 0..self.workers.len();
+        let total = tasks.len() + all_workers.clone().map(|one| self.load(one)).sum::<usize>();
+        let share = total / all_workers.len();
+        let mut larger_shares = (total % all_workers.len())
+            .saturating_sub(all_workers.filter(|one| self.load(*one) > share).count());
         // Sort by task number, so that an overloaded worker keeps some tasks of each subtopology.
         tasks.sort_by_key(|(part, number)| (*number, *part));
-        for holders in formers {
+        for holders in previous_owners {
             tasks.retain(|task| {
                 let has_capacity = |one: &usize| self.load(*one) < share + larger_shares.min(1);
-                let is_apart = |one: &usize| !self.processes[self.workers[*one].process].1.contains(task);
-                let fit =
-                    holders.get(task).into_iter().flatten().copied().filter(has_capacity).filter(is_apart);
-                let Some(worker) = fit.min_by_key(|one| self.load(*one)) else { return true };
+                let is_on_other_process =
+                    |one: &usize| !self.processes[self.workers[*one].process].1.contains(task);
+                let eligible = holders
+                    .get(task)
+                    .into_iter()
+                    .flatten()
+                    .copied()
+                    .filter(has_capacity)
+                    .filter(is_on_other_process);
+                let Some(worker) = eligible.min_by_key(|one| self.load(*one)) else { return true };
                 larger_shares -= usize::from(self.load(worker) == share);
-                self.give(worker, *task, role);
+                self.assign_task(worker, *task, role);
                 false
             });
         }
@@ -101,7 +112,7 @@ impl TaskAssignment {
             let mut processes = self.by_load.iter().map(|(_, _, process)| &self.processes[*process]);
             let without = processes.find(|(_, tasks)| !tasks.contains(&task));
             if let Some(&(_, worker)) = without.and_then(|(workers, _)| workers.first()) {
-                self.give(worker, task, role);
+                self.assign_task(worker, task, role);
             }
         }
     }
@@ -115,7 +126,7 @@ impl TaskAssignment {
         (workers.first().map_or(0, |(load, _)| *load), (tasks.len() << 16) / workers.len(), process)
     }
 
-    fn give(&mut self, worker: usize, task: Slot, role: Role) {
+    fn assign_task(&mut self, worker: usize, task: Slot, role: Role) {
         let (process, load) = (self.workers[worker].process, self.load(worker));
         self.by_load.remove(&self.rank(process));
         role(&mut self.workers[worker]).push(task);

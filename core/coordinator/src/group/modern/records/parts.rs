@@ -7,7 +7,10 @@ use super::Part;
 use super::values::*;
 use crate::group::modern::Kind;
 use crate::group::modern::group::ModernGroup;
-use crate::group::modern::member::{Current, Held, Profile, Progress, Source, Units, listed, tasks, units};
+use crate::group::modern::member::{
+    CurrentAssignment, Profile, ReconciliationState, Source, Units, UnitsWithEpochs, group_units_by_source,
+    tasks, units,
+};
 use crate::group::modern::share_requests::SharedTopic;
 use crate::records::RecordError;
 use crate::wire::{decode_value, encode_value};
@@ -23,9 +26,9 @@ impl ModernGroup {
             Part::Target(id) if self.kind == Kind::Streams => {
                 encode_value(&tasks(&self.members.get(id)?.target))
             }
-            Part::Target(id) => {
-                encode_value(&Assignment { topics: listed(&self.members.get(id)?.target, Source::topic) })
-            }
+            Part::Target(id) => encode_value(&Assignment {
+                topics: group_units_by_source(&self.members.get(id)?.target, Source::topic),
+            }),
             Part::Current(id) => write_current(self.kind, &self.members.get(id)?.current),
             Part::Regex(text) => {
                 let pattern = self.patterns.get(text)?;
@@ -112,8 +115,8 @@ impl ModernGroup {
                     partitions: (from as i32..to as i32).collect(),
                 })
             };
-            value.ready.extend(row(0, topic.ready_count));
-            value.coming.extend(row(topic.ready_count, topic.wanted_count));
+            value.ready.extend(row(0, topic.initialized_count));
+            value.coming.extend(row(topic.initialized_count, topic.wanted_count));
             value.going.extend(
                 topic.is_being_deleted.then(|| DeletingTopic { id: *topic_id, name: topic.name.clone() }),
             );
@@ -129,7 +132,8 @@ impl ModernGroup {
             partitions.sort_unstable();
             let ready_count =
                 partitions.into_iter().zip(0..).take_while(|(number, index)| number == index).count();
-            self.shared.insert(topic_id, SharedTopic { name, ready_count, ..Default::default() });
+            self.shared
+                .insert(topic_id, SharedTopic { name, initialized_count: ready_count, ..Default::default() });
         }
         for DeletingTopic { id, name } in value.going {
             self.shared.insert(id, SharedTopic { name, is_being_deleted: true, ..Default::default() });
@@ -138,7 +142,7 @@ impl ModernGroup {
 }
 
 /// The type of a record, and its value.
-type Typed<'a> = (i16, &'a [u8]);
+type TypedValue<'a> = (i16, &'a [u8]);
 
 /// Builds a struct from the same-named fields of another struct, plus the fields listed after the semicolon.
 macro_rules! moved {
@@ -158,7 +162,7 @@ fn write_profile(kind: Kind, profile: Profile) -> Bytes {
     }
 }
 
-fn read_profile(kind: Kind, value: Typed<'_>) -> Result<Profile, RecordError> {
+fn read_profile(kind: Kind, value: TypedValue<'_>) -> Result<Profile, RecordError> {
     let mut profile = match kind {
         Kind::Consumer => {
             let read: ConsumerProfile = decode_value(value)?;
@@ -182,7 +186,7 @@ fn read_profile(kind: Kind, value: Typed<'_>) -> Result<Profile, RecordError> {
     Ok(profile)
 }
 
-fn read_target(kind: Kind, value: Typed<'_>) -> Result<Units, RecordError> {
+fn read_target(kind: Kind, value: TypedValue<'_>) -> Result<Units, RecordError> {
     if kind == Kind::Streams {
         let Tasks { active, standby, .. } = decode_value(value)?;
         return Ok(units(&active, Source::Active).chain(units(&standby, Source::Standby)).collect());
@@ -196,7 +200,7 @@ fn first_state(kind: Kind) -> i8 {
     i8::from(kind == Kind::Streams)
 }
 
-fn write_current(kind: Kind, current: &Current) -> Bytes {
+fn write_current(kind: Kind, current: &CurrentAssignment) -> Bytes {
     let (epoch, previous_epoch, state) =
         (current.epoch, current.previous_epoch, current.progress as i8 + first_state(kind));
     let both = [&current.assigned, &current.revoking];
@@ -209,11 +213,12 @@ fn write_current(kind: Kind, current: &Current) -> Bytes {
             epoch,
             previous_epoch,
             state,
-            assigned: listed(current.assigned.keys(), Source::topic),
+            assigned: group_units_by_source(current.assigned.keys(), Source::topic),
         }),
         Kind::Streams => {
             let [active, revoking_active] = both.map(|held| with_epochs(held, Source::active));
-            let [standby, revoking_standby] = both.map(|held| listed(held.keys(), Source::standby));
+            let [standby, revoking_standby] =
+                both.map(|held| group_units_by_source(held.keys(), Source::standby));
             encode_value(&StreamsCurrent {
                 epoch,
                 previous_epoch,
@@ -228,23 +233,33 @@ fn write_current(kind: Kind, current: &Current) -> Bytes {
     }
 }
 
-fn read_current(kind: Kind, value: Typed<'_>) -> Result<Current, RecordError> {
+fn read_current(kind: Kind, value: TypedValue<'_>) -> Result<CurrentAssignment, RecordError> {
     let (epoch, previous_epoch, state, [assigned, revoking]) = match kind {
         Kind::Consumer => {
             let ConsumerCurrent { epoch, previous_epoch, state, assigned, revoking } = decode_value(value)?;
-            (epoch, previous_epoch, state, [assigned, revoking].map(|list| held(&list, Source::Topic, epoch)))
+            (
+                epoch,
+                previous_epoch,
+                state,
+                [assigned, revoking].map(|list| read_units_with_epochs(&list, Source::Topic, epoch)),
+            )
         }
         Kind::Share => {
             let ShareCurrent { epoch, previous_epoch, state, assigned } = decode_value(value)?;
-            (epoch, previous_epoch, state, [held(&assigned, Source::Topic, epoch), Held::new()])
+            (
+                epoch,
+                previous_epoch,
+                state,
+                [read_units_with_epochs(&assigned, Source::Topic, epoch), UnitsWithEpochs::new()],
+            )
         }
         Kind::Streams => {
             let read: StreamsCurrent = decode_value(value)?;
             let both = [(read.active, read.standby), (read.revoking_active, read.revoking_standby)].map(
                 |(active, standby)| {
-                    held(&active, Source::Active, read.epoch)
+                    read_units_with_epochs(&active, Source::Active, read.epoch)
                         .into_iter()
-                        .chain(held(&standby, Source::Standby, read.epoch))
+                        .chain(read_units_with_epochs(&standby, Source::Standby, read.epoch))
                         .collect()
                 },
             );
@@ -254,16 +269,19 @@ fn read_current(kind: Kind, value: Typed<'_>) -> Result<Current, RecordError> {
     // Check for pending revocations first, so that an unknown state from a newer version cannot release units
     // too early.
     let progress = match state == first_state(kind) {
-        _ if !revoking.is_empty() => Progress::Unrevoked,
-        true => Progress::Stable,
-        false => Progress::Unreleased,
+        _ if !revoking.is_empty() => ReconciliationState::Unrevoked,
+        true => ReconciliationState::Stable,
+        false => ReconciliationState::Unreleased,
     };
-    Ok(Current { epoch, previous_epoch, progress, assigned, revoking })
+    Ok(CurrentAssignment { epoch, previous_epoch, progress, assigned, revoking })
 }
 
-fn with_epochs<K: Clone + PartialEq>(held: &Held, key: fn(&Source) -> Option<&K>) -> Vec<Partitions<K>> {
+fn with_epochs<K: Clone + PartialEq>(
+    held: &UnitsWithEpochs,
+    key: fn(&Source) -> Option<&K>,
+) -> Vec<Partitions<K>> {
     let mut epochs = held.iter().filter(|((source, _), _)| key(source).is_some()).map(|(_, epoch)| *epoch);
-    let mut list = listed(held.keys(), key);
+    let mut list = group_units_by_source(held.keys(), key);
     for row in &mut list {
         row.epochs = Some(Some(epochs.by_ref().take(row.partitions.len()).collect()));
     }
@@ -271,7 +289,11 @@ fn with_epochs<K: Clone + PartialEq>(held: &Held, key: fn(&Source) -> Option<&K>
 }
 
 /// Reads units with their epochs. Units without a stored epoch get the member's epoch.
-fn held<K: Clone>(list: &[Partitions<K>], source: fn(K) -> Source, member_epoch: i32) -> Held {
+fn read_units_with_epochs<K: Clone>(
+    list: &[Partitions<K>],
+    source: fn(K) -> Source,
+    member_epoch: i32,
+) -> UnitsWithEpochs {
     let epochs = list.iter().flat_map(|row| {
         let stored = row.epochs.iter().flatten().flatten().copied();
         stored.chain(std::iter::repeat(member_epoch.max(0))).take(row.partitions.len())
