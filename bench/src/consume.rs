@@ -14,7 +14,7 @@ use std::thread::JoinHandle;
 use anyhow::Result;
 
 use crate::cli::Options;
-use crate::intake::{RecordHandler, Unread};
+use crate::record_handler::{RecordHandler, Unread};
 use crate::run::{Event, Run, spawn};
 use crate::source::{Polled, Received, Source};
 use crate::topic::Watermarks;

@@ -13,9 +13,9 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail};
 
 use crate::cli::{Client, Options};
-use crate::intake::age_ns;
 use crate::interrupt;
 use crate::payload::{Header, read_header};
+use crate::record_handler::age_ns;
 use crate::run::{Clock, Event, Run, spawn};
 use crate::schedule::Window;
 use crate::source::{Polled, Received, Source};

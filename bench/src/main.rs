@@ -20,7 +20,7 @@
 //! - `run`: the clock, the window, and the reporter thread that collects the results
 //! - `interrupt`: Ctrl-C
 //! - `message`: the messages that a client sends
-//! - `intake`: record handling in consumers
+//! - `record_handler`: record handling in consumers
 //! - `source`: the Kafka clients that consumer threads poll
 //! - `outbox`: sending and pacing
 //! - `topic`: creating, describing and deleting the topic
@@ -45,7 +45,6 @@ mod client;
 mod consume;
 mod follow;
 mod host;
-mod intake;
 mod interrupt;
 mod live;
 mod message;
@@ -60,6 +59,7 @@ mod payload;
 mod proc;
 mod produce;
 mod progress;
+mod record_handler;
 mod report;
 mod round_trip;
 mod run;

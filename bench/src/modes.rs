@@ -12,9 +12,7 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use crate::cli::{Client, Mode, Options};
 use crate::follow::Until;
-use crate::interrupt;
 use crate::live::LiveMetrics;
-use crate::notes;
 use crate::proc::Usage;
 use crate::produce::Outcome;
 use crate::report::{Report, Secondary};
@@ -22,7 +20,9 @@ use crate::run::{Event, Measurement, Reporter, Run};
 use crate::stats::Part;
 use crate::topics::Step;
 use crate::validation::{Checker, SequenceSet};
-use crate::{consume, follow, metadata, native, produce, round_trip, topic, topics, transact};
+use crate::{
+    consume, follow, interrupt, metadata, native, notes, produce, round_trip, topic, topics, transact,
+};
 
 /// Time limit for the second phase of a two-phase mode. That phase ignores `--duration` and runs until its
 /// work is done.

@@ -82,7 +82,7 @@ pub struct Header {
 
 /// The reason why a received value is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Damage {
+pub enum PayloadError {
     /// The value is too short or has the wrong magic number, so this tool did not write it.
     Foreign,
     /// The header's checksum is wrong.
@@ -156,13 +156,13 @@ fn write_header(value: &mut [u8], header: &Header, body_crc: u32) {
 }
 
 /// Reads a header without checking the body, which is enough to measure latency.
-pub fn read_header(value: &[u8]) -> Result<Header, Damage> {
-    let Some(header) = value.first_chunk::<HEADER_BYTES>() else { return Err(Damage::Foreign) };
+pub fn read_header(value: &[u8]) -> Result<Header, PayloadError> {
+    let Some(header) = value.first_chunk::<HEADER_BYTES>() else { return Err(PayloadError::Foreign) };
     if u32_at(header, 0) != MAGIC {
-        return Err(Damage::Foreign);
+        return Err(PayloadError::Foreign);
     }
     if crc32c::crc32c(&header[..44]) != u32_at(header, 44) {
-        return Err(Damage::Header);
+        return Err(PayloadError::Header);
     }
     Ok(Header {
         run: u64_at(header, 8),
@@ -173,13 +173,13 @@ pub fn read_header(value: &[u8]) -> Result<Header, Damage> {
 }
 
 /// Reads a header and checks every byte of the value.
-pub fn read_checked(value: &[u8]) -> Result<Header, Damage> {
+pub fn read_checked(value: &[u8]) -> Result<Header, PayloadError> {
     let header = read_header(value)?;
     if u32_at(value, 4) as usize != value.len() {
-        return Err(Damage::Size);
+        return Err(PayloadError::Size);
     }
     if crc32c::crc32c(&value[HEADER_BYTES..]) != u32_at(value, 36) {
-        return Err(Damage::Body);
+        return Err(PayloadError::Body);
     }
     Ok(header)
 }
@@ -247,8 +247,8 @@ mod tests {
             tampered[bit / 8] ^= 1 << (bit % 8);
             assert!(read_checked(&tampered).is_err(), "bit {bit}");
         }
-        assert_eq!(read_checked(&value[..99]), Err(Damage::Size));
-        assert_eq!(read_checked(&value[..47]), Err(Damage::Foreign));
+        assert_eq!(read_checked(&value[..99]), Err(PayloadError::Size));
+        assert_eq!(read_checked(&value[..47]), Err(PayloadError::Foreign));
     }
 
     #[test]

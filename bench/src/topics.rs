@@ -13,10 +13,9 @@ use rdkafka::admin::{AdminClient, AdminOptions};
 
 use crate::cli::{Client, Options};
 use crate::client::{Log, admin, metadata, new_topic};
-use crate::native;
 use crate::run::{Event, Run, spawn};
 use crate::stats::Part;
-use crate::topic_config;
+use crate::{native, topic_config};
 
 /// Number of topics if `--message-count` is not given.
 pub const TOPICS_DEFAULT: u64 = 1_000;

@@ -33,7 +33,7 @@
 //! A helper thread reads data that is only in a file ([`shard::Job`]).
 //!
 //! # Modules, from top to bottom
-//! A module imports only from lower layers (`core/tests/layers.rs`).
+//! A module imports only from lower layers (`core/tests/server/layers.rs`).
 //! 1. [`cli`]: the command line. [`commands`]: the commands that read a node's files or the object store.
 //! 2. [`node`]: startup, recovery, shutdown.
 //! 3. `handlers`: Kafka's APIs, run on the connection's shard; every decoded request passes through

@@ -29,6 +29,10 @@ pub(crate) mod peer_handshake {
     };
 }
 
+pub(crate) mod peer_registry {
+    pub use crate::peer::registry::ClaimOutcome as Admission;
+}
+
 pub(crate) mod rt {
     pub use crate::rt::wakeup_timer as safety;
 }

@@ -1,11 +1,13 @@
 //! Runs chronik-bench and reads its report.
 
-use crate::broker::{Broker, bench_binary};
-use crate::topics::create;
-use serde_json::Value;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
+
+use serde_json::Value;
 use tempfile::TempDir;
+
+use crate::broker::{Broker, bench_binary};
+use crate::topics::create;
 
 /// The exit status, output and report of one chronik-bench run.
 pub struct Run {

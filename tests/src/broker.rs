@@ -3,16 +3,18 @@
 //! The first test that needs the server builds it in the test's own profile, so `cargo test` works from a
 //! clean clone. Dropping a [`Broker`] stops the server and fails the test if its server log contains a panic.
 
-use crate::process::{Process, eventually, free_port};
-use crate::wire::Connection;
-use crate::{lock, paths, process};
-use chronik_net::rt::executor::Runtime;
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus};
 use std::sync::OnceLock;
 use std::time::{Duration, Instant};
+
+use chronik_net::rt::executor::Runtime;
 use tempfile::TempDir;
+
+use crate::process::{Process, eventually, free_port};
+use crate::wire::Connection;
+use crate::{lock, paths, process};
 
 /// Time limit for startup. Startup waits for nothing but the disk, yet it can take ten seconds when all tests
 /// run at once.

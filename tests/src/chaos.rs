@@ -5,12 +5,14 @@
 //! faults of a run can therefore be reproduced, although their exact timing cannot. After each fault the
 //! cluster is healed and must acknowledge records again.
 
-use crate::cluster::{Cluster, FORM_TIMEOUT};
-use crate::workload::Load;
+use std::time::{Duration, Instant};
+
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
-use std::time::{Duration, Instant};
+
+use crate::cluster::{Cluster, FORM_TIMEOUT};
+use crate::workload::Load;
 
 /// Time between the starts of two faults.
 pub const FAULT_INTERVAL: Duration = Duration::from_secs(10);

@@ -5,7 +5,7 @@
 //! its input. Any value that it decodes must be consistent.
 //!
 //! `tests/fuzz` runs the bodies under libFuzzer. In addition, the regular test suite runs every body on
-//! mutations of valid inputs, in `tests/tests/decoders.rs`.
+//! mutations of valid inputs, in `tests/tests/together/decoders.rs`.
 
 use std::path::Path;
 

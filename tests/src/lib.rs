@@ -14,7 +14,6 @@
 //! - [`loopdisk`]: a small file system that tests can fill
 //! - [`container`] and [`kubernetes`]: containers in runc, and a Kubernetes control plane
 //! - [`stalls`]: detection of machine stalls
-//! - [`sim`]: a whole node simulated in one thread from one seed
 //!
 //! Invariants:
 //!
@@ -54,7 +53,6 @@ pub mod proxy;
 pub mod records;
 pub mod reference;
 pub mod secured;
-pub mod sim;
 pub mod stalls;
 pub mod store;
 pub mod stored;

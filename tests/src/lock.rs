@@ -1,8 +1,9 @@
 //! Advisory locks between test processes and threads. The locks ensure that only one test builds a toolchain,
 //! and that no other test runs during a performance measurement.
 
-use crate::paths;
 use std::fs::File;
+
+use crate::paths;
 
 /// A lock that is held until dropped.
 #[derive(Debug)]

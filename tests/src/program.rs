@@ -1,11 +1,11 @@
 //! Runs a scenario of a client program and fails the test if the scenario fails.
 
-use crate::process::Process;
-use crate::toolchain;
-use crate::{paths, toolchain::Toolchain};
 use std::io::Read;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
+
+use crate::process::Process;
+use crate::{paths, toolchain, toolchain::Toolchain};
 
 /// Time after which a scenario is considered hung.
 const TIMEOUT: Duration = Duration::from_secs(600);

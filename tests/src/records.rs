@@ -1,12 +1,14 @@
 //! Builds record batches for the test client and reads partitions back.
 
-use crate::wire::Connection;
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+
 use anyhow::{Context, Result, ensure};
 use bytes::BytesMut;
 use chronik_net::codec::ErrorCode;
 use chronik_wal::compress::DecompressCaps;
 use chronik_wal::records::{BatchBuilder, Records};
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+
+use crate::wire::Connection;
 
 /// Maximum time a partition may be without a leader after startup.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(10);

@@ -2,13 +2,15 @@
 //! benchmarks compare chronik with it. Only one Kafka cluster runs at a time. It has a small heap, except in
 //! benchmarks.
 
-use crate::process::{Process, free_port};
-use crate::wire::Connection;
-use crate::{lock, paths, toolchain};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
+
 use tempfile::TempDir;
+
+use crate::process::{Process, free_port};
+use crate::wire::Connection;
+use crate::{lock, paths, toolchain};
 
 /// Time limit for startup. A JVM starts slowly on two busy cores.
 const READY_TIMEOUT: Duration = Duration::from_secs(90);
@@ -62,7 +64,7 @@ const RELEASED: [&str; 9] = [
     "-Djava.awt.headless=true",
 ];
 /// JVM options that are sufficient for tests and start quickly.
-const SMALL: [&str; 3] = ["-Xms256m", "-Xmx512m", "-XX:+UseSerialGC"];
+const SMALL: [&str; 4] = ["-Xms256m", "-Xmx512m", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1"];
 
 /// A running Apache Kafka cluster of one or three nodes, each a combined broker and controller.
 #[derive(Debug)]
@@ -267,7 +269,13 @@ fn write_configs(
 
 fn format_storage(libraries: &str, directory: &Path, properties: &Path, ports: &[(u16, u16)]) {
     let mut command = java(libraries, directory);
-    command.args(["-Xmx128m", "-XX:+UseSerialGC", "kafka.tools.StorageTool", "format"]);
+    command.args([
+        "-Xmx128m",
+        "-XX:+UseSerialGC",
+        "-XX:TieredStopAtLevel=1",
+        "kafka.tools.StorageTool",
+        "format",
+    ]);
     if ports.len() == 1 {
         command.arg("--standalone");
     } else {

@@ -1,10 +1,11 @@
 //! Data directories written by earlier versions of chronik, archived in `tests/fixtures/`. Each archive is
 //! named after the commit that introduced the storage formats that it contains.
 
-use crate::broker::{Broker, Options};
-use crate::program::run;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+
+use crate::broker::{Broker, Options};
+use crate::program::run;
 
 /// Name of the data directory inside an archive.
 const NAME: &str = "chronik-data";

@@ -1,6 +1,7 @@
 //! Creates, alters and deletes topics with the test client.
 
-use crate::wire::Connection;
+use std::time::{Duration, Instant};
+
 use chronik_net::codec::{ApiKey, ErrorCode};
 use kafka_protocol::messages::create_topics_request::{CreatableTopic, CreatableTopicConfig};
 use kafka_protocol::messages::delete_records_request::{
@@ -13,14 +14,16 @@ use kafka_protocol::messages::{
     IncrementalAlterConfigsRequest, IncrementalAlterConfigsResponse, TopicName,
 };
 use kafka_protocol::protocol::StrBytes;
-use std::time::{Duration, Instant};
+
+use crate::wire::Connection;
 
 /// Maximum time a broker may take to find the active controller after startup.
 const CONTROLLER_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Kafka's config resource type for topics.
 const TOPIC_RESOURCE: i8 = 2;
-pub(crate) const GROUP_RESOURCE: i8 = 32;
+/// Kafka's config resource type for groups.
+pub const GROUP_RESOURCE: i8 = 32;
 
 /// Request timeout for creating or deleting a topic.
 const CREATE_TIMEOUT_MS: i32 = 60_000;

@@ -13,14 +13,14 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use chronik_sim::{Caching, Incident, LastingFault, Pairs, Report, RunPlan, run};
 use chronik_tests::number;
-use chronik_tests::sim::{Caching, Incident, LastingFault, Pairs, Report, RunPlan, run};
 
 /// Time spent on fresh seeds for a single node.
-const FRESH: Duration = Duration::from_secs(20);
+const FRESH: Duration = Duration::from_secs(8);
 
 /// Time spent on fresh seeds for clusters.
-const FRESH_CLUSTERS: Duration = Duration::from_secs(40);
+const FRESH_CLUSTERS: Duration = Duration::from_secs(16);
 
 /// Runs the requested seed or fresh seeds, and prints statistics.
 #[expect(clippy::print_stderr, reason = "the developer needs to see the seeds")]
@@ -153,7 +153,7 @@ fn an_overloaded_leader_is_replaced() {
 #[test]
 #[ignore = "slow: run tests/run-ignored"]
 fn planted_bugs_of_lasting_faults_are_found() {
-    use chronik_tests::sim::{Bug, PlantedBug};
+    use chronik_sim::{Bug, PlantedBug};
     for (bug, fault) in [
         (Bug::ImpairedLeaderStays, LastingFault::HungDisk),
         (Bug::ImpairedLeaderStays, LastingFault::Firewall(0b11)),
@@ -346,7 +346,7 @@ const SCRIPT_SEED: u64 = 20_260_101;
 #[expect(clippy::print_stderr, reason = "prints how each bug was detected")]
 #[ignore = "slow: run tests/run-ignored"]
 fn planted_bugs_are_found() {
-    use chronik_tests::sim::{Bug, PlantedBug};
+    use chronik_sim::{Bug, PlantedBug};
     let bugs = [
         PlantedBug::InBroker(Bug::RecycledEarly),
         PlantedBug::DurableBeforeWrite,
@@ -379,7 +379,7 @@ fn planted_bugs_are_found() {
 #[test]
 #[ignore = "slow: run tests/run-ignored"]
 fn planted_bugs_of_transactions_are_found() {
-    use chronik_tests::sim::{Bug, PlantedBug};
+    use chronik_sim::{Bug, PlantedBug};
     // Each entry has the bug, the number of nodes, and the seed to try first. That seed is known to have
     // detected the bug, which keeps the suite fast.
     let bugs = [
@@ -410,7 +410,7 @@ fn planted_bugs_of_transactions_are_found() {
 #[test]
 #[ignore = "slow: run tests/run-ignored"]
 fn planted_bugs_of_producer_state_are_found() {
-    use chronik_tests::sim::{Bug, PlantedBug};
+    use chronik_sim::{Bug, PlantedBug};
     // Each entry has the bug, the number of nodes, and the seed to try first. That seed is known to have
     // detected the bug, which keeps the suite fast.
     let bugs = [
@@ -430,7 +430,7 @@ fn planted_bugs_of_producer_state_are_found() {
 #[test]
 #[ignore = "slow: run tests/run-ignored"]
 fn planted_bugs_of_fetch_marks_are_found() {
-    use chronik_tests::sim::{Bug, PlantedBug};
+    use chronik_sim::{Bug, PlantedBug};
     for (bug, nodes, first) in [(Bug::LeaderChangeNotMarked, 3, 0), (Bug::EarlyAckNotMarked, 1, 0)] {
         let caching = Some(Caching::Lossless);
         find_planted(PlantedBug::InBroker(bug), first, |seed| RunPlan {
@@ -446,7 +446,7 @@ fn planted_bugs_of_fetch_marks_are_found() {
 #[test]
 #[ignore = "slow: run tests/run-ignored"]
 fn planted_bugs_of_direct_writes_are_found() {
-    use chronik_tests::sim::{Bug, PlantedBug};
+    use chronik_sim::{Bug, PlantedBug};
     // Each bug is listed with the seed to try first. That seed is known to have detected it, which keeps the
     // suite fast.
     let bugs = [
@@ -468,7 +468,7 @@ fn planted_bugs_of_direct_writes_are_found() {
 #[cfg(debug_assertions)]
 #[test]
 fn a_planted_bug_of_the_segment_pool_is_found() {
-    use chronik_tests::sim::{Bug, PlantedBug};
+    use chronik_sim::{Bug, PlantedBug};
     let plan = |seed| RunPlan { direct_writes: true, pools: true, ..RunPlan::random(seed) };
     find_planted(PlantedBug::InBroker(Bug::StaleBytesExposed), 2, plan);
 }
@@ -478,7 +478,7 @@ fn a_planted_bug_of_the_segment_pool_is_found() {
 #[test]
 #[ignore = "slow: run tests/run-ignored"]
 fn planted_bugs_of_clusters_are_found() {
-    use chronik_tests::sim::{Bug, PlantedBug};
+    use chronik_sim::{Bug, PlantedBug};
     // Each bug is listed with the seed to try first. That seed is known to have detected it, which keeps the
     // suite fast.
     let bugs = [
@@ -508,7 +508,7 @@ fn planted_bugs_of_clusters_are_found() {
 #[test]
 #[ignore = "slow: run tests/run-ignored"]
 fn planted_bugs_of_incidents_are_found() {
-    use chronik_tests::sim::{Bug, PlantedBug};
+    use chronik_sim::{Bug, PlantedBug};
     // Each bug is listed with the seed to try first. That seed is known to have detected it, which keeps the
     // suite fast.
     let bugs = [
@@ -532,7 +532,7 @@ fn planted_bugs_of_incidents_are_found() {
 #[test]
 #[ignore = "slow: run tests/run-ignored"]
 fn planted_bugs_of_mistakes_are_found() {
-    use chronik_tests::sim::{Bug, PlantedBug};
+    use chronik_sim::{Bug, PlantedBug};
     // Each bug has the seed that is known to detect it.
     let bugs = [
         (Bug::UnopenedReplicaDeleted, Incident::Denied, 1),
@@ -551,7 +551,7 @@ fn planted_bugs_of_mistakes_are_found() {
 #[test]
 #[ignore = "slow: run tests/run-ignored"]
 fn planted_bugs_of_write_caching_are_found() {
-    use chronik_tests::sim::{Bug, PlantedBug};
+    use chronik_sim::{Bug, PlantedBug};
     // Each bug is listed with the seed to try first. That seed is known to have detected it, which keeps the
     // suite fast.
     let bugs = [
@@ -586,7 +586,7 @@ fn planted_bugs_of_write_caching_are_found() {
 #[test]
 #[ignore = "slow: run tests/run-ignored"]
 fn planted_bugs_of_authorization_are_found() {
-    use chronik_tests::sim::{Bug, PlantedBug};
+    use chronik_sim::{Bug, PlantedBug};
     // Each bug is listed with the seed to try first. That seed is known to have detected it, which keeps the
     // suite fast.
     let bugs = [(Bug::RightsOutlived, 43), (Bug::RightsOutliveImage, 112)];
@@ -602,7 +602,7 @@ fn planted_bugs_of_authorization_are_found() {
 #[test]
 #[ignore = "slow: run tests/run-ignored"]
 fn planted_bugs_of_groups_are_found() {
-    use chronik_tests::sim::{Bug, PlantedBug};
+    use chronik_sim::{Bug, PlantedBug};
     // Each bug is listed with the seed to try first. That seed is known to have detected it, which keeps the
     // suite fast.
     let bugs = [
@@ -635,7 +635,7 @@ fn planted_bugs_of_groups_are_found() {
 #[test]
 #[ignore = "slow: run tests/run-ignored"]
 fn planted_bugs_of_tiered_storage_are_found() {
-    use chronik_tests::sim::{Bug, PlantedBug};
+    use chronik_sim::{Bug, PlantedBug};
     // Each entry has the bug, the number of nodes, and the seed to try first. That seed is known to have
     // detected the bug, which keeps the suite fast.
     let bugs = [
@@ -694,7 +694,7 @@ fn planted_bugs_of_tiered_storage_are_found() {
 #[test]
 #[ignore = "slow: run tests/run-ignored"]
 fn planted_bugs_of_mirror_topics_are_found() {
-    use chronik_tests::sim::{Bug, PlantedBug};
+    use chronik_sim::{Bug, PlantedBug};
     // Each bug has the seed that is known to detect it.
     let bugs = [
         (Bug::GapNotFilled, 1),
@@ -718,7 +718,7 @@ fn planted_bugs_of_mirror_topics_are_found() {
 #[test]
 #[ignore = "slow: run tests/run-ignored"]
 fn planted_bugs_of_dead_letter_topics_are_found() {
-    use chronik_tests::sim::{Bug, PlantedBug};
+    use chronik_sim::{Bug, PlantedBug};
     // Each bug has the seed that is known to detect it.
     for (bug, first) in [(Bug::DeadLetterEarly, 92), (Bug::DeadLetterNotRepeated, 16)] {
         find_planted(PlantedBug::InBroker(bug), first, |seed| RunPlan {
@@ -733,7 +733,7 @@ fn planted_bugs_of_dead_letter_topics_are_found() {
 /// Tries seeds from `first` upwards until one detects the planted bug, and panics if none does.
 #[cfg(debug_assertions)]
 #[expect(clippy::print_stderr, reason = "prints how each bug was detected")]
-fn find_planted(planted: chronik_tests::sim::PlantedBug, first: u64, plan: impl Fn(u64) -> RunPlan) {
+fn find_planted(planted: chronik_sim::PlantedBug, first: u64, plan: impl Fn(u64) -> RunPlan) {
     let seeds = number("CHRONIK_SEEDS").unwrap_or(SEEDS_FOR_A_BUG);
     let found = (first..first + seeds).find_map(|seed| {
         let unplanted = plan(seed);

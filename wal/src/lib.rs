@@ -24,7 +24,7 @@
 //!    [`write_cache`]: copies of batches whose WAL write is not yet durable. The copies survive a process
 //!    crash.
 //! 6. [`tail`]: the newest entries of a Raft group, in memory.
-//! 7. [`partition`]: the files of a partition. [`placing`]: direct writes into these files.
+//! 7. [`partition`]: the files of a partition. [`direct_write`]: direct writes into these files.
 //! 8. [`identity`], [`lock`], [`reshard`]: the owner of the data directory, its lock, and changing the number
 //!    of shards.
 //! 9. [`tiered`]: the formats of tiered storage.

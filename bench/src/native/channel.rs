@@ -12,8 +12,8 @@ use std::net::{SocketAddr, ToSocketAddrs};
 use chronik_net::codec::{ApiKey, EncodeError, FrameReader, RequestHeader, ResponseFrame, StrBytes};
 
 use super::connection::Connection;
-use super::login::SaslAuthenticator;
 use super::poller::Poller;
+use super::sasl::SaslAuthenticator;
 use super::tls::Tls;
 use crate::access::Access;
 

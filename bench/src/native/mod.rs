@@ -20,7 +20,6 @@ mod cluster;
 mod connection;
 pub mod fetch;
 pub mod handshakes;
-mod login;
 pub mod metadata;
 pub mod offsets;
 mod partitioner;
@@ -30,6 +29,7 @@ mod producer_id;
 mod queue;
 mod request;
 pub mod round_trip;
+mod sasl;
 mod tls;
 
 /// Version of Produce. Later versions identify topics by id or require newer brokers.

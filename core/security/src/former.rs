@@ -10,6 +10,10 @@ pub(crate) mod root {
     };
 }
 
+pub(crate) mod authentication {
+    pub use crate::authentication::FrameAction as Admission;
+}
+
 pub(crate) mod connection_rate {
     pub use crate::connection_rate::ConnectionRates as ArrivalRates;
 }

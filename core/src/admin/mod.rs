@@ -19,7 +19,7 @@
 //!
 //! Reading order: this file (routing; the server is `chronik_core_web::http`), `request.rs`,
 //! `access.rs`, `inspect.rs`, `lag.rs`, then one file per response. The `cluster` commands discover the
-//! endpoint through `signpost.rs`.
+//! endpoint through `net/client/src/local_admin.rs`.
 //!
 //! Invariants: a scrape never blocks a shard; every response is bounded by a named limit; the endpoint is
 //! available from before recovery until the end of a clean shutdown.

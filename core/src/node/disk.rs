@@ -6,11 +6,10 @@
 //! the calls of every [`Disk`], these calls block. Calls that must not fail go through
 //! [`chronik_wal::disk::RetryOnEmfile`], which keeps retrying them.
 
-use std::io;
 use std::path::Path;
 use std::sync::Arc;
-use std::thread;
 use std::time::Duration;
+use std::{io, thread};
 
 use chronik_net::rt::rate_limit::LogRateLimit;
 use chronik_wal::disk::{DirEntry, Disk, DiskFile, OpenMode, OsDisk, lacks_descriptor};

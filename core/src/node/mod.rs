@@ -85,7 +85,7 @@ fn serve(config: &ServerConfig, mut opened: Opened) -> Result<(), StartError> {
     let addresses: Vec<_> =
         view.listeners.iter().map(|(name, address)| format!("{name}://{address}")).collect();
     let client_ports = client_ports(&mut opened, &shared, &shards, view.acceptor.clone());
-    let Opened { admin, console, local_admin_sockets: signposts, locks, disk, metrics, .. } = opened;
+    let Opened { admin, console, local_admin_sockets, locks, disk, metrics, .. } = opened;
     admin.set_running(view);
     let senders =
         shards.mailboxes.iter().map(|mailbox| Box::new(ShardMailbox(mailbox.clone())) as _).collect();
@@ -126,7 +126,7 @@ fn serve(config: &ServerConfig, mut opened: Opened) -> Result<(), StartError> {
     // ORDER: close the peer port last, because other nodes take a refused connection to mean that this
     // process has exited.
     drop(peer_acceptor);
-    drop((signposts, admin));
+    drop((local_admin_sockets, admin));
     drop(locks);
     tracing::info!("stopped");
     stop_signal.map(|_| ())

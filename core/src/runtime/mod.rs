@@ -1,7 +1,7 @@
 //! The I/O layer of a running shard: feeds it events and executes its outputs.
 //!
 //! `pump.rs` runs the shard's steps, `wal_task.rs` performs its WAL writes, `router.rs` routes requests
-//! between connections and shards, and `links/` holds the peer connections to other nodes. All of this runs
+//! between connections and shards, and `peers/` holds the peer connections to other nodes. All of this runs
 //! on the shard's own thread and makes no decisions. `job_thread.rs` runs slow work of the handlers on another
 //! thread. `helpers.rs` runs the shard's jobs, whose disk I/O `io_scheduler/` paces.
 

@@ -19,8 +19,7 @@ use crate::access::Access;
 use crate::client::Client;
 use crate::connection::{Connection, NODE_IN_TUNNEL};
 use crate::error::error_text;
-use crate::requests::all_topics;
-use crate::requests::topic_name;
+use crate::requests::{all_topics, topic_name};
 
 /// Maximum number of Metadata requests before a topic is reported as unknown. The retries give a new topic
 /// enough time to reach every node.

@@ -6,12 +6,13 @@
 //! because older clients cannot read them (KAFKA-17011). The caller decides which features are finalised
 //! (core/docs/safety.md, rule 26).
 
+use kafka_protocol::protocol::StrBytes;
+
 use super::api::{ApiKey, ApiVersionRange, SUPPORTED};
 use super::error::ErrorCode;
 use super::header::RequestHeader;
 use super::wire::{FrameReader, WireError};
 use super::writer::{EncodeError, ResponseFrame, Writer};
-use kafka_protocol::protocol::StrBytes;
 
 const THROTTLE_FROM: i16 = 1;
 const FLEXIBLE_FROM: i16 = 3;

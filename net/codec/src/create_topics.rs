@@ -5,11 +5,12 @@
 //! version 0 response lists names and error codes, version 1 adds error messages, and version 2 adds the
 //! throttle time.
 
-use super::header::RequestHeader;
-use super::writer::{EncodeError, ResponseFrame};
 use bytes::{BufMut, BytesMut};
 use kafka_protocol::messages::{CreateTopicsRequest, CreateTopicsResponse};
 use kafka_protocol::protocol::Decodable;
+
+use super::header::RequestHeader;
+use super::writer::{EncodeError, ResponseFrame};
 
 /// First version that `kafka_protocol` supports.
 pub(super) const KAFKA_PROTOCOL_FROM: i16 = 2;

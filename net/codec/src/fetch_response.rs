@@ -4,6 +4,8 @@
 //! Hot path. A records field is a list of slices (entries of the tail cache, or part of a segment). The
 //! frame's length includes all of them, and the connection sends the whole list with one vectored write.
 
+use bytes::Bytes;
+
 use super::api::ApiKey;
 use super::error::ErrorCode;
 use super::fetch::BY_ID_FROM;
@@ -11,7 +13,6 @@ use super::header::RequestHeader;
 use super::shared::{CurrentLeader, NodeEndpoint, TopicRef};
 use super::wire::{FrameReader, Reader, WireError};
 use super::writer::{EncodeError, ResponseFrame, Writer};
-use bytes::Bytes;
 
 const LOG_START_FROM: i16 = 5;
 const SESSIONS_FROM: i16 = 7;

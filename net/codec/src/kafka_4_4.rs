@@ -11,13 +11,14 @@
 //! - The DeleteGroups 3 request is the same as version 2. Each result of the response has an error message.
 //! - UnregisterController has the layout of UnregisterBroker, and uses its structs.
 
+use bytes::BytesMut;
+use kafka_protocol::messages::add_raft_voter_request::Listener;
+use kafka_protocol::messages::{AddRaftVoterRequest, DeleteGroupsResponse, DescribeLogDirsResponse};
+
 use super::api::ApiKey;
 use super::header::RequestHeader;
 use super::wire::{FrameReader, WireError};
 use super::writer::{EncodeError, ResponseFrame};
-use bytes::BytesMut;
-use kafka_protocol::messages::add_raft_voter_request::Listener;
-use kafka_protocol::messages::{AddRaftVoterRequest, DeleteGroupsResponse, DescribeLogDirsResponse};
 
 /// First version of AddRaftVoter whose request [`decode_add_raft_voter`] reads.
 pub(super) const ADD_RAFT_VOTER_FROM: i16 = 1;

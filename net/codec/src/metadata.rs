@@ -4,13 +4,14 @@
 //! intermediate structs are built: [`MetadataWriter`] takes borrowed values one at a time.
 //! `metadata_response` decodes responses.
 
+use kafka_protocol::protocol::StrBytes;
+use uuid::Uuid;
+
 use super::api::ApiKey;
 use super::error::ErrorCode;
 use super::header::RequestHeader;
 use super::wire::{FrameReader, WireError};
 use super::writer::{EncodeError, ResponseFrame, Writer};
-use kafka_protocol::protocol::StrBytes;
-use uuid::Uuid;
 
 /// First version in which a null topic list, rather than an empty one, requests all topics. This version also
 /// adds the rack, the controller id and the "is internal" flag.

@@ -4,14 +4,15 @@
 //! owning shard can patch the base offset and leader epoch in place. Topics are identified by name up to
 //! version 12, and by id from 13.
 
+use bytes::BytesMut;
+use kafka_protocol::protocol::StrBytes;
+
 use super::api::ApiKey;
 use super::error::ErrorCode;
 use super::header::RequestHeader;
 use super::shared::{CurrentLeader, NodeEndpoint, TopicRef};
 use super::wire::{FrameReader, WireError};
 use super::writer::{EncodeError, ResponseFrame, Writer};
-use bytes::BytesMut;
-use kafka_protocol::protocol::StrBytes;
 
 /// First version that identifies topics by id.
 const BY_ID_FROM: i16 = 13;

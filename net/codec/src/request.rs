@@ -4,24 +4,22 @@
 //! Pure; runs on the connection's shard. A [`DecodeError`] closes the connection, except for ApiVersions with
 //! an unknown version, which gets a response.
 
-use super::api::ApiKey;
-use super::api_versions::{ApiVersionsRequest, ApiVersionsResponse};
-use super::create_topics;
-use super::fetch::FetchRequest;
-use super::header::{RequestHeader, RequestPrefix, decode_header_rest};
-use super::kafka_4_4;
-use super::metadata::MetadataRequest;
-use super::modern::{ModernRequest, modern_api};
-use super::offsets_by_id;
-use super::produce::ProduceRequest;
-use super::shape::{ShapeError, check_request};
-use super::txn_markers::WriteTxnMarkersRequest;
-use super::txn_offsets_by_id;
-use super::wire::{FrameReader, WireError};
-use super::writer::ResponseFrame;
 use bytes::{Bytes, BytesMut};
 use kafka_protocol::messages;
 use kafka_protocol::protocol::Decodable;
+
+use super::api::ApiKey;
+use super::api_versions::{ApiVersionsRequest, ApiVersionsResponse};
+use super::fetch::FetchRequest;
+use super::header::{RequestHeader, RequestPrefix, decode_header_rest};
+use super::metadata::MetadataRequest;
+use super::modern::{ModernRequest, modern_api};
+use super::produce::ProduceRequest;
+use super::shape::{ShapeError, check_request};
+use super::txn_markers::WriteTxnMarkersRequest;
+use super::wire::{FrameReader, WireError};
+use super::writer::ResponseFrame;
+use super::{create_topics, kafka_4_4, offsets_by_id, txn_offsets_by_id};
 
 /// An error decoding a request. The connection must be closed, unless [`DecodeError::reply`] returns a
 /// response.

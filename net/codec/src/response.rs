@@ -4,18 +4,17 @@
 //! `kafka_protocol`. An [`EncodeError`] indicates a bug in the handler, such as setting a field that the
 //! version lacks. The caller should log the error and close the connection.
 
-use super::api::ApiKey;
-use super::api_versions::ApiVersionsResponse;
-use super::create_topics;
-use super::fetch_response::FetchResponse;
-use super::header::RequestHeader;
-use super::kafka_4_4;
-use super::modern::ModernResponse;
-use super::produce::ProduceResponse;
-use super::txn_offsets_by_id;
-use super::writer::{EncodeError, ResponseFrame};
 use kafka_protocol::messages;
 use kafka_protocol::protocol::Encodable;
+
+use super::api::ApiKey;
+use super::api_versions::ApiVersionsResponse;
+use super::fetch_response::FetchResponse;
+use super::header::RequestHeader;
+use super::modern::ModernResponse;
+use super::produce::ProduceResponse;
+use super::writer::{EncodeError, ResponseFrame};
+use super::{create_topics, kafka_4_4, txn_offsets_by_id};
 
 macro_rules! responses {
     (throttled { $($name:ident($cold:ident),)* } others { $($plain:ident($plain_cold:ident),)* }) => {

@@ -1,9 +1,10 @@
 //! Parts that the messages of several APIs have in common.
 
-use super::wire::{FrameReader, Reader, WireError};
-use super::writer::{EncodeError, Writer};
 use kafka_protocol::protocol::StrBytes;
 use uuid::Uuid;
+
+use super::wire::{FrameReader, Reader, WireError};
+use super::writer::{EncodeError, Writer};
 
 /// A topic reference in a request or response: by name in older versions, by id (KIP-516) in newer ones.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]

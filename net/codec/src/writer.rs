@@ -3,9 +3,10 @@
 //! Pure code, used on whichever shard owns the connection. Invariant: the 4-byte length at the start of a
 //! [`ResponseFrame`] equals the number of bytes that follow it in the frame's slices.
 
-use super::wire::STRING_BYTES_MAX;
 use bytes::{BufMut, Bytes, BytesMut};
 use uuid::Uuid;
+
+use super::wire::STRING_BYTES_MAX;
 
 /// An error encoding a message. Always a bug in the code that writes the message.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

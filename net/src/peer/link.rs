@@ -27,7 +27,7 @@ use super::handshake::{
     RejectionCode,
 };
 use super::queue::{NotSent, NotSentReason, SendQueue};
-use super::registry::{Admission, Claim, Direction, Registry};
+use super::registry::{Claim, ClaimOutcome, Direction, Registry};
 use super::resolve::resolve;
 use super::security::{TLS_HANDSHAKE_ABORTED, host_of};
 use super::session::{FrameReceiver, Session, to_down_reason, with_timeout};
@@ -43,7 +43,7 @@ use crate::rt::socket::Socket;
 /// shard.
 const GATHER_BYTES: usize = 1 << 20;
 /// Interval between checks of whether the previous connection has closed.
-pub(super) const ADMISSION_RETRY: Duration = Duration::from_millis(5);
+pub(super) const CLAIM_RETRY_INTERVAL: Duration = Duration::from_millis(5);
 
 /// A state change of a peer connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -441,11 +441,11 @@ async fn connect(
     let timeout_ms = core.config.liveness.timeout_ms;
     let now_ms = clock::monotonic_ms();
     let claim = match core.registry.admit(Direction::Out, core.source_shard, &theirs, now_ms, timeout_ms) {
-        Admission::Admitted(claim) => claim,
-        Admission::Wait => {
+        ClaimOutcome::Admitted(claim) => claim,
+        ClaimOutcome::Wait => {
             return Err(DownReason::Protocol("two peer connections from one shard to the same node"));
         }
-        Admission::Refused(rejection) => {
+        ClaimOutcome::Refused(rejection) => {
             session.reject(&rejection);
             return Err(DownReason::RefusedByUs(rejection));
         }

@@ -22,8 +22,8 @@ use super::frame::{Frame, FrameError, KIND_FRAGMENT};
 use super::handshake::{
     HandshakeMessage, KIND_HELLO, KIND_KEEPALIVE, KIND_PROBE, KIND_REJECTION, KIND_WELCOME, Rejection,
 };
-use super::link::{ADMISSION_RETRY, ClaimGuard};
-use super::registry::{Admission, Direction, Registry};
+use super::link::{CLAIM_RETRY_INTERVAL, ClaimGuard};
+use super::registry::{ClaimOutcome, Direction, Registry};
 use super::session::{FrameReceiver, Session, to_down_reason, with_timeout};
 use super::{DownReason, PeerConfig, PeerInfo};
 use crate::acceptor::{Accepted, Acceptor, BindError, BoundListener, ConnectionLimits, ListenerConfig, bind};
@@ -409,9 +409,9 @@ async fn exchange_handshakes<S: FrameSink>(
         let timeout_ms = links.config.liveness.timeout_ms;
         let now_ms = clock::monotonic_ms();
         match links.registry.admit(Direction::In, theirs.source_shard, &theirs, now_ms, timeout_ms) {
-            Admission::Admitted(claim) => break ClaimGuard { registry: links.registry.clone(), claim },
-            Admission::Refused(rejection) => return Err(rejected(rejection)),
-            Admission::Wait => sleep(ADMISSION_RETRY).await,
+            ClaimOutcome::Admitted(claim) => break ClaimGuard { registry: links.registry.clone(), claim },
+            ClaimOutcome::Refused(rejection) => return Err(rejected(rejection)),
+            ClaimOutcome::Wait => sleep(CLAIM_RETRY_INTERVAL).await,
         }
     };
     session.enqueue_control(links.registry.local_handshake().to_frame(KIND_WELCOME));

@@ -81,7 +81,7 @@ pub struct Claims {
 
 /// The admission decision for a new connection.
 #[derive(Debug)]
-pub enum Admission {
+pub enum ClaimOutcome {
     /// The connection is the active one for its node, direction and source shard.
     Admitted(Claim),
     /// The previous connection has been signalled to close but is still open. The caller should try again.
@@ -99,7 +99,7 @@ impl Claims {
         theirs: &HandshakeMessage,
         now_ms: u64,
         timeout_ms: u64,
-    ) -> Admission {
+    ) -> ClaimOutcome {
         let conflicting = self.live.values().find(|claim| {
             let alive = now_ms.saturating_sub(claim.received_ms.load(Ordering::Relaxed)) < timeout_ms;
             let same_node = claim.key.0 == theirs.node;
@@ -113,12 +113,12 @@ impl Claims {
                  resolves itself)",
                 theirs.node, theirs.directory, conflicting.key.0, conflicting.directory
             );
-            return Admission::Refused(Rejection::new(RejectionCode::DuplicateNode, text));
+            return ClaimOutcome::Refused(Rejection::new(RejectionCode::DuplicateNode, text));
         }
         let key = (theirs.node, direction, shard);
         if let Some(before) = self.live.get(&key) {
             before.superseded.store(true, Ordering::Relaxed);
-            return Admission::Wait;
+            return ClaimOutcome::Wait;
         }
         self.last_id += 1;
         let claim = Claim {
@@ -132,7 +132,7 @@ impl Claims {
             superseded: Arc::default(),
         };
         self.live.insert(key, claim.clone());
-        Admission::Admitted(claim)
+        ClaimOutcome::Admitted(claim)
     }
 
     /// Releases the claim of a connection that has closed.
@@ -286,7 +286,7 @@ impl Registry {
         theirs: &HandshakeMessage,
         now_ms: u64,
         timeout_ms: u64,
-    ) -> Admission {
+    ) -> ClaimOutcome {
         self.lock().claims.admit(direction, shard, theirs, now_ms, timeout_ms)
     }
 
@@ -343,6 +343,9 @@ impl Registry {
     }
 }
 
+#[doc(hidden)]
+pub use crate::former::peer_registry::*;
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -374,7 +377,7 @@ mod tests {
         Registry::new(&identity, Members { admits_strangers: true, ..Members::default() })
     }
 
-    fn admit(claims: &mut Claims, shard: u16, theirs: &HandshakeMessage, now_ms: u64) -> Admission {
+    fn admit(claims: &mut Claims, shard: u16, theirs: &HandshakeMessage, now_ms: u64) -> ClaimOutcome {
         claims.admit(Direction::In, shard, theirs, now_ms, 500)
     }
 
@@ -394,19 +397,19 @@ mod tests {
     fn a_newer_connection_waits_until_the_older_has_ended() {
         let mut claims = Claims::default();
         let node = handshake(2, 20, 7);
-        let Admission::Admitted(first) = admit(&mut claims, 0, &node, 0) else { panic!() };
+        let ClaimOutcome::Admitted(first) = admit(&mut claims, 0, &node, 0) else { panic!() };
         assert!(
-            matches!(admit(&mut claims, 1, &node, 0), Admission::Admitted(_)),
+            matches!(admit(&mut claims, 1, &node, 0), ClaimOutcome::Admitted(_)),
             "a connection from another shard must be admitted too"
         );
         assert!(!first.is_superseded());
-        assert!(matches!(admit(&mut claims, 0, &node, 10), Admission::Wait));
+        assert!(matches!(admit(&mut claims, 0, &node, 10), ClaimOutcome::Wait));
         assert!(first.is_superseded());
         claims.release(&first);
-        let Admission::Admitted(second) = admit(&mut claims, 0, &node, 11) else { panic!() };
+        let ClaimOutcome::Admitted(second) = admit(&mut claims, 0, &node, 11) else { panic!() };
         claims.release(&first);
         assert!(
-            matches!(admit(&mut claims, 0, &node, 12), Admission::Wait),
+            matches!(admit(&mut claims, 0, &node, 12), ClaimOutcome::Wait),
             "a late release freed another connection's claim"
         );
         assert!(second.is_superseded());
@@ -415,18 +418,18 @@ mod tests {
     #[test]
     fn a_second_node_with_the_same_id_or_directory_is_rejected_while_the_first_lives() {
         let mut claims = Claims::default();
-        let Admission::Admitted(first) = admit(&mut claims, 0, &handshake(2, 20, 7), 0) else { panic!() };
+        let ClaimOutcome::Admitted(first) = admit(&mut claims, 0, &handshake(2, 20, 7), 0) else { panic!() };
         for conflicting in [handshake(2, 21, 8), handshake(2, 20, 8), handshake(3, 20, 8)] {
-            let Admission::Refused(rejection) = admit(&mut claims, 1, &conflicting, 499) else {
+            let ClaimOutcome::Refused(rejection) = admit(&mut claims, 1, &conflicting, 499) else {
                 panic!("{conflicting:?}")
             };
             assert_eq!(rejection.code, RejectionCode::DuplicateNode);
         }
-        assert!(matches!(admit(&mut claims, 0, &handshake(3, 30, 9), 499), Admission::Admitted(_)));
+        assert!(matches!(admit(&mut claims, 0, &handshake(3, 30, 9), 499), ClaimOutcome::Admitted(_)));
         first.on_receive(499);
-        assert!(matches!(admit(&mut claims, 0, &handshake(2, 20, 8), 998), Admission::Refused(_)));
+        assert!(matches!(admit(&mut claims, 0, &handshake(2, 20, 8), 998), ClaimOutcome::Refused(_)));
         assert!(
-            matches!(admit(&mut claims, 0, &handshake(2, 20, 8), 999), Admission::Wait),
+            matches!(admit(&mut claims, 0, &handshake(2, 20, 8), 999), ClaimOutcome::Wait),
             "the silent connection is replaced"
         );
     }
@@ -437,7 +440,7 @@ mod tests {
         let claims: Vec<Claim> = [handshake(2, 20, 1), handshake(3, 30, 1), handshake(4, 40, 1)]
             .iter()
             .map(|theirs| match registry.admit(Direction::In, 0, theirs, 0, 500) {
-                Admission::Admitted(claim) => claim,
+                ClaimOutcome::Admitted(claim) => claim,
                 other => panic!("{other:?}"),
             })
             .collect();
@@ -472,8 +475,8 @@ mod tests {
         for (received_ms, should_log_again) in
             [(ESTABLISHED_AFTER_MS - 1, false), (ESTABLISHED_AFTER_MS, true)]
         {
-            let verification = registry.admit(Direction::Out, 0, &handshake(2, 20, 1), 0, 500);
-            let Admission::Admitted(claim) = verification else { panic!() };
+            let outcome = registry.admit(Direction::Out, 0, &handshake(2, 20, 1), 0, 500);
+            let ClaimOutcome::Admitted(claim) = outcome else { panic!() };
             claim.on_receive(received_ms);
             registry.release(&claim);
             assert_eq!(should_log(RejectionCode::Cluster), should_log_again);

@@ -12,10 +12,9 @@
 //! - A new node must be on the host of a known node, or on a host that is allowed to join
 //!   ([`LinkSecurity::check_new_node_host`]).
 
-use std::fmt;
-use std::io;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
+use std::{fmt, io};
 
 use futures_lite::future::poll_fn;
 use rustls::pki_types::{CertificateDer, ServerName};

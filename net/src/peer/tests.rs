@@ -24,8 +24,7 @@ use super::liveness::LivenessConfig;
 use super::*;
 use crate::acceptor::Acceptor;
 use crate::rt::clock;
-use crate::rt::executor::yield_now;
-use crate::rt::executor::{Shards, ShardsConfig, run_shards, sleep, spawn};
+use crate::rt::executor::{Shards, ShardsConfig, run_shards, sleep, spawn, yield_now};
 use crate::rt::mailbox::{Sender, mailbox};
 
 const TIMEOUT: Duration = Duration::from_secs(30);

@@ -5,10 +5,8 @@
 //! threads, they start in that order but may finish in any order. A job that panics aborts the process, as a
 //! panic on a shard does.
 
-use std::fmt;
-use std::io;
-use std::thread;
 use std::time::Duration;
+use std::{fmt, io, thread};
 
 use crossbeam::channel;
 

@@ -8,10 +8,9 @@ use raft::{Ready, StateRole};
 
 use super::output::{Committed, Compacted, EntryFetch, Installed, Outgoing};
 use super::{Driver, DriverOutput};
-use crate::convert;
 use crate::group::{Group, Unpersisted};
 use crate::leadership::Leadership;
-use crate::snapshot;
+use crate::{convert, snapshot};
 
 /// Maximum number of groups that one call to [`Driver::run_ready`] visits. This many visits take at most a
 /// few milliseconds, so the shard soon returns to serving its connections.

@@ -16,14 +16,13 @@ use chronik_wal::types::{KafkaOffset, PeerId, RaftGroupId, RaftIndex, Term, WalW
 use raft::eraftpb::{Entry, Message, MessageType};
 use raft::{ProgressState, RawNode, SnapshotStatus, StateRole};
 
-use crate::convert;
 use crate::driver::DriverConfig;
 use crate::driver::memory::MemoryUsage;
 use crate::driver::throttle::PacedMember;
 use crate::error::ProposeError;
 use crate::leadership::Leadership;
-use crate::snapshot;
 use crate::storage::GroupStorage;
+use crate::{convert, snapshot};
 
 /// A `Ready` that is not yet durable.
 #[derive(Debug)]

@@ -22,10 +22,9 @@ use chronik_wal::types::{PeerId, RaftIndex};
 use raft::StateRole;
 use raft::eraftpb::{Message, MessageType};
 
-use crate::convert;
 use crate::error::StepError;
 use crate::group::Group;
-use crate::snapshot;
+use crate::{convert, snapshot};
 
 /// Maximum term. Terms are used as leader epochs, which have 31 bits in Kafka.
 const TERM_MAX: u64 = i32::MAX as u64;

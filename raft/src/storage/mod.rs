@@ -23,9 +23,8 @@ use protobuf::Message as _;
 use raft::eraftpb::{ConfState, Entry, HardState, Snapshot};
 use raft::{Error, GetEntriesContext, RaftState, Storage, StorageError};
 
-use crate::convert;
-use crate::snapshot;
 use crate::term_runs::TermRuns;
+use crate::{convert, snapshot};
 
 /// Maximum number of concurrent file reads per group, enough for one per lagging follower in a group of
 /// reasonable size. Further requests are dropped, and raft-rs repeats them at the follower's next heartbeat.

@@ -1,12 +1,13 @@
 //! `bench/compare`: compares chronik with Apache Kafka on this machine. See [`chronik_tests::compare`].
 
+use std::io::Write;
+use std::path::PathBuf;
+use std::time::Duration;
+
 use chronik_tests::compare::{Plan, execute, groups, load_names, page};
 use chronik_tests::{lock, panic_text, paths, report};
 use clap::Parser;
 use clap::builder::PossibleValuesParser;
-use std::io::Write;
-use std::path::PathBuf;
-use std::time::Duration;
 
 /// Runs the same scenarios alternately on chronik and on Apache Kafka (from its Maven artifacts), and prints
 /// their medians and ratios.

@@ -11,19 +11,21 @@ mod node;
 pub mod view;
 mod waits;
 
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use chronik_net::rt::executor::Runtime;
+use tempfile::TempDir;
+
 use crate::broker::server_binary;
 use crate::paths;
 use crate::process::free_port;
 use crate::proxy::{Cuts, Proxy};
 use crate::wire::Connection;
-use chronik_net::rt::executor::Runtime;
 use node::Node;
 pub use node::NodeAddresses;
-use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::time::{Duration, Instant};
-use tempfile::TempDir;
 use view::{Health, View};
 
 /// Time limit for the cluster to form. Forming takes only one election; the rest is a margin for a debug

@@ -1,12 +1,13 @@
 //! One node of a cluster, with its node file, process and server log.
 
-use super::Options;
-use crate::process::Process;
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus};
 use std::time::{Duration, Instant};
+
+use super::Options;
+use crate::process::Process;
 
 /// The ports of a node, all on loopback.
 #[derive(Debug, Clone, Copy)]

@@ -1,11 +1,13 @@
 //! One node's view of its cluster, read from Metadata with the test client and from `/health` over HTTP.
 
-use crate::http;
-use crate::wire::Connection;
-use anyhow::{Context, Result};
-use chronik_net::codec::{ErrorCode, MetadataResponse};
 use std::collections::BTreeMap;
 use std::time::Duration;
+
+use anyhow::{Context, Result};
+use chronik_net::codec::{ErrorCode, MetadataResponse};
+
+use crate::http;
+use crate::wire::Connection;
 
 /// Request timeout. A node serves these requests from memory, so it responds immediately unless it is paused.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);

@@ -1,14 +1,16 @@
 //! Waits for cluster conditions: responding nodes, agreed leaders and in-sync replicas. Each wait has a
 //! timeout, and fails immediately if a node exits unexpectedly.
 
+use std::collections::BTreeMap;
+use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
+
+use chronik_net::codec::ErrorCode;
+
 use super::{Cluster, FORM_TIMEOUT, POLL_INTERVAL};
 use crate::broker::server_binary;
 use crate::records::batch;
 use crate::wire::Connection;
-use chronik_net::codec::ErrorCode;
-use std::collections::BTreeMap;
-use std::process::{Command, Stdio};
-use std::time::{Duration, Instant};
 
 impl Cluster {
     /// Waits until `condition` returns true. Panics with the last server log lines after `timeout`, or as soon as

@@ -3,18 +3,20 @@
 //! The topic is filled with `cleanup.policy=delete`. The policy is then changed to `compact`, and the
 //! scenario measures the time until the topic's size stops changing.
 
+use std::time::{Duration, Instant};
+
+use chronik_net::codec::{ApiKey, ErrorCode};
+use chronik_wal::records::BatchBuilder;
+use kafka_protocol::messages::{DescribeLogDirsRequest, DescribeLogDirsResponse};
+use rand::rngs::SmallRng;
+use rand::{Rng, SeedableRng};
+
 use super::one::at;
 use super::side::Side;
 use super::{Metric, Plan, Target};
 use crate::records::now_ms;
 use crate::topics::alter;
 use crate::wire::Connection;
-use chronik_net::codec::{ApiKey, ErrorCode};
-use chronik_wal::records::BatchBuilder;
-use kafka_protocol::messages::{DescribeLogDirsRequest, DescribeLogDirsResponse};
-use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
-use std::time::{Duration, Instant};
 
 const TOPIC: &str = "cleaned";
 const SCENARIO: &str =

@@ -1,13 +1,15 @@
 //! Measures the raw disk, without a broker, by writing and syncing one block at a time with direct I/O. The
 //! results are an upper bound for any broker that syncs its writes.
 
-use super::Metric;
-use crate::paths;
-use chronik_wal::disk::{AlignedBuffer, BLOCK_BYTES};
 use std::fs::{File, OpenOptions};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
 use std::time::{Duration, Instant};
+
+use chronik_wal::disk::{AlignedBuffer, BLOCK_BYTES};
+
+use super::Metric;
+use crate::paths;
 
 /// Size of the test file, equal to that of a WAL segment.
 const FILE_BYTES: usize = 64 << 20;

@@ -3,14 +3,16 @@
 //!
 //! Each run creates and deletes its own topic, so that no run reads or overwrites the data of another.
 
+use std::time::Duration;
+
+use serde_json::Value;
+
 use super::one::at;
 use super::side::{Kind, Side};
 use super::warm_up::WarmUp;
 use super::{Metric, Pairing, Plan, Target, disk, java};
 use crate::topics;
 use crate::wire::Connection;
-use serde_json::Value;
-use std::time::Duration;
 
 /// Pause after each run, so that written data reaches the disk and deleted files are removed.
 const SETTLE: Duration = Duration::from_secs(2);
@@ -307,35 +309,35 @@ impl Load {
             ..metric(measure, unit, at(found, path))
         };
         let cost = Target::AtMost(targets.cpu);
-        let mut figures = Vec::new();
+        let mut metrics = Vec::new();
         if self.readers.is_empty() {
             if !self.is_paced() {
                 let (measure, unit) = self.counted.rate();
-                figures.push(rate(measure, unit, "/messages_per_second"));
+                metrics.push(rate(measure, unit, "/messages_per_second"));
             }
             let each_us = cpu_seconds * 1e6 / at(found, "/messages");
-            figures.push(metric(self.counted.cost(), "µs", each_us).targets(cost));
+            metrics.push(metric(self.counted.cost(), "µs", each_us).targets(cost));
             if self.counted == CountUnit::Connections {
                 let [full, resumed] =
                     ["/tls/full_handshakes", "/tls/resumed_handshakes"].map(|path| at(found, path));
-                figures.push(metric(
+                metrics.push(metric(
                     "connections that resumed a TLS session",
                     "%",
                     resumed / (full + resumed) * 100.0,
                 ));
             }
         } else {
-            figures.push(rate("produce throughput", "MB/s", "/megabytes_per_second"));
-            figures.push(
+            metrics.push(rate("produce throughput", "MB/s", "/megabytes_per_second"));
+            metrics.push(
                 metric("broker CPU per GB produced", "s", cpu_seconds * 1e9 / at(found, "/bytes"))
                     .targets(cost),
             );
         }
-        figures.push(metric("p50", "ms", at(found, "/latency/p50_ms")));
+        metrics.push(metric("p50", "ms", at(found, "/latency/p50_ms")));
         let p99 = metric("p99", "ms", at(found, "/latency/p99_ms"));
-        figures.push(Metric { target: targets.p99.map(Target::AtMost), ..p99 });
-        figures.push(metric("p99.9", "ms", at(found, "/latency/p999_ms")));
-        figures
+        metrics.push(Metric { target: targets.p99.map(Target::AtMost), ..p99 });
+        metrics.push(metric("p99.9", "ms", at(found, "/latency/p999_ms")));
+        metrics
     }
 }
 

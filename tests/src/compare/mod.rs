@@ -9,7 +9,7 @@
 //! - [`loads`]: loads that are measured on warmed-up nodes
 //! - [`produce`]: the produce loads
 //! - `fixed_rate`: end-to-end latency at fixed rates, with Kafka's Java clients
-//! - [`one`] and [`three`]: the other scenarios, for one node and for three nodes
+//! - [`one`] and [`three_nodes`]: the other scenarios, for one node and for three nodes
 //! - `tiered`: the scenarios of tiered storage
 //! - `mirror`: mirror topics and MirrorMaker 2
 //! - `disk`: the performance of the raw disk, without a broker
@@ -35,15 +35,16 @@ pub mod produce;
 pub mod secured;
 pub mod side;
 pub mod table;
-pub mod three;
+pub mod three_nodes;
 mod tiered;
 mod warm_up;
+
+use std::path::PathBuf;
+use std::time::Duration;
 
 pub use self::side::cpu_seconds;
 use secured::Security;
 use side::{Kind, Side};
-use std::path::PathBuf;
-use std::time::Duration;
 
 /// The settings of a comparison.
 #[derive(Debug, Clone, Default)]
@@ -188,7 +189,7 @@ impl Group {
 #[must_use]
 pub fn load_names() -> Vec<&'static str> {
     let mut names: Vec<_> =
-        one::groups().iter().chain(&three::groups()).flat_map(Group::load_names).collect();
+        one::groups().iter().chain(&three_nodes::groups()).flat_map(Group::load_names).collect();
     names.sort_unstable();
     names.dedup();
     names
@@ -198,7 +199,7 @@ pub fn load_names() -> Vec<&'static str> {
 #[must_use]
 pub fn groups(plan: &Plan) -> Vec<(usize, Group)> {
     let of_one = one::groups().into_iter().map(|group| (1, group));
-    let of_three = three::groups().into_iter().map(|group| (3, group));
+    let of_three = three_nodes::groups().into_iter().map(|group| (3, group));
     let wanted = |(nodes, group): &(usize, Group)| {
         if plan.loads.is_empty() {
             return *nodes == plan.nodes && plan.only.as_ref().is_none_or(|only| group.name == only);

@@ -1,10 +1,12 @@
 //! The single-node scenarios, other than the loads that run on warmed-up nodes.
 
+use std::time::Duration;
+
+use serde_json::Value;
+
 use super::secured::{self, Security};
 use super::side::Side;
 use super::{Group, Metric, Plan, Run, Target, compaction, fixed_rate, loads, produce};
-use serde_json::Value;
-use std::time::Duration;
 
 const TOPICS: usize = 3_000;
 const THREADS: usize = 100;

@@ -1,8 +1,9 @@
 //! The produce loads for one node and for three nodes. Each load is measured twice on each broker: with and
 //! without a sync before every acknowledgement. A load's topic name is also its name for `--loads`.
 
-use super::loads::{Load, Reader, Targets, load};
 use std::time::Duration;
+
+use super::loads::{Load, Reader, Targets, load};
 
 /// Duration of the long loads. It is long enough to include the kernel's writeback of dirty pages, which
 /// starts after 30 s.

@@ -5,6 +5,13 @@
 //! cipher suite. The loads use chronik-bench's native client, because the librdkafka in chronik-bench is
 //! built without TLS.
 
+use std::path::PathBuf;
+use std::process::Command;
+
+use chronik_security::acl::{Operation, PatternType, Permission, ResourceType};
+use serde_json::Value;
+use tempfile::TempDir;
+
 use super::loads::{Load, Reader, Targets, load};
 use super::one::at;
 use crate::broker::server_binary;
@@ -12,11 +19,6 @@ use crate::process::free_port;
 use crate::program::run;
 use crate::wire::Connection;
 use crate::{acls, paths};
-use chronik_security::acl::{Operation, PatternType, Permission, ResourceType};
-use serde_json::Value;
-use std::path::PathBuf;
-use std::process::Command;
-use tempfile::TempDir;
 
 /// The cipher suite that most clients with AES hardware prefer.
 const CIPHER: &str = "TLS_AES_128_GCM_SHA256";

@@ -1,6 +1,11 @@
 //! One side of the comparison: one or three nodes of either chronik or Apache Kafka, behind a common
 //! interface for measurements.
 
+use std::fmt;
+use std::path::PathBuf;
+use std::process::Command;
+use std::time::{Duration, Instant};
+
 use super::secured::{self, Security, TlsListener};
 use crate::broker::{self, Broker, bench_binary};
 use crate::cluster::view::View;
@@ -11,10 +16,6 @@ use crate::program::run;
 use crate::reference::ReferenceKafka;
 use crate::topics::create_replicated_code;
 use crate::wire::Connection;
-use std::fmt;
-use std::path::PathBuf;
-use std::process::Command;
-use std::time::{Duration, Instant};
 
 /// Time limit for leaders to be elected and replicas to be in sync.
 const IN_SYNC_TIMEOUT: Duration = Duration::from_secs(120);

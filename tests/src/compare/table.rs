@@ -138,13 +138,13 @@ impl Pair {
             value
                 .map_or("–".to_string(), |value| format!("{} {unit}", number(value)).trim_end().to_string())
         };
-        let result = self.target.map_or(String::new(), |target| verdict(target, chronik, ratio));
+        let result = self.target.map_or(String::new(), |target| target_result(target, chronik, ratio));
         let marks = self.saturated.map(|is_saturated| if is_saturated { " †" } else { "" });
         [cell(chronik, unit) + marks[0], cell(peer, unit) + marks[1], cell(ratio, "×"), result]
     }
 }
 
-fn verdict(target: Target, chronik: Option<f64>, ratio: Option<f64>) -> String {
+fn target_result(target: Target, chronik: Option<f64>, ratio: Option<f64>) -> String {
     let (target_text, met) = match target {
         Target::AtLeast(wanted) => (format!("≥ {} ×", number(wanted)), ratio.map(|ratio| ratio >= wanted)),
         Target::AtMost(wanted) => (format!("≤ {} ×", number(wanted)), ratio.map(|ratio| ratio <= wanted)),
@@ -219,7 +219,7 @@ mod tests {
         let rows: Vec<&str> = text.lines().skip(2).collect();
         assert_eq!(rows[0], "| s | m | 2.00 ms | 5.00 ms | 0.400 × | ≤ 0.600 ×: met |");
         assert_eq!(rows[1], "|  | n | 1,234,567 msg/s | – | – | ≥ 2.00 × |");
-        assert_eq!(verdict(Target::AtMostAbsolute(5.0), Some(6.0), None), "≤ 5.00: missed");
+        assert_eq!(target_result(Target::AtMostAbsolute(5.0), Some(6.0), None), "≤ 5.00: missed");
     }
 
     #[test]

@@ -146,7 +146,7 @@ impl Page {
             let missing = table.lines().find(|line| !self.text.contains(line)).unwrap_or("(nothing)");
             panic!(
                 "the table {name} in {} does not match the code.\nstale:   {stale}\nmissing: {missing}\nRun \
-                 `UPDATE_DOCS=1 cargo test -p chronik-tests --test documents` to update it.",
+                 `UPDATE_DOCS=1 cargo test -p chronik-tests --test together documents` to update it.",
                 self.path
             );
         }

@@ -6,9 +6,9 @@
 //! `chronik-server` commands, which authenticate as the administrator.
 
 pub mod certificates;
+mod client_security;
 mod load;
 mod node;
-mod ways;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -21,9 +21,9 @@ use crate::broker::server_binary;
 use crate::cluster::logs;
 use crate::paths;
 use crate::process::{Process, eventually};
+pub use client_security::{CLIENT_SETUPS, ClientSecurity, Listener};
 pub use load::{Load, ProducerProgram, REAUTHENTICATING};
 use node::Ports;
-pub use ways::{CLIENT_SETUPS, ClientSecurity, Listener};
 
 /// Time limit for the cluster to form. Forming takes only one election; the rest is a margin for a debug
 /// build on a machine that runs all tests at once.

@@ -1,7 +1,11 @@
 //! Readers and consumer group members that record everything they consume.
 
-use super::{Options, Shared, client_config, value_of};
-use crate::history::{Poll, TopicPartition};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
+
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use rdkafka::config::RDKafkaLogLevel;
@@ -9,11 +13,9 @@ use rdkafka::consumer::{BaseConsumer, CommitMode, Consumer, ConsumerContext, Reb
 use rdkafka::error::{KafkaError, RDKafkaErrorCode};
 use rdkafka::message::Message;
 use rdkafka::{ClientContext, Offset, TopicPartitionList};
-use std::collections::BTreeMap;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::thread::JoinHandle;
-use std::time::{Duration, Instant};
+
+use super::{Options, Shared, client_config, value_of};
+use crate::history::{Poll, TopicPartition};
 
 /// Timeout of one poll.
 const POLL_TIMEOUT: Duration = Duration::from_millis(50);

@@ -12,19 +12,21 @@
 pub mod consumer;
 pub mod producer;
 
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result};
+use rdkafka::ClientConfig;
+
 use crate::cluster::view::View;
 use crate::history::check::{Findings, check};
 use crate::history::{History, Outcome, Recorder, TopicPartition};
 use crate::records;
 use crate::wire::Connection;
-use anyhow::{Context, Result};
 use consumer::{GroupReport, Member, Reader};
 use producer::Producer;
-use rdkafka::ClientConfig;
-use std::collections::BTreeMap;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::time::{Duration, Instant};
 
 /// Time without a rebalance after which the consumer group counts as stable.
 const GROUP_STABLE_TIME: Duration = Duration::from_secs(2);

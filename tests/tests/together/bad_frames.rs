@@ -1,15 +1,16 @@
 //! Sends bytes that no client would send. Each input must result in a response or a closed connection. The
 //! broker must stay up with bounded memory, and other connections must keep working.
 
+use std::io::Read;
+use std::net::Shutdown;
+use std::time::{Duration, Instant};
+
 use chronik_net::codec::{ApiKey, SUPPORTED};
 use chronik_tests::subject::BrokerUnderTest;
 use chronik_tests::wire::{Connection, encode};
 use chronik_tests::{lock, report};
 use rand::rngs::SmallRng;
 use rand::{RngCore, SeedableRng};
-use std::io::Read;
-use std::net::Shutdown;
-use std::time::{Duration, Instant};
 
 /// Maximum memory growth of one broker from all the malformed input that it receives.
 const MEMORY_GROWTH_MAX: u64 = 96 << 20;

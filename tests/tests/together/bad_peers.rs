@@ -1,6 +1,10 @@
 //! Tests with nodes that do not belong to the cluster and with garbage on the Raft port. Each case must
 //! result in one clear log line or a closed connection, and must not affect the cluster.
 
+use std::io::{Read, Write};
+use std::net::TcpStream;
+use std::time::Duration;
+
 use chronik_tests::broker::{Broker, Options};
 use chronik_tests::cluster::Cluster;
 use chronik_tests::cluster::view::View;
@@ -8,9 +12,6 @@ use chronik_tests::lock;
 use chronik_tests::process::{eventually, free_port};
 use rand::rngs::SmallRng;
 use rand::{RngCore, SeedableRng};
-use std::io::{Read, Write};
-use std::net::TcpStream;
-use std::time::Duration;
 
 /// Time limit for a rejection to be logged on a busy machine. Rejections are logged immediately, except that
 /// a duplicate node id is logged only after the conflict has lasted five seconds.

@@ -2,6 +2,8 @@
 //! connection must stay usable. Run with `CHRONIK_TEST_SUBJECT=kafka` to check the expectations against
 //! Kafka.
 
+use std::time::Duration;
+
 use bytes::{BufMut, BytesMut};
 use chronik_net::codec::{ApiKey, ErrorCode, ProducePartitionResponse};
 use chronik_tests::records::{batch, now_ms};
@@ -16,7 +18,6 @@ use kafka_protocol::messages::{
     BrokerId, IncrementalAlterConfigsRequest, IncrementalAlterConfigsResponse, ListOffsetsRequest,
     ListOffsetsResponse, TopicName,
 };
-use std::time::Duration;
 
 // Byte offsets of fields in a record batch.
 const LENGTH_AT: usize = 8;

@@ -2,6 +2,8 @@
 //! librdkafka must each read what the other wrote, every acks level must provide its guarantee, and the
 //! client must survive a broker kill under load.
 
+use std::time::Duration;
+
 use chronik_net::codec::ErrorCode;
 use chronik_tests::bench_run::{bench, broker_with, start, wait_for_report};
 use chronik_tests::broker::Broker;
@@ -13,7 +15,6 @@ use chronik_tests::reference::ReferenceKafka;
 use chronik_tests::toolchain::Toolchain;
 use chronik_tests::topics::{create, create_replicated};
 use chronik_tests::wire::Connection;
-use std::time::Duration;
 
 /// Time limit for any run, on a machine busy with other tests.
 const RUN_TIMEOUT: Duration = Duration::from_secs(120);

@@ -1,14 +1,15 @@
 //! Runs Kafka's unmodified 4.4.0 Java clients and console tools against a real broker. The checks are in
 //! `tests/clients/java`, with one class per scenario.
 
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
 use chronik_tests::broker::Broker;
 use chronik_tests::process::eventually;
 use chronik_tests::program::{java, java_class, run, scenario};
 use chronik_tests::toolchain::Toolchain;
 use chronik_tests::topics::create;
 use chronik_tests::{lock, records};
-use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 #[test]
 #[ignore = "needs Java: run tests/run-ignored"]

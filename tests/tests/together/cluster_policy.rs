@@ -1,9 +1,10 @@
 //! Tests that a drained node gets no replicas of new partitions, and that `cluster health` warns about risky
 //! configurations.
 
+use std::collections::BTreeSet;
+
 use chronik_tests::cluster::{Cluster, FORM_TIMEOUT, Options};
 use chronik_tests::lock;
-use std::collections::BTreeSet;
 
 /// Returns the nodes that host replicas of a topic, and the topic's replication factor.
 fn replicas(cluster: &mut Cluster, topic: &str) -> (Vec<i32>, usize) {

@@ -2,14 +2,15 @@
 //! when the other two are down. All checks share one cluster and run in the order in which the test function
 //! calls them.
 
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
 use chronik_net::codec::ErrorCode;
 use chronik_tests::cluster::view::View;
 use chronik_tests::cluster::{Cluster, FORM_TIMEOUT};
 use chronik_tests::records::{batch, read_all};
 use chronik_tests::topics::{create_replicated, create_replicated_code};
 use chronik_tests::{lock, report};
-use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
 
 const TOPIC: &str = "spread";
 const PARTITIONS: i32 = 6;

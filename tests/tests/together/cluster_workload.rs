@@ -2,13 +2,14 @@
 //! chronik node and, on demand, against three Apache Kafka nodes. Any anomaly found here would be a bug in
 //! the workload or the checks.
 
+use std::time::Duration;
+
 use chronik_tests::cluster::{Cluster, Options};
 use chronik_tests::reference::ReferenceKafka;
 use chronik_tests::topics::{create, create_replicated};
 use chronik_tests::wire::Connection;
 use chronik_tests::workload::{self, Load};
 use chronik_tests::{lock, report};
-use std::time::Duration;
 
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(30);
 

@@ -1,6 +1,10 @@
 //! Kills the nodes of a cluster while a compacted topic is being written and compacted. On every replica,
 //! each key must have its latest value and deleted keys must stay deleted.
 
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
 use chronik_net::codec::ErrorCode;
 use chronik_tests::cluster::{Cluster, FORM_TIMEOUT, Options};
 use chronik_tests::process::{eventually, poll_until};
@@ -10,9 +14,6 @@ use chronik_tests::wire::Connection;
 use chronik_tests::{lock, report};
 use chronik_wal::compress::DecompressCaps;
 use chronik_wal::records::{BatchBuilder, Records};
-use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
 
 /// The topic name, which the client programs also use.
 pub(super) const TOPIC: &str = "compacted";

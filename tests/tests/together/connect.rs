@@ -2,15 +2,16 @@
 //! statuses in compacted topics, and they must survive a restart. A source connector writes its records and
 //! its offset in one transaction, so each line is written exactly once even if a worker is killed.
 
+use std::fmt::Write as _;
+use std::io::Write as _;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
 use chronik_tests::broker::{Broker, Options};
 use chronik_tests::process::{Process, eventually, free_port};
 use chronik_tests::program::{committed_lines, java_service};
 use chronik_tests::toolchain::Toolchain;
 use chronik_tests::{http, lock, paths};
-use std::fmt::Write as _;
-use std::io::Write as _;
-use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 /// Time limit for a worker to start. The worker scans for plugins at startup, which is slow on two busy
 /// cores.

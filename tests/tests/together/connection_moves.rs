@@ -1,6 +1,10 @@
 //! Tests that a connection moves to the shard that owns the partition that it uses, without producers or
 //! consumers noticing.
 
+use std::collections::{HashSet, VecDeque};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
 use chronik_net::codec::{
     ApiKey, ErrorCode, FetchPartition, FetchRequest, FetchResponse, FetchTopic, FrameReader, StrBytes,
     TopicRef,
@@ -11,9 +15,6 @@ use chronik_tests::process::{eventually, poll_until};
 use chronik_tests::records::{batch, idempotent_batch, read_all};
 use chronik_tests::topics::create;
 use chronik_tests::wire::{Connection, produce_request};
-use std::collections::{HashSet, VecDeque};
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
 
 const TOPIC: &str = "moves";
 const SHARDS: usize = 2;

@@ -1,14 +1,14 @@
 //! Tests with a low limit on open files: more partitions than file descriptors, more clients than
 //! descriptors, and no descriptors left at all. In every case the node must keep running and lose nothing.
 
+use std::time::Duration;
+
 use chronik_net::codec::ErrorCode;
 use chronik_tests::broker::{Broker, Options};
-use chronik_tests::http;
 use chronik_tests::process::{eventually, set_open_files};
 use chronik_tests::records::{batch, read_all};
-use chronik_tests::topics;
 use chronik_tests::wire::Connection;
-use std::time::Duration;
+use chronik_tests::{http, topics};
 
 const LIMIT: u64 = 256;
 const PARTITIONS: i32 = 150;

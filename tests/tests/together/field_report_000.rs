@@ -6,6 +6,8 @@
 //! respond to Metadata immediately from memory, and serve topic creation, produce and fetch. The test checks
 //! this for 15 s, or for ten minutes with `CHRONIK_SOAK_SECONDS=600`.
 
+use std::time::{Duration, Instant};
+
 use chronik_net::codec::ErrorCode;
 use chronik_tests::cluster::view::View;
 use chronik_tests::cluster::{Cluster, Options};
@@ -13,7 +15,6 @@ use chronik_tests::records::read_all;
 use chronik_tests::topics::{create_code_within, create_replicated_code};
 use chronik_tests::wire::Connection;
 use chronik_tests::{lock, number, report};
-use std::time::{Duration, Instant};
 
 const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(20);
 /// Maximum time a partition may be without a leader after losing one.

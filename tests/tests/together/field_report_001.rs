@@ -5,6 +5,8 @@
 //! 3 partitions on 3 nodes. Right after each election, every node's Metadata must point to a node that
 //! accepts the record, regardless of the order of the replica assignment.
 
+use std::time::{Duration, Instant};
+
 use chronik_net::codec::ErrorCode;
 use chronik_tests::cluster::{Cluster, FORM_TIMEOUT, Options};
 use chronik_tests::program::{python, run};
@@ -12,7 +14,6 @@ use chronik_tests::records::{batch, read_all};
 use chronik_tests::toolchain::Toolchain;
 use chronik_tests::topics::create_replicated;
 use chronik_tests::{lock, report};
-use std::time::{Duration, Instant};
 
 const TOPIC: &str = "raft-test";
 const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(20);

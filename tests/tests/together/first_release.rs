@@ -5,6 +5,8 @@
 //! To regenerate the archive with that commit's server, run:
 //! `CHRONIK_SERVER=SERVER cargo test -p chronik-tests --test together writes_the_directory -- --ignored`
 
+use std::time::Duration;
+
 use chronik_net::codec::{ApiKey, ErrorCode};
 use chronik_tests::broker::Broker;
 use chronik_tests::process::eventually;
@@ -20,7 +22,6 @@ use kafka_protocol::messages::{
     FindCoordinatorRequest, FindCoordinatorResponse, OffsetCommitRequest, OffsetCommitResponse,
     OffsetFetchRequest, OffsetFetchResponse,
 };
-use std::time::Duration;
 
 const COMMIT: &str = "84dfb83";
 const GROUP: &str = "readers";

@@ -1,6 +1,8 @@
 //! Large batches are written directly to their partition file. They must be written only once, and must
 //! survive an immediate kill.
 
+use std::process::Command;
+
 use chronik_net::codec::ErrorCode;
 use chronik_tests::broker::{Broker, Options, server_binary};
 use chronik_tests::program::run;
@@ -8,7 +10,6 @@ use chronik_tests::records::{batch, read_all};
 use chronik_tests::topics::{create, delete};
 use chronik_tests::wire::Connection;
 use chronik_tests::{http, lock, paths, stored};
-use std::process::Command;
 
 /// The first commit with direct writes.
 const COMMIT: &str = "b27b315";

@@ -7,6 +7,13 @@
 //! and each partition gets one more record. That last step exposes any reader that stalled, rewound or overshot
 //! at the end of a partition.
 
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
+
+use Step::{Abort, Commit, DeleteBefore, Gzip, Idempotent, Large, Plain, Roll, Tombstones, Transactional};
 use chronik_net::codec::{ApiKey, ErrorCode};
 use chronik_tests::broker::Broker;
 use chronik_tests::cluster::{Cluster, FORM_TIMEOUT};
@@ -26,13 +33,6 @@ use kafka_protocol::messages::{
     EndTxnRequest, EndTxnResponse, InitProducerIdRequest, InitProducerIdResponse, ProduceRequest,
     ProduceResponse,
 };
-use std::collections::BTreeMap;
-use std::fs::File;
-use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
-use std::time::{Duration, Instant};
-
-use Step::{Abort, Commit, DeleteBefore, Gzip, Idempotent, Large, Plain, Roll, Tombstones, Transactional};
 
 /// The topics' `segment.ms`. Segments roll by record timestamp, so [`Roll`] advances the timestamps by more
 /// than this value. Transaction markers use the wall-clock time, so the value must exceed the test's

@@ -1,6 +1,11 @@
-//! Test suites that mostly wait for other programs, and can therefore run concurrently. A suite that measures
-//! performance or needs the whole machine is a separate file next to this directory.
+//! Test suites that mostly wait for other programs, and can therefore run concurrently. A suite that needs the whole
+//! machine is in `exclusive/`.
 
+#[rustfmt::skip]
+mod first_exports;
+
+mod acl_changes;
+mod acls;
 mod backup;
 mod bad_frames;
 mod bad_peers;
@@ -20,20 +25,17 @@ mod cluster_policy;
 mod cluster_recovery;
 mod cluster_views;
 mod cluster_workload;
+mod commands;
 mod compacted_cluster;
 mod compaction;
 mod connect;
 mod connection_moves;
-mod console;
 mod dead_letters;
+mod decoders;
+mod documents;
 mod few_open_files;
 mod field_report_000;
 mod field_report_001;
-mod log_kinds;
-#[rustfmt::skip]
-mod first_exports;
-mod acl_changes;
-mod acls;
 mod first_release;
 mod group_assignors;
 mod group_clients;
@@ -44,6 +46,7 @@ mod idle_partitions;
 mod kafka_files;
 mod large_batches;
 mod large_records;
+mod log_kinds;
 mod many_producers;
 mod mirror_clients;
 mod mirror_kafka;
@@ -54,6 +57,7 @@ mod mirror_sources;
 mod mirror_topics;
 mod mistakes;
 mod monitoring;
+mod names;
 mod namespaces;
 mod packages;
 mod peer_shards;

@@ -1,6 +1,8 @@
 //! The broker must enforce quotas even on clients that never throttle themselves. The tests assert only that
 //! a transfer takes at least a minimum time, so a busy machine cannot make them fail.
 
+use std::time::{Duration, Instant};
+
 use chronik_net::codec::ApiKey;
 use chronik_tests::broker::{Broker, Options};
 use chronik_tests::records::batch;
@@ -11,7 +13,6 @@ use kafka_protocol::messages::create_topics_request::CreatableTopic;
 use kafka_protocol::messages::{
     AlterClientQuotasRequest, AlterClientQuotasResponse, CreateTopicsRequest, CreateTopicsResponse, TopicName,
 };
-use std::time::{Duration, Instant};
 
 const TOPIC: &str = "limited";
 /// The quota, in bytes per second.

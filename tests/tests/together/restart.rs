@@ -1,10 +1,11 @@
 //! Tests of stopping and restarting: signals, ports, directories and shard counts.
 
+use std::time::{Duration, Instant};
+
 use chronik_tests::broker::{Broker, Options};
 use chronik_tests::records::{batch, read_all, read_from};
 use chronik_tests::wire::Connection;
 use chronik_tests::{lock, report};
-use std::time::{Duration, Instant};
 
 /// Time after which a stopping broker is considered hung. The actual time is printed.
 const STOP_TIMEOUT: Duration = Duration::from_secs(20);

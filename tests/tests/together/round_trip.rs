@@ -1,14 +1,15 @@
 //! Tests the main use case on realistic input. A file of more than a million lines is produced and consumed
 //! with kcat and with confluent-kafka, and the output must be identical to the input.
 
-use chronik_tests::program::{python, run};
-use chronik_tests::subject::BrokerUnderTest;
-use chronik_tests::toolchain::Toolchain;
-use chronik_tests::{lock, paths};
 use std::fs::File;
 use std::io::{BufWriter, Write};
 use std::path::Path;
 use std::process::{Command, Stdio};
+
+use chronik_tests::program::{python, run};
+use chronik_tests::subject::BrokerUnderTest;
+use chronik_tests::toolchain::Toolchain;
+use chronik_tests::{lock, paths};
 
 const LINES: u32 = 1_200_000;
 

@@ -1,14 +1,15 @@
 //! A schema registry stores its schemas in a topic. They must survive kill -9 of both the registry and the
 //! broker, and a move to another cluster, with the same ids.
 
+use std::path::PathBuf;
+use std::time::Duration;
+
 use chronik_tests::broker::Broker;
 use chronik_tests::process::{Process, free_port, poll_until};
 use chronik_tests::toolchain::{self, Toolchain};
 use chronik_tests::wire::Connection;
 use chronik_tests::{lock, paths, records};
 use serde_json::Value;
-use std::path::PathBuf;
-use std::time::Duration;
 
 /// Time limit for a JVM to start a web server on two busy cores.
 const START_TIMEOUT: Duration = Duration::from_secs(120);

@@ -5,6 +5,8 @@
 //! To regenerate the archive, run: `cargo test -p chronik-tests --test together writes_the_transactions --
 //! --ignored`
 
+use std::collections::HashMap;
+
 use chronik_net::codec::ErrorCode;
 use chronik_tests::broker::Broker;
 use chronik_tests::process::eventually;
@@ -13,7 +15,6 @@ use chronik_tests::transactions::{
     COMMITTED, GROUP, TIMEOUT, UNCOMMITTED, Writer, end_offset, fetch, find_coordinator, position,
 };
 use chronik_tests::{http, lock, paths, stored};
-use std::collections::HashMap;
 
 const COMMIT: &str = "981331b";
 const ID: &str = "writer";

@@ -2,6 +2,10 @@
 //! switches to the new transaction protocol while running, whereas librdkafka supports only the old one. Each
 //! number must be stored exactly once and in order.
 
+use std::io::Write;
+use std::process::{Command, Stdio};
+use std::time::Duration;
+
 use chronik_net::codec::ApiKey;
 use chronik_tests::cluster::{Cluster, FORM_TIMEOUT, Options};
 use chronik_tests::process::{Process, eventually};
@@ -11,9 +15,6 @@ use chronik_tests::topics::{create_replicated, text};
 use chronik_tests::{lock, report};
 use kafka_protocol::messages::update_features_request::FeatureUpdateKey;
 use kafka_protocol::messages::{UpdateFeaturesRequest, UpdateFeaturesResponse};
-use std::io::Write;
-use std::process::{Command, Stdio};
-use std::time::Duration;
 
 const PARTITIONS: usize = 3;
 /// Number of transactions per client between two restarts.

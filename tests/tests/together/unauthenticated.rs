@@ -10,8 +10,7 @@ use chronik_net::codec::ApiKey;
 use chronik_net::codec::messages::{SaslHandshakeRequest, SaslHandshakeResponse};
 use chronik_tests::broker::{self, Broker};
 use chronik_tests::lock;
-use chronik_tests::process::eventually;
-use chronik_tests::process::free_port;
+use chronik_tests::process::{eventually, free_port};
 use chronik_tests::secured::{Listener, Options, SecuredCluster};
 use chronik_tests::wire::Connection;
 

@@ -1,6 +1,10 @@
 //! Tests a WAL on a separate disk. A node must find its WAL again after a restart, allow it to be moved, and
 //! never create a second one.
 
+use std::path::Path;
+use std::process::Command;
+use std::time::Duration;
+
 use chronik_tests::broker::{Broker, Options, server_binary};
 use chronik_tests::program::run;
 use chronik_tests::records::batch;
@@ -8,9 +12,6 @@ use chronik_tests::{http, lock, paths, stored};
 use chronik_wal::disk::OsDisk;
 use chronik_wal::identity::Identity;
 use chronik_wal::types::NodeId;
-use std::path::Path;
-use std::process::Command;
-use std::time::Duration;
 
 /// The first version that supports a WAL outside the data directory.
 const COMMIT: &str = "c56e9d7";

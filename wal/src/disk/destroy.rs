@@ -2,7 +2,7 @@
 //! Blocking; used by helper threads and at startup.
 //!
 //! Invariant: every caller names a [`Reason`]. An error, a missing file or a stale view of the cluster is not
-//! among them. `core/tests/layers.rs` rejects direct calls of the underlying disk operations.
+//! among them. `core/tests/server/layers.rs` rejects direct calls of the underlying disk operations.
 
 use std::io;
 use std::path::Path;

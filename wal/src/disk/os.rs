@@ -33,10 +33,9 @@ use rustix::fs::{FallocateFlags, OFlags};
 use rustix::io::{Errno, ReadWriteFlags};
 
 use super::aligned::BLOCK_BYTES;
-use super::direct;
 use super::origins::Registration;
 use super::yielding::yield_core;
-use super::{DirEntry, Disk, DiskFile, Mapping, OpenMode, WritableMapping};
+use super::{DirEntry, Disk, DiskFile, Mapping, OpenMode, WritableMapping, direct};
 
 /// Maximum number of slices per `pwritev` (`IOV_MAX` on Linux).
 const SLICES_PER_WRITE_MAX: usize = 1024;

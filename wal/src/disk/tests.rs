@@ -150,7 +150,7 @@ fn faults_are_injected_and_counted() {
 }
 
 #[test]
-fn the_machine_crashes_at_the_step_asked_for() {
+fn the_machine_crashes_at_the_requested_step() {
     let disk = SimDisk::new(5);
     let file = disk.open(Path::new("f"), OpenMode::ReadWrite).unwrap();
     disk.sync_dir(Path::new("")).unwrap();

@@ -4,7 +4,7 @@
 //! A [`UringWalWriter`] belongs to the shard's WAL task and runs on its executor. That task must never be
 //! cancelled, because a dropped write may still reach the disk later.
 //!
-//! This approach and two alternatives were measured with `examples/turn_cost.rs` (Linux 6.18, ext4, 4 KiB
+//! This approach and two alternatives were measured with `examples/wal_write_cost.rs` (Linux 6.18, ext4, 4 KiB
 //! writes, CPU time of the whole machine). The disk has a volatile cache and no FUA, so the kernel issues a
 //! write and a flush in every variant:
 //!

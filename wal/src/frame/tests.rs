@@ -130,15 +130,15 @@ fn seeds_of_a_shard_differ() {
 
 proptest! {
     #[test]
-    fn turn_and_frame_headers_round_trip(
+    fn write_and_frame_headers_round_trip(
         numbers in any::<[u64; 5]>(), seed: u32, lens in any::<[u32; 3]>(), payload in prop::collection::vec(any::<u8>(), 0..200),
     ) {
-        let turn = WalWriteInfo {
+        let write_info = WalWriteInfo {
             turn: WalWriteNumber(numbers[0]), durable: WalWriteNumber(numbers[1]),
             body_len: lens[0], frames: lens[1], frames_crc: lens[2],
         };
-        let header = WalWriteHeader::new(seed, WalSeq(numbers[2]), &turn);
-        prop_assert_eq!(WalWriteHeader::read(header.as_bytes(), seed, WalSeq(numbers[2])), Some(turn));
+        let header = WalWriteHeader::new(seed, WalSeq(numbers[2]), &write_info);
+        prop_assert_eq!(WalWriteHeader::read(header.as_bytes(), seed, WalSeq(numbers[2])), Some(write_info));
         prop_assert_eq!(WalWriteHeader::read(header.as_bytes(), !seed, WalSeq(numbers[2])), None);
         prop_assert_eq!(WalWriteHeader::read(header.as_bytes(), seed, WalSeq(!numbers[2])), None);
         let info = FrameInfo {

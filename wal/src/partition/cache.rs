@@ -7,10 +7,9 @@
 //! (core/docs/safety.md, rule 7).
 
 use std::collections::BTreeMap;
-use std::fmt;
-use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
+use std::{fmt, io};
 
 use super::direct_read::ReadBuffers;
 use super::mapped::{IdleWindows, MappedLog};

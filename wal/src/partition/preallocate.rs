@@ -1,4 +1,4 @@
-//! The direct-write region (`Ground`): the space after the end of the active segment, where large batches are
+//! The direct-write region: the space after the end of the active segment, where large batches are
 //! written before they are committed (core/docs/large-batches.md).
 //!
 //! The region's blocks are preallocated, so that a direct write, which is part of a WAL write, cannot fail on

@@ -29,7 +29,7 @@ pub(super) enum Pending {
         segments: Vec<PlannedSegment>,
         continues: bool,
         snapshots: Vec<KafkaOffset>,
-        made: bool,
+        created: bool,
     },
     Allocate {
         to: u64,
@@ -141,7 +141,7 @@ impl PartitionLog {
         job.pooled_bytes_max = if self.uses_pool { policy.segment_bytes } else { 0 };
         let snapshots = plan.snapshots.iter().map(|snapshot| snapshot.offset).collect();
         let (segments, continues) = (plan.segments, plan.continues_segment);
-        self.pending = Some(Pending::Append { segments, continues, snapshots, made: !self.is_created });
+        self.pending = Some(Pending::Append { segments, continues, snapshots, created: !self.is_created });
         Some(FileJob(Work::Append(job)))
     }
 
@@ -268,7 +268,7 @@ impl PartitionLog {
         let pending = self.pending.take().expect("a job that changes files is in flight");
         result?;
         match pending {
-            Pending::Append { segments, continues, snapshots, made: created } => {
+            Pending::Append { segments, continues, snapshots, created } => {
                 self.is_created = true;
                 self.dirty.is_created |= created;
                 self.dirty.names |= created || !snapshots.is_empty();

@@ -18,15 +18,14 @@ mod replay;
 
 use std::collections::{BTreeMap, VecDeque};
 
-pub use dump::dump_cache;
-pub use file::{CacheFile, CacheJob, cache_path, machine_boot_id, remove_cache};
-pub(crate) use file::{VERSION as FILE_VERSION, find_loss};
-pub use replay::{recover_with_cache, restore_cache};
-
 use self::file::Record;
 use crate::entry::{EntryKind, LogEntry};
 use crate::planted::{Bug, is_planted};
 use crate::types::{PeerId, RaftGroupId, RaftIndex, Term, WalWriteNumber};
+pub use dump::dump_cache;
+pub use file::{CacheFile, CacheJob, cache_path, machine_boot_id, remove_cache};
+pub(crate) use file::{VERSION as FILE_VERSION, find_loss};
+pub use replay::{recover_with_cache, restore_cache};
 
 /// A Raft group whose batches are cached.
 #[derive(Debug, Default)]

@@ -100,8 +100,11 @@ mod tests {
             unknown.starts_with("a.properties: line 2: ssl.truststore.locaton is not known"),
             "{unknown}"
         );
-        let nobody = wrong("security.protocol=SSL\n");
-        assert!(nobody.starts_with("a.properties: ssl.truststore.location: is not set"), "{nobody}");
+        let empty_error = wrong("security.protocol=SSL\n");
+        assert!(
+            empty_error.starts_with("a.properties: ssl.truststore.location: is not set"),
+            "{empty_error}"
+        );
         let no_pem = wrong("security.protocol=SSL\nssl.truststore.location=/nowhere/ca.pem\n");
         assert!(no_pem.contains("/nowhere/ca.pem: cannot be read"), "{no_pem}");
     }

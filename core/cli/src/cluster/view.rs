@@ -234,8 +234,8 @@ impl View {
         for (state, is_voter) in members {
             let id = state.replica_id.0;
             let lag = (end - state.log_end_offset).max(0);
-            let is_heard = state.last_fetch_timestamp >= 0;
-            let member = Member { is_voter, is_heard, lag, raft: raft_address_of(id) };
+            let has_fetched = state.last_fetch_timestamp >= 0;
+            let member = Member { is_voter, is_heard: has_fetched, lag, raft: raft_address_of(id) };
             let known = &mut self.nodes.entry(id).or_default().member;
             *known = Some(match known.take() {
                 // The quorum contains two incarnations of this node. The node counts as a voter only after

@@ -18,8 +18,7 @@ pub mod window;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
-use chronik_net_codec::flexible;
-use chronik_net_codec::{ErrorCode, Reader, Wire, WireError, Writer};
+use chronik_net_codec::{ErrorCode, Reader, Wire, WireError, Writer, flexible};
 use uuid::Uuid;
 
 pub use self::service::ShareCoordinator;

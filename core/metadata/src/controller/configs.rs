@@ -5,11 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use chronik_core_config::broker::check_dynamic;
 use chronik_core_config::definition::{ConfigDefinition, ConfigError, Kind, split_list};
-use chronik_core_config::group;
 use chronik_core_config::layers::{BrokerLayers, ConfigMap, topic_value};
 use chronik_core_config::tables::{broker_config, client_metrics_config, group_config, topic_config};
-use chronik_core_config::tiering;
 use chronik_core_config::topic::{check_together, check_topic_config};
+use chronik_core_config::{group, tiering};
 use chronik_wal_format::types::NodeId;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::alter_configs_response::AlterConfigsResourceResponse;

@@ -29,7 +29,7 @@ const REAUTHENTICATION_INTERVAL_MS_MIN: u64 = 1_000;
 
 /// How a frame is treated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Admission {
+pub enum FrameAction {
     /// A request from an authenticated client.
     Serve,
     /// ApiVersions from an unauthenticated client.
@@ -68,7 +68,7 @@ pub struct Pending {
 #[derive(Clone, Debug)]
 struct AuthenticationConstraints {
     mechanism: Mechanism,
-    /// See [`Gate::reauthenticate_ms`].
+    /// See [`ListenerSecurityContext::reauthenticate_ms`].
     limit_ms: u64,
     /// The client's previous identity, if it is reauthenticating.
     previous_identity: Option<Arc<Identity>>,
@@ -147,38 +147,38 @@ impl Client {
     }
 
     /// Classifies the next frame by its API key. `state` is the latest known security state.
-    pub fn admit(&mut self, key: Option<i16>, state: &SecurityState, now_ms: u64) -> Admission {
+    pub fn admit(&mut self, key: Option<i16>, state: &SecurityState, now_ms: u64) -> FrameAction {
         if let State::Checking(pending) = &self.state {
             let Some(identity) = pending.identity.get().cloned() else {
-                return Admission::Close("the client sent a request before its password was checked");
+                return FrameAction::Close("the client sent a request before its password was checked");
             };
             self.identity = Some(identity);
             (self.state, self.authenticated_at_ms) = (State::Idle, now_ms);
         }
         let api = key.and_then(ApiKey::from_key);
         match (&self.state, &self.identity) {
-            (State::Exchange { is_bare: true, .. }, _) => Admission::Token,
+            (State::Exchange { is_bare: true, .. }, _) => FrameAction::Token,
             (State::Exchange { .. }, _) => match api {
-                Some(ApiKey::SaslAuthenticate) => Admission::Authenticate,
-                _ => Admission::Close("the client sent another request during authentication"),
+                Some(ApiKey::SaslAuthenticate) => FrameAction::Authenticate,
+                _ => FrameAction::Close("the client sent another request during authentication"),
             },
             (_, None) => match api {
-                Some(ApiKey::ApiVersions) if !self.has_requested_versions => Admission::Versions,
-                Some(ApiKey::SaslHandshake) if self.has_sasl() => Admission::Handshake,
-                _ => Admission::Close("the client sent a request before authenticating"),
+                Some(ApiKey::ApiVersions) if !self.has_requested_versions => FrameAction::Versions,
+                Some(ApiKey::SaslHandshake) if self.has_sasl() => FrameAction::Handshake,
+                _ => FrameAction::Close("the client sent a request before authenticating"),
             },
             (_, Some(identity)) => match api {
-                Some(ApiKey::SaslHandshake) => Admission::Handshake,
-                Some(ApiKey::SaslAuthenticate) => Admission::Authenticate,
+                Some(ApiKey::SaslHandshake) => FrameAction::Handshake,
+                Some(ApiKey::SaslAuthenticate) => FrameAction::Authenticate,
                 _ if identity.ends_at_ms.is_some_and(|end_ms| now_ms >= end_ms) => {
-                    Admission::Close("the client did not reauthenticate in time")
+                    FrameAction::Close("the client did not reauthenticate in time")
                 }
                 _ if self.seen_changes != state.changes && !identity.is_current(state) => {
-                    Admission::Close("the client's password or delegation token is no longer valid")
+                    FrameAction::Close("the client's password or delegation token is no longer valid")
                 }
                 _ => {
                     self.seen_changes = state.changes;
-                    Admission::Serve
+                    FrameAction::Serve
                 }
             },
         }
@@ -313,3 +313,6 @@ impl Pending {
 
 #[cfg(test)]
 mod tests;
+
+#[doc(hidden)]
+pub use crate::former::authentication::*;

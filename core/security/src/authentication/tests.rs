@@ -56,7 +56,7 @@ fn authenticate(
     mechanism: Mechanism,
     now_ms: u64,
 ) -> Result<u64, String> {
-    assert_eq!(client.admit(key(ApiKey::SaslHandshake), state, now_ms), Admission::Handshake);
+    assert_eq!(client.admit(key(ApiKey::SaslHandshake), state, now_ms), FrameAction::Handshake);
     let (error, _) = client.handle_sasl_handshake(mechanism.name(), 1, now_ms);
     if error != ErrorCode::None {
         return Err(format!("{error:?}"));
@@ -64,7 +64,7 @@ fn authenticate(
     let mut exchange = ClientExchange::new(mechanism, user_and_password.0, user_and_password.1);
     let mut token = exchange.first();
     loop {
-        assert_eq!(client.admit(key(ApiKey::SaslAuthenticate), state, now_ms), Admission::Authenticate);
+        assert_eq!(client.admit(key(ApiKey::SaslAuthenticate), state, now_ms), FrameAction::Authenticate);
         match client
             .handle_sasl_token(&token, &TestVerifiers(state), state, now_ms)
             .expect("an exchange is under way")
@@ -93,18 +93,18 @@ fn unauthenticated_client_may_only_authenticate() {
         let mut client = Client::new(listener_security(Protocol::SaslSsl, &[Mechanism::ScramSha512], 0));
         assert!(client.is_unauthenticated() && !client.may_pipeline());
         let expected = match range.api {
-            ApiKey::ApiVersions => Admission::Versions,
-            ApiKey::SaslHandshake => Admission::Handshake,
-            _ => Admission::Close("the client sent a request before authenticating"),
+            ApiKey::ApiVersions => FrameAction::Versions,
+            ApiKey::SaslHandshake => FrameAction::Handshake,
+            _ => FrameAction::Close("the client sent a request before authenticating"),
         };
         assert_eq!(client.admit(key(range.api), &state, NOW_MS), expected, "{:?}", range.api);
     }
     let mut client = Client::new(listener_security(Protocol::SaslSsl, &[Mechanism::ScramSha512], 0));
-    assert!(matches!(client.admit(None, &state, NOW_MS), Admission::Close(_)));
-    assert!(matches!(client.admit(Some(999), &state, NOW_MS), Admission::Close(_)));
+    assert!(matches!(client.admit(None, &state, NOW_MS), FrameAction::Close(_)));
+    assert!(matches!(client.admit(Some(999), &state, NOW_MS), FrameAction::Close(_)));
     client.on_api_versions();
     assert!(
-        matches!(client.admit(key(ApiKey::ApiVersions), &state, NOW_MS), Admission::Close(_)),
+        matches!(client.admit(key(ApiKey::ApiVersions), &state, NOW_MS), FrameAction::Close(_)),
         "a second ApiVersions request must close the connection"
     );
 }
@@ -117,7 +117,7 @@ fn only_the_correct_password_authenticates() {
         let mut client = new();
         assert_eq!(authenticate(&mut client, &state, ("alice", "secret"), mechanism, NOW_MS), Ok(0));
         assert!(!client.is_unauthenticated());
-        assert_eq!(client.admit(key(ApiKey::Produce), &state, NOW_MS), Admission::Serve);
+        assert_eq!(client.admit(key(ApiKey::Produce), &state, NOW_MS), FrameAction::Serve);
         assert!(client.may_pipeline());
         assert_eq!(client.identity().unwrap().principal.to_string(), "User:alice");
         for wrong in [("alice", "Secret"), ("bob", "secret")] {
@@ -127,7 +127,7 @@ fn only_the_correct_password_authenticates() {
                 "{wrong:?} by {mechanism}"
             );
             assert!(client.is_unauthenticated());
-            assert!(matches!(client.admit(key(ApiKey::Produce), &state, NOW_MS), Admission::Close(_)));
+            assert!(matches!(client.admit(key(ApiKey::Produce), &state, NOW_MS), FrameAction::Close(_)));
         }
     }
 }
@@ -147,7 +147,7 @@ fn raw_tokens_are_never_treated_as_requests() {
     let mut client = Client::new(listener_security(Protocol::SaslSsl, &[Mechanism::Plain], 0));
     assert_eq!(client.handle_sasl_handshake("PLAIN", 0, NOW_MS).0, ErrorCode::None);
     // With an empty user name, the token starts with two zero bytes, which looks like the API key of Produce.
-    assert_eq!(client.admit(key(ApiKey::Produce), &state, NOW_MS), Admission::Token);
+    assert_eq!(client.admit(key(ApiKey::Produce), &state, NOW_MS), FrameAction::Token);
     assert!(!client.may_pipeline());
     let rejected = client.handle_sasl_token(b"\0\0secret", &TestVerifiers(&state), &state, NOW_MS);
     assert!(matches!(rejected, Some(Progress::Refused(_))), "{rejected:?}");
@@ -159,11 +159,11 @@ fn plaintext_listener_serves_anonymous_clients_and_rejects_only_sasl() {
     let mut client = Client::new(None);
     assert!(!client.is_unauthenticated() && client.may_pipeline());
     assert_eq!(client.identity().unwrap().principal.to_string(), "User:ANONYMOUS");
-    assert_eq!(client.admit(key(ApiKey::SaslHandshake), &state, NOW_MS), Admission::Handshake);
+    assert_eq!(client.admit(key(ApiKey::SaslHandshake), &state, NOW_MS), FrameAction::Handshake);
     assert_eq!(client.handle_sasl_handshake("PLAIN", 1, NOW_MS), (ErrorCode::IllegalSaslState, Vec::new()));
-    assert_eq!(client.admit(key(ApiKey::SaslAuthenticate), &state, NOW_MS), Admission::Authenticate);
+    assert_eq!(client.admit(key(ApiKey::SaslAuthenticate), &state, NOW_MS), FrameAction::Authenticate);
     assert!(client.handle_sasl_token(b"x", &TestVerifiers(&state), &state, NOW_MS).is_none());
-    assert_eq!(client.admit(key(ApiKey::Fetch), &state, NOW_MS), Admission::Serve);
+    assert_eq!(client.admit(key(ApiKey::Fetch), &state, NOW_MS), FrameAction::Serve);
 }
 
 #[test]
@@ -179,8 +179,8 @@ fn session_expires_unless_the_same_user_reauthenticates() {
     let later_ms = NOW_MS + 50_000;
 
     let mut left_out = new();
-    assert_eq!(left_out.admit(key(ApiKey::Fetch), &state, NOW_MS + 59_999), Admission::Serve);
-    assert!(matches!(left_out.admit(key(ApiKey::Fetch), &state, NOW_MS + 60_000), Admission::Close(_)));
+    assert_eq!(left_out.admit(key(ApiKey::Fetch), &state, NOW_MS + 59_999), FrameAction::Serve);
+    assert!(matches!(left_out.admit(key(ApiKey::Fetch), &state, NOW_MS + 60_000), FrameAction::Close(_)));
 
     let mut renewed = new();
     assert_eq!(
@@ -189,7 +189,7 @@ fn session_expires_unless_the_same_user_reauthenticates() {
         "reauthentication within a second must be rejected"
     );
     assert_eq!(authenticate(&mut renewed, &state, ("alice", "secret"), mechanism, later_ms), Ok(60_000));
-    assert_eq!(renewed.admit(key(ApiKey::Fetch), &state, NOW_MS + 100_000), Admission::Serve);
+    assert_eq!(renewed.admit(key(ApiKey::Fetch), &state, NOW_MS + 100_000), FrameAction::Serve);
 
     assert!(
         authenticate(&mut new(), &state, ("bob", "secret"), mechanism, later_ms).is_err(),
@@ -204,7 +204,7 @@ fn session_expires_unless_the_same_user_reauthenticates() {
     let mut midway = new();
     assert_eq!(midway.handle_sasl_handshake(mechanism.name(), 1, later_ms).0, ErrorCode::None);
     assert!(!midway.may_pipeline());
-    assert!(matches!(midway.admit(key(ApiKey::Produce), &state, later_ms), Admission::Close(_)));
+    assert!(matches!(midway.admit(key(ApiKey::Produce), &state, later_ms), FrameAction::Close(_)));
 }
 
 #[test]
@@ -221,15 +221,15 @@ fn connection_closes_when_its_user_is_deleted_or_changes_password() {
     state.set_credential(&bob, None);
     assert_eq!(
         one.admit(key(ApiKey::Fetch), &state, NOW_MS),
-        Admission::Serve,
+        FrameAction::Serve,
         "deleting another user must not close the connection"
     );
     let alice = UserKey { user: "alice".to_owned(), mechanism };
     let mut changed = state.clone();
     changed.set_credential(&alice, Some(&Credential::of_password(mechanism, "other", 4_096)));
-    assert!(matches!(one.admit(key(ApiKey::Fetch), &changed, NOW_MS), Admission::Close(_)));
+    assert!(matches!(one.admit(key(ApiKey::Fetch), &changed, NOW_MS), FrameAction::Close(_)));
     state.set_credential(&alice, None);
-    assert!(matches!(two.admit(key(ApiKey::Fetch), &state, NOW_MS), Admission::Close(_)));
+    assert!(matches!(two.admit(key(ApiKey::Fetch), &state, NOW_MS), FrameAction::Close(_)));
 }
 
 #[test]
@@ -240,9 +240,9 @@ fn certificate_authenticates_only_on_listeners_without_sasl() {
     let mut client = Client::new(listener_security(Protocol::Ssl, &[], 0));
     assert!(client.is_unauthenticated());
     client.set_tls_identity(identity());
-    assert_eq!(client.admit(key(ApiKey::Fetch), &state, NOW_MS - 1), Admission::Serve);
+    assert_eq!(client.admit(key(ApiKey::Fetch), &state, NOW_MS - 1), FrameAction::Serve);
     assert!(
-        matches!(client.admit(key(ApiKey::Fetch), &state, NOW_MS), Admission::Close(_)),
+        matches!(client.admit(key(ApiKey::Fetch), &state, NOW_MS), FrameAction::Close(_)),
         "the certificate has expired"
     );
     let mut client = Client::new(listener_security(Protocol::SaslSsl, &[Mechanism::Plain], 0));
@@ -278,7 +278,7 @@ fn password_changed_during_authentication_is_rejected() {
                 other => panic!("{other:?}"),
             };
             assert!(rejected, "{mechanism}");
-            assert!(matches!(client.admit(key(ApiKey::Produce), &changed, NOW_MS), Admission::Close(_)));
+            assert!(matches!(client.admit(key(ApiKey::Produce), &changed, NOW_MS), FrameAction::Close(_)));
         }
     }
 }

@@ -29,19 +29,18 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use chronik_wal::types::{KafkaOffset, RaftGroupId};
 
-pub use self::fetch::{FetchWatch, trim};
-pub(crate) use self::markers::MarkerRequester;
-pub use self::offsets::special;
-pub use self::validation::{ValidateJob, ValidatedBatch};
-
 use self::commit_waits::CommitWaits;
+pub use self::fetch::{FetchWatch, trim};
 use self::fetch::{PendingFetch, ReadAheads};
+pub(crate) use self::markers::MarkerRequester;
 use self::markers::Markers;
+pub use self::offsets::special;
 use self::offsets::{PendingDelete, PendingOffsets};
 use self::produce::{PendingProduce, Stalled};
 use self::quorum_check::Contacts;
 use self::txn_verification::Verifications;
 use self::validation::ValidationQueue;
+pub use self::validation::{ValidateJob, ValidatedBatch};
 use self::waiting_batches::{HeldBatches, OutOfSequenceBatches};
 use super::context::ShardContext;
 use super::message::Call;

@@ -1,5 +1,5 @@
 //! Creates this node's replica of the metadata Raft group, by forming a new cluster or joining an existing
-//! one (`core/metadata/src/bootstrap.rs` decides which).
+//! one (`core/metadata/src/bootstrap/mod.rs` decides which).
 //!
 //! Shard 0 only. A restart during this procedure is harmless: either Raft group 0 is already durable and the
 //! procedure is complete, or nothing has changed.
@@ -15,8 +15,7 @@ use chronik_raft::leadership::Leadership;
 use chronik_wal::types::{NodeId, PeerId, RaftGroupId, RaftIndex};
 use uuid::Uuid;
 
-use super::ControllerHost;
-use super::PlanRequester;
+use super::{ControllerHost, PlanRequester};
 use crate::context::ShardContext;
 use crate::message::{PeerMessage, PeerOut};
 use crate::metrics::limits::Limit;

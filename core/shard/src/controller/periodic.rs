@@ -7,10 +7,9 @@ use chronik_raft::leadership::Leadership;
 use chronik_raft::membership::{Members, Step, next_step};
 use chronik_wal::types::{PeerId, RaftGroupId};
 
-use super::ControllerHost;
-use super::ControllerReply;
 use super::proposals::PlanRequester;
 use super::state::propose_metadata_image;
+use super::{ControllerHost, ControllerReply};
 use crate::Timer;
 use crate::context::ShardContext;
 

@@ -4,8 +4,7 @@
 use chronik_core_metadata::producer_ids::ProducerIdAllocation;
 use chronik_net_codec::ErrorCode;
 
-use super::ControllerHost;
-use super::ControllerRequest;
+use super::{ControllerHost, ControllerRequest};
 use crate::context::ShardContext;
 use crate::controller::forward::Requester;
 use crate::message::{Call, Reply};

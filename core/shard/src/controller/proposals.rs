@@ -17,8 +17,7 @@ use chronik_wal::types::{NodeId, RaftGroupId, WalWriteNumber};
 use kafka_protocol::ResponseError;
 use uuid::Uuid;
 
-use super::ControllerHost;
-use super::ControllerReply;
+use super::{ControllerHost, ControllerReply};
 use crate::Timer;
 use crate::context::ShardContext;
 use crate::metrics::limits::Limit;

@@ -14,10 +14,9 @@ use chronik_wal::entry::{EntryKind, LogEntry, LogSink};
 use chronik_wal::records::Records;
 use chronik_wal::types::{RaftGroupId, RaftIndex};
 
-use super::ControllerHost;
 use super::proposals::PlanRequester;
 use super::response_cache::ResponseCache;
-use super::{ControllerReply, Unpublished, random_uuid};
+use super::{ControllerHost, ControllerReply, Unpublished, random_uuid};
 use crate::context::ShardContext;
 
 impl ControllerHost {

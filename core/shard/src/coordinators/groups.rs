@@ -104,7 +104,7 @@ impl Coordinator for GroupCoordinator {
         self.names_unknown_topics(request)
     }
 
-    fn refuse(request: &GroupRequest, error: ResponseError) -> GroupResponse {
+    fn reject(request: &GroupRequest, error: ResponseError) -> GroupResponse {
         request.rejected(error)
     }
 

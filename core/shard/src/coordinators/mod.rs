@@ -27,6 +27,10 @@ mod transactions;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
+use chronik_core_coordinator::records::{Record, RecordError};
+use chronik_core_coordinator::transaction::{ProducerEpoch, WriteMarkerRequest};
+use chronik_core_coordinator::{Action, AppendError, AppendToken, CallId};
+use chronik_core_metadata::snapshot::Snapshot;
 use chronik_net_codec::ErrorCode;
 use chronik_raft::leadership::Leadership;
 use chronik_wal::types::{KafkaOffset, NodeId, RaftGroupId, Term};
@@ -34,14 +38,8 @@ use kafka_protocol::ResponseError;
 use uuid::Uuid;
 
 pub(crate) use self::all::AllCoordinators;
-pub(crate) use self::topics::MetadataWait;
-
-use chronik_core_coordinator::records::{Record, RecordError};
-use chronik_core_coordinator::transaction::{ProducerEpoch, WriteMarkerRequest};
-use chronik_core_coordinator::{Action, AppendError, AppendToken, CallId};
-use chronik_core_metadata::snapshot::Snapshot;
-
 use self::appends::{Append, PendingAppend};
+pub(crate) use self::topics::MetadataWait;
 use super::Now;
 use super::context::ShardContext;
 use super::events::Timer;
@@ -103,13 +101,13 @@ pub(super) trait Coordinator {
     fn names_unknown_topics(&self, request: &Self::Request) -> bool;
 
     /// Returns the error response for a request that is rejected before it reaches the coordinator.
-    fn refuse(request: &Self::Request, error: ResponseError) -> Self::Response;
+    fn reject(request: &Self::Request, error: ResponseError) -> Self::Response;
     /// Wraps the response of one coordinator as a reply.
     fn reply(response: Self::Response) -> Reply;
     /// Wraps the responses of all coordinators of the shard as a reply.
     fn reply_of_all(responses: Vec<Self::Response>) -> Reply;
     /// Sends a response to another node.
-    fn tell_node(_context: &mut ShardContext, _node: NodeId, _response: Self::Response) {}
+    fn send_to_node(_context: &mut ShardContext, _node: NodeId, _response: Self::Response) {}
     /// Converts a response to the error code that answers a partition leader's verification request.
     fn word(_response: &Self::Response) -> ErrorCode {
         ErrorCode::UnknownServerError
@@ -122,7 +120,7 @@ enum Phase {
     /// Replaying the log from offset `next`. `reading` is set while a file read is in flight.
     Loading { next: KafkaOffset, reading: bool },
     /// Waiting for metadata that is at least as recent as the log.
-    CatchingUp { number: u64, asked_at_ms: u64 },
+    CatchingUp { number: u64, requested_at_ms: u64 },
     /// Serving requests.
     Active,
 }
@@ -251,7 +249,7 @@ impl<C: Coordinator> Coordinators<C> {
     ) -> Option<MetadataWait> {
         let host = self.hosts.get_mut(&partition).filter(|_| context.serves());
         let Some(host) = host.filter(|host| !matches!(host.phase, Phase::Idle)) else {
-            self.deliver(context, requester, C::refuse(&request, ResponseError::NotCoordinator));
+            self.deliver(context, requester, C::reject(&request, ResponseError::NotCoordinator));
             return None;
         };
         if host.coordinator.names_unknown_topics(&request) {
@@ -319,7 +317,7 @@ impl<C: Coordinator> Coordinators<C> {
         host.waiting.clear();
         host.coordinator.deactivate();
         for (requester, request) in std::mem::take(&mut host.awaiting_metadata).into_values() {
-            self.deliver(context, requester, C::refuse(&request, ResponseError::NotCoordinator));
+            self.deliver(context, requester, C::reject(&request, ResponseError::NotCoordinator));
         }
         self.busy.insert(group);
     }
@@ -428,7 +426,7 @@ impl<C: Coordinator> Coordinators<C> {
                 let message = TransactionMessage::Begin { producer_id, number, error: C::word(&response) };
                 context.send_to_node(node, PeerMessage::Transaction { group, message });
             }
-            Requester::Node(node) => C::tell_node(context, node, response),
+            Requester::Node(node) => C::send_to_node(context, node, response),
             Requester::All(number) => {
                 let Some(to_all) = self.broadcasts.get_mut(&number) else { return };
                 to_all.responses.push(response);

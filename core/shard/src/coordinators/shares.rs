@@ -85,7 +85,7 @@ impl Coordinator for ShareCoordinator {
         self.is_active() && !self.knows_topic(&request.key)
     }
 
-    fn refuse(request: &ShareMessage, error: ResponseError) -> ShareMessage {
+    fn reject(request: &ShareMessage, error: ResponseError) -> ShareMessage {
         request.reply(ErrorCode::from_wire(error.code()))
     }
 
@@ -97,7 +97,7 @@ impl Coordinator for ShareCoordinator {
         Reply::Unavailable
     }
 
-    fn tell_node(context: &mut ShardContext, node: NodeId, response: ShareMessage) {
+    fn send_to_node(context: &mut ShardContext, node: NodeId, response: ShareMessage) {
         context.send_share_response(node, response);
     }
 }

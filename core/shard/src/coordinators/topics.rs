@@ -69,7 +69,7 @@ impl<C: Coordinator> Coordinators<C> {
     fn wait_for_metadata(&mut self, context: &mut ShardContext, group: RaftGroupId) -> Option<MetadataWait> {
         let number = context.allocate_number();
         let host = self.hosts.get_mut(&group)?;
-        host.phase = Phase::CatchingUp { number, asked_at_ms: context.now.mono_ms };
+        host.phase = Phase::CatchingUp { number, requested_at_ms: context.now.mono_ms };
         Some(MetadataWait { shard: context.id, group, number })
     }
 
@@ -100,7 +100,7 @@ impl<C: Coordinator> Coordinators<C> {
             if is_known {
                 return self.dispatch(context, requester, wait.group, request);
             }
-            let rejected = C::refuse(&request, ResponseError::CoordinatorNotAvailable);
+            let rejected = C::reject(&request, ResponseError::CoordinatorNotAvailable);
             return self.deliver(context, requester, rejected);
         }
         // If the request failed, the coordinator repeats it later.
@@ -114,7 +114,7 @@ impl<C: Coordinator> Coordinators<C> {
     pub(crate) fn restart_metadata_waits(&mut self, context: &mut ShardContext) -> Vec<MetadataWait> {
         let now_ms = context.now.mono_ms;
         let is_due = |phase: &Phase| match phase {
-            Phase::CatchingUp { asked_at_ms: requested_at_ms, .. } => requested_at_ms + RETRY_MS <= now_ms,
+            Phase::CatchingUp { requested_at_ms, .. } => requested_at_ms + RETRY_MS <= now_ms,
             _ => false,
         };
         let due = self.hosts.iter().filter(|(_, host)| is_due(&host.phase));

@@ -87,7 +87,7 @@ impl Coordinator for TransactionCoordinator {
         self.names_unknown_topics(request)
     }
 
-    fn refuse(_request: &TransactionRequest, error: ResponseError) -> TransactionResponse {
+    fn reject(_request: &TransactionRequest, error: ResponseError) -> TransactionResponse {
         TransactionResponse::Refused(ErrorCode::from_wire(error.code()))
     }
 

@@ -19,19 +19,18 @@ mod state;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use chronik_core_coordinator::Name;
+use chronik_core_coordinator::share::dead_letters::DeadLetterBatch;
+use chronik_core_coordinator::share::{Operation, ShareMessage};
+use chronik_core_metadata::names::SHARE_STATE;
 use chronik_core_metadata::snapshot::PartitionView;
 use chronik_net_codec::ErrorCode;
 use chronik_wal::partition::FileDone;
 use chronik_wal::types::{NodeId, RaftGroupId};
 
-pub use self::message::{Budget, ShareFetchParams, ShareItem, ShareRequest, ShareSlice, ShareStats};
-use chronik_core_coordinator::Name;
-use chronik_core_coordinator::share::dead_letters::DeadLetterBatch;
-use chronik_core_coordinator::share::{Operation, ShareMessage};
-use chronik_core_metadata::names::SHARE_STATE;
-
 pub(crate) use self::dead_letters::WRITE_TIMEOUT_MS as DEAD_LETTERS_MS;
 use self::dead_letters::Writers;
+pub use self::message::{Budget, ShareFetchParams, ShareItem, ShareRequest, ShareSlice, ShareStats};
 use self::requests::Pending;
 use self::state::SharePartition;
 use super::context::ShardContext;

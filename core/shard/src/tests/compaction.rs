@@ -4,8 +4,7 @@
 use bytes::{Bytes, BytesMut};
 use chronik_core_config::layers::ConfigMap;
 use chronik_core_config::topic::TopicConfig;
-use chronik_core_metadata::snapshot::Snapshot;
-use chronik_core_metadata::snapshot::SnapshotBuilder;
+use chronik_core_metadata::snapshot::{Snapshot, SnapshotBuilder};
 use chronik_net_codec::ErrorCode;
 use chronik_wal::batch;
 use chronik_wal::compress::DecompressCaps;

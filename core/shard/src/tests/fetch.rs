@@ -1,8 +1,7 @@
 //! Tests of Fetch: reading from memory, from files and from both, and waiting for records.
 
-use chronik_net_codec::ErrorCode;
-use chronik_net_codec::StrBytes;
 use chronik_net_codec::messages::{DeleteTopicsRequest, TopicName};
+use chronik_net_codec::{ErrorCode, StrBytes};
 use chronik_wal::batch::{BatchInfo, peek};
 use chronik_wal::records::{BatchBuilder, Marker};
 use chronik_wal::types::{KafkaOffset, LeaderEpoch, RaftGroupId, RaftIndex};

@@ -2,11 +2,10 @@
 
 use bytes::BytesMut;
 use chronik_core_metadata::snapshot::PartitionView;
-use chronik_net_codec::messages::AlterPartitionReassignmentsRequest;
 use chronik_net_codec::messages::alter_partition_reassignments_request::{
     ReassignablePartition, ReassignableTopic,
 };
-use chronik_net_codec::messages::{BrokerId, TopicName};
+use chronik_net_codec::messages::{AlterPartitionReassignmentsRequest, BrokerId, TopicName};
 use chronik_net_codec::{ErrorCode, StrBytes};
 use chronik_raft::eraftpb::MessageType;
 use chronik_wal::shard_wal::{shard_directory, slot_path};

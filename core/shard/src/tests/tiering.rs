@@ -195,7 +195,7 @@ fn a_stalled_store_delays_neither_producers_nor_local_reads_nor_a_shutdown() {
     assert!(matches!(rig.take(fetch), Some(Reply::Fetch(outcomes)) if outcomes[0].error == ErrorCode::None));
     rig.advance(60_000);
     assert!(
-        matches!(rig.take(lookup), Some(Reply::Offsets(answers)) if answers[0].error == ErrorCode::RequestTimedOut)
+        matches!(rig.take(lookup), Some(Reply::Offsets(outcomes)) if outcomes[0].error == ErrorCode::RequestTimedOut)
     );
     assert_eq!(offsets(&mut rig, group), [0, 68, RECORDS - 1, RECORDS], "nothing more has left the disk");
     assert_eq!(rig.read_all(group, 68).len(), 102);

@@ -36,7 +36,6 @@ use uuid::Uuid;
 
 use crate::metadata::snapshot::Snapshot;
 use crate::security::access::Access;
-
 pub(crate) use merge::finish;
 
 /// The result of authorizing a request.

@@ -35,7 +35,7 @@ use crate::metadata::controller::AdminResponse;
 use crate::metadata::names::CLUSTER_METADATA;
 use crate::security::access::Access;
 use crate::shard::controller::{ControllerReply, ControllerRequest, quorum};
-use crate::shard::message::{Reply, Request as Question};
+use crate::shard::message::{Reply, Request as ShardRequest};
 
 /// Maximum time that a request waits for auto-created topics.
 pub(crate) const AUTO_CREATE_MS: u32 = 5_000;
@@ -219,7 +219,7 @@ pub(crate) async fn send(
     request: ControllerRequest,
     timeout_ms: u32,
 ) -> ControllerReply {
-    let query = Question::Controller { request: Box::new(request), timeout_ms };
+    let query = ShardRequest::Controller { request: Box::new(request), timeout_ms };
     match context.router.request(ShardId(0), query).1.await {
         Some(Reply::Controller(reply)) => *reply,
         _ => ControllerReply::NotController,

@@ -17,13 +17,12 @@ use chronik_net::codec::messages::{
     AlterReplicaLogDirsRequest, AlterReplicaLogDirsResponse, DescribeLogDirsRequest, DescribeLogDirsResponse,
     TopicName,
 };
-use chronik_net::codec::tags;
-use chronik_net::codec::{ErrorCode, Response, StrBytes};
+use chronik_net::codec::{ErrorCode, Response, StrBytes, tags};
 
 use crate::handlers::context::HandlerContext;
 use crate::metadata::snapshot::Snapshot;
 use crate::security::access::Access;
-use crate::shard::message::{Reply, Request as Question};
+use crate::shard::message::{Reply, Request as ShardRequest};
 
 /// First version that reports total and usable disk space.
 const SPACE_FROM: i16 = 4;
@@ -48,7 +47,7 @@ pub async fn describe(
         .router
         .shards()
         .filter(|_| wants_sizes)
-        .map(|shard| context.router.request(shard, Question::Sizes).1)
+        .map(|shard| context.router.request(shard, ShardRequest::Sizes).1)
         .collect();
     let mut sizes = BTreeMap::new();
     for reply in pending {

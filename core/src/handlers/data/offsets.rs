@@ -24,7 +24,8 @@ use chronik_wal::types::{KafkaOffset, LeaderEpoch, RaftGroupId, ShardId};
 use crate::handlers::context::{HandlerContext, resolve_name};
 use crate::shard::clients::special;
 use crate::shard::message::{
-    DeleteItem, EpochOutcome, EpochQuery, Isolation, OffsetOutcome, OffsetQuery, Reply, Request as Question,
+    DeleteItem, EpochOutcome, EpochQuery, Isolation, OffsetOutcome, OffsetQuery, Reply,
+    Request as ShardRequest,
 };
 
 /// Sends each owning shard its items. Returns each item's position in the response with its result, which is
@@ -32,7 +33,7 @@ use crate::shard::message::{
 pub(crate) async fn scatter<P, I: Copy, A>(
     context: &Rc<HandlerContext>,
     items: Vec<(P, RaftGroupId, I)>,
-    request: impl Fn(Vec<I>) -> Question,
+    request: impl Fn(Vec<I>) -> ShardRequest,
     responses_of: impl Fn(Reply) -> Vec<A>,
 ) -> impl Iterator<Item = (P, Option<A>)> {
     let mut slices: Vec<(Vec<I>, Vec<usize>)> =
@@ -97,7 +98,7 @@ pub async fn list(context: Rc<HandlerContext>, version: i16, request: ListOffset
             ListOffsetsTopicResponse::default().with_name(topic.name.clone()).with_partitions(partitions),
         );
     }
-    let responses = scatter(&context, items, Question::ListOffsets, |reply| match reply {
+    let responses = scatter(&context, items, ShardRequest::ListOffsets, |reply| match reply {
         Reply::Offsets(responses) => responses,
         _ => Vec::new(),
     })
@@ -151,7 +152,7 @@ pub async fn offset_for_leader_epoch(
             OffsetForLeaderTopicResult::default().with_topic(topic.topic.clone()).with_partitions(partitions),
         );
     }
-    let responses = scatter(&context, items, Question::EpochEnd, |reply| match reply {
+    let responses = scatter(&context, items, ShardRequest::EpochEnd, |reply| match reply {
         Reply::EpochEnds(responses) => responses,
         _ => Vec::new(),
     })
@@ -200,7 +201,7 @@ pub async fn delete_records(context: Rc<HandlerContext>, request: DeleteRecordsR
             DeleteRecordsTopicResult::default().with_name(topic.name.clone()).with_partitions(partitions),
         );
     }
-    let query = |items| Question::DeleteRecords { items, timeout_ms };
+    let query = |items| ShardRequest::DeleteRecords { items, timeout_ms };
     let responses = scatter(&context, items, query, |reply| match reply {
         Reply::Deleted(responses) => responses,
         _ => Vec::new(),

@@ -12,7 +12,7 @@ use chronik_wal::producer_state::ProducerView;
 
 use super::offsets::scatter;
 use crate::handlers::context::{HandlerContext, resolve_name};
-use crate::shard::message::{Reply, Request as Question};
+use crate::shard::message::{Reply, Request as ShardRequest};
 
 /// Handles a DescribeProducers request.
 pub(crate) async fn describe(context: Rc<HandlerContext>, request: DescribeProducersRequest) -> Response {
@@ -33,7 +33,7 @@ pub(crate) async fn describe(context: Rc<HandlerContext>, request: DescribeProdu
             .topics
             .push(TopicResponse::default().with_name(topic.name.clone()).with_partitions(partitions));
     }
-    let responses = scatter(&context, items, Question::Producers, |reply| match reply {
+    let responses = scatter(&context, items, ShardRequest::Producers, |reply| match reply {
         Reply::Producers(responses) => responses,
         _ => Vec::new(),
     })

@@ -25,7 +25,7 @@ use crate::coordinator::{GroupRequest, GroupResponse, RequestKind};
 use crate::metadata::names::CONSUMER_OFFSETS;
 use crate::security::access::Access;
 use crate::security::identity::Identity;
-use crate::shard::message::{Reply, Request as Question};
+use crate::shard::message::{Reply, Request as ShardRequest};
 
 /// First OffsetFetch version that supports several groups in one request.
 pub(super) const FETCH_BATCH_FROM: i16 = 8;
@@ -133,7 +133,9 @@ pub(super) fn send(
     let partition =
         router.snapshot().coordinator_partition(CONSUMER_OFFSETS, group).map(|(_, view)| view.group);
     let reply = partition.map(|partition| {
-        router.ask(router.owner(partition), Question::Group { partition, request: Box::new(request) }).1
+        router
+            .request(router.owner(partition), ShardRequest::Group { partition, request: Box::new(request) })
+            .1
     });
     async move {
         match reply?.await? {
@@ -232,7 +234,7 @@ async fn delete(context: &Rc<HandlerContext>, caller: &Caller, request: DeleteGr
 
 async fn list(context: &Rc<HandlerContext>, caller: &Caller, request: ListGroupsRequest) -> Response {
     let request = caller.request(RequestKind::ListGroups(request));
-    let send = |shard| context.router.ask(shard, Question::GroupAll(Box::new(request.clone()))).1;
+    let send = |shard| context.router.request(shard, ShardRequest::GroupAll(Box::new(request.clone()))).1;
     let responses: Vec<_> = context.router.shards().map(send).collect();
     let mut merged = ListGroupsResponse::default();
     for response in responses {

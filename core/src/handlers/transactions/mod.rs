@@ -31,7 +31,7 @@ use crate::coordinator::transaction::{
 use crate::metadata::names::{CONSUMER_OFFSETS, TRANSACTION_STATE, is_internal};
 use crate::metadata::snapshot::Snapshot;
 use crate::shard::controller::ControllerRequest;
-use crate::shard::message::{Reply, Request as Question};
+use crate::shard::message::{Reply, Request as ShardRequest};
 
 /// First version of AddPartitionsToTxn that carries several transactions. It is meant for brokers.
 pub(super) const BATCHED_FROM: i16 = 4;
@@ -54,7 +54,7 @@ pub(super) async fn send(
     };
     let group = view.group;
     let request = Box::new(TransactionRequest { id: id.into(), question: query });
-    let query = Question::Transaction { partition: group, request };
+    let query = ShardRequest::Transaction { partition: group, request };
     match context.router.request(context.router.owner(group), query).1.await {
         Some(Reply::Transaction(response)) => *response,
         _ => TransactionResponse::Refused(ErrorCode::CoordinatorNotAvailable),

@@ -13,7 +13,7 @@ use chronik_wal::types::ShardId;
 use crate::coordinator::transaction::{ProducerEpoch, TransactionOperation, TransactionResponse};
 use crate::handlers::context::HandlerContext;
 use crate::handlers::transactions;
-use crate::shard::message::{Reply, Request as Question};
+use crate::shard::message::{Reply, Request as ShardRequest};
 
 /// First version whose clients know PRODUCER_FENCED.
 const FENCED_FROM: i16 = 4;
@@ -50,7 +50,7 @@ pub async fn init(context: Rc<HandlerContext>, version: i16, request: InitProduc
 
 /// Allocates a previously unused producer id.
 pub(crate) async fn new_id(context: &HandlerContext) -> Result<i64, ErrorCode> {
-    let (_, response) = context.router.request(ShardId(0), Question::ProducerId);
+    let (_, response) = context.router.request(ShardId(0), ShardRequest::ProducerId);
     match response.await {
         Some(Reply::ProducerId(id)) => id,
         _ => Err(ErrorCode::CoordinatorNotAvailable),

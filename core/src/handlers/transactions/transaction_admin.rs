@@ -23,7 +23,7 @@ use crate::coordinator::transaction::{
 };
 use crate::handlers::context::{HandlerContext, resolve_name};
 use crate::handlers::data::offsets::scatter;
-use crate::shard::message::{MarkerItem, Reply, Request as Question};
+use crate::shard::message::{MarkerItem, Reply, Request as ShardRequest};
 
 /// Kafka transaction states that are never visible in chronik. They are valid in a state filter, but match
 /// nothing.
@@ -93,7 +93,8 @@ pub(crate) async fn list(context: Rc<HandlerContext>, request: ListTransactionsR
     };
     let chooses_none = states.is_empty() && !request.state_filters.is_empty();
     let request = TransactionRequest { id: "".into(), question: TransactionOperation::List(filter) };
-    let send = |shard| context.router.request(shard, Question::TransactionAll(Box::new(request.clone()))).1;
+    let send =
+        |shard| context.router.request(shard, ShardRequest::TransactionAll(Box::new(request.clone()))).1;
     let responses: Vec<_> = context.router.shards().map(send).collect();
     let mut views = Vec::new();
     for reply in responses {
@@ -163,7 +164,7 @@ pub(crate) async fn write_markers(context: Rc<HandlerContext>, request: WriteTxn
                 .with_topics(topics),
         );
     }
-    let responses = scatter(&context, items, Question::Markers, |reply| match reply {
+    let responses = scatter(&context, items, ShardRequest::Markers, |reply| match reply {
         Reply::Markers(errors) => errors,
         _ => Vec::new(),
     })

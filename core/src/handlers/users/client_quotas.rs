@@ -100,7 +100,7 @@ fn text(text: &str) -> StrBytes {
 #[cfg(test)]
 mod tests {
     use chronik_net::codec::messages::alter_client_quotas_request::{
-        EntityData as AskedEntity, EntryData as AskedEntry,
+        EntityData as RequestEntity, EntryData as RequestEntry,
     };
     use chronik_net::codec::messages::describe_client_quotas_request::ComponentData;
     use chronik_security::quota::Entity;
@@ -157,9 +157,9 @@ mod tests {
 
     #[test]
     fn rejected_change_has_an_error_for_each_entity() {
-        let entity = AskedEntity::default().with_entity_type(text("user")).with_entity_name(None);
+        let entity = RequestEntity::default().with_entity_type(text("user")).with_entity_name(None);
         let request = AlterClientQuotasRequest::default()
-            .with_entries(vec![AskedEntry::default().with_entity(vec![entity])]);
+            .with_entries(vec![RequestEntry::default().with_entity(vec![entity])]);
         let response = alter_error(&request, ResponseError::NotController, NO_LEADER);
         let [entry] = &response.entries[..] else { panic!("{response:?}") };
         assert_eq!((entry.error_code, &*entry.entity[0].entity_type), (41, "user"));

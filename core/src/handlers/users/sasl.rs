@@ -21,7 +21,7 @@ use kafka_protocol::protocol::StrBytes;
 use crate::handlers::context::{Connection, HandlerContext};
 use crate::handlers::dispatch::{Outcome, Started, frame};
 use crate::metadata::security::SecurityState;
-use crate::security::authentication::{Admission, Pending, Progress};
+use crate::security::authentication::{FrameAction, Pending, Progress};
 use crate::security::verifiers::CredentialSource;
 
 /// `connection.failed.authentication.delay.ms`: the time from receiving an invalid token to sending the error
@@ -46,15 +46,15 @@ pub(crate) fn handle_frame(
     let snapshot = context.router.snapshot();
     let key = request_frame.first_chunk::<2>().map(|key| i16::from_be_bytes(*key));
     match connection.client.admit(key, &snapshot.security, wall_ms()) {
-        Admission::Serve if is_rejected(context, connection) => {
+        FrameAction::Serve if is_rejected(context, connection) => {
             return Ok(Started::Ended(Outcome::Reject(STALE_ACLS_REASON)));
         }
-        Admission::Serve | Admission::Versions => return Err(request_frame),
-        Admission::Close(reason) => return Ok(reject(context, connection, &reason)),
-        Admission::Token => {
+        FrameAction::Serve | FrameAction::Versions => return Err(request_frame),
+        FrameAction::Close(reason) => return Ok(reject(context, connection, &reason)),
+        FrameAction::Token => {
             return Ok(authenticate(context, connection, &snapshot.security, &request_frame, None));
         }
-        Admission::Handshake | Admission::Authenticate => {}
+        FrameAction::Handshake | FrameAction::Authenticate => {}
     }
     let (header, request) = match decode_request(request_frame) {
         Ok(decoded) => decoded,

@@ -11,7 +11,7 @@
 //! than that of any lost batch. Consumers that had read beyond the prefix then detect the truncation
 //! (KIP-320), instead of receiving different records at offsets that they have already seen.
 //!
-//! A repair writes new WALs and then switches to them atomically (`reshard::mend`). It changes nothing else,
+//! A repair writes new WALs and then switches to them atomically (`reshard::repair_wals`). It changes nothing else,
 //! so an interrupted repair has no effect and can be run again. The next start truncates excess data in the
 //! partition files, as usual.
 //!

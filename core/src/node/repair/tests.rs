@@ -1,6 +1,6 @@
 //! Tests of `log repair` on small synthetic data directories on a simulated disk. They check which data
 //! survives, and that an interrupted repair is atomic. The end-to-end tests with a server are in
-//! `tests/damage.rs`.
+//! `core/tests/server/corruption/mod.rs`.
 
 use bytes::Bytes;
 use chronik_raft::sole_voter_configuration;

@@ -1,8 +1,7 @@
 //! The messages of share groups: membership, fetching and acknowledging, start offsets.
 
 use super::{Assignment, Name, Partitions, TopicPartitions};
-use crate::flexible;
-use crate::{Batches, ErrorCode, Fault, Uuid};
+use crate::{Batches, ErrorCode, Fault, Uuid, flexible};
 
 flexible! {
     /// ShareGroupHeartbeat.

@@ -1,11 +1,12 @@
 //! Tests shape validation against `kafka_protocol`, with random bodies generated from the shapes for every
 //! supported version.
 
+use bytes::BufMut;
+
 use super::super::kafka_4_4::kafka_protocol_version;
 use super::super::shape::{Field, Kind, request_shape};
 use super::super::*;
 use super::*;
-use bytes::BufMut;
 
 /// A small seeded random number generator (SplitMix64), so that a failure can be reproduced.
 pub(super) struct SeededRng(pub u64);

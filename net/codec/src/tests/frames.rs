@@ -1,13 +1,14 @@
 //! Tests of whole frames: headers, unsupported versions, and messages whose layout `kafka_protocol` does not
 //! support.
 
-use super::super::*;
-use super::cold::frame_of;
-use super::*;
 use kafka_protocol::messages::create_topics_response::CreatableTopicResult;
 use kafka_protocol::messages::{
     CreateTopicsResponse, HeartbeatResponse, ListGroupsResponse, OffsetDeleteResponse,
 };
+
+use super::super::*;
+use super::cold::frame_of;
+use super::*;
 
 fn hex(text: &str) -> Vec<u8> {
     let digits: String = text.split_whitespace().collect();

@@ -1,10 +1,11 @@
 //! Hostile input must cause no panic, and no allocation out of proportion to the frame's size.
 
+use std::alloc::{GlobalAlloc, Layout, System};
+use std::cell::Cell;
+
 use super::super::*;
 use super::cold::{SeededRng, cold_versions, frame_of, random_body};
 use super::*;
-use std::alloc::{GlobalAlloc, Layout, System};
-use std::cell::Cell;
 
 /// Counts each thread's current and peak allocation since the last reset, so that other tests' threads do not
 /// interfere.

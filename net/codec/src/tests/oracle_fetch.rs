@@ -1,8 +1,5 @@
 //! Tests every version of Fetch against `kafka_protocol`.
 
-use super::super::*;
-use super::oracle_produce::{any_endpoints, any_error, any_leader, any_topic};
-use super::*;
 use bytes::Bytes;
 use kafka_protocol::messages::fetch_request::{
     FetchPartition as OraclePartition, FetchTopic as OracleTopic, ForgottenTopic as OracleForgotten,
@@ -13,6 +10,10 @@ use kafka_protocol::messages::fetch_response::{
     LeaderIdAndEpoch, NodeEndpoint as OracleEndpoint, PartitionData, SnapshotId,
 };
 use kafka_protocol::messages::{FetchRequest as OracleRequest, FetchResponse as OracleResponse};
+
+use super::super::*;
+use super::oracle_produce::{any_endpoints, any_error, any_leader, any_topic};
+use super::*;
 
 fn any_partition(version: i16) -> impl Strategy<Value = FetchPartition> {
     let epochs = (any::<i32>(), any::<i32>(), prop_oneof![Just(Uuid::nil()), any_uuid()]);

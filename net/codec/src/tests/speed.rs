@@ -1,11 +1,13 @@
 //! Benchmarks without assertions: `cargo test -p chronik-net-codec --release tests::speed -- --ignored
 //! --nocapture --test-threads 1`.
 
-use super::super::*;
-use super::*;
-use bytes::Bytes;
 use std::hint::black_box;
 use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+
+use super::super::*;
+use super::*;
 
 const BATCHES: usize = 400;
 const CALLS_PER_BATCH: usize = 500;

@@ -298,8 +298,8 @@ proptest! {
         prop_assert_eq!(set.len(), naive.len());
         prop_assert_eq!(set.iter().cloned().collect::<Vec<_>>(), naive.clone());
         prop_assert_eq!(&set, &naive.iter().rev().cloned().collect());
-        let meant: Vec<_> = naive.iter().filter(|binding| filter.matches(binding)).cloned().collect();
-        prop_assert_eq!(set.find(&filter), meant);
+        let expected: Vec<_> = naive.iter().filter(|binding| filter.matches(binding)).cloned().collect();
+        prop_assert_eq!(set.find(&filter), expected);
 
         let rules = AuthorizerRules { allow_everyone_if_no_acl_found: open, ..AuthorizerRules::default() };
         let authorizer = Authorizer::new(&set, &rules);
@@ -307,16 +307,16 @@ proptest! {
         let scan = Scan { bindings: &naive, user, from, open };
         for resource in TYPES {
             for name in NAMES.into_iter().chain(["abcz", "z", "", "b\u{ea}"]) {
-                let mut told = 0;
+                let mut reported = 0;
                 for operation in Operation::EVERY.iter().copied() {
                     let expected = scan.allows(operation, resource, name);
                     prop_assert_eq!(authorizer.allows(&who, from, operation, resource, name), expected);
                     prop_assert_eq!(authorizer.decide(&who, from, operation, resource, name).allowed, expected);
                     if expected && resource.operations().contains(&operation) {
-                        told |= operation.bit();
+                        reported |= operation.bit();
                     }
                 }
-                prop_assert_eq!(authorizer.operations(&who, from, resource, name), told);
+                prop_assert_eq!(authorizer.operations(&who, from, resource, name), reported);
             }
             for operation in Operation::EVERY.iter().copied() {
                 let expected = scan.allows_any(operation, resource);

@@ -5,14 +5,13 @@
 
 use std::fmt;
 
+use Algorithm::{ES256, ES384, PS256, PS384, PS512, RS256, RS384, RS512};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use jsonwebtoken::jwk::{AlgorithmParameters, EllipticCurve, Jwk, PublicKeyUse};
 use jsonwebtoken::{Algorithm, DecodingKey};
 use serde::Deserialize;
 use serde_json::Value;
-
-use Algorithm::{ES256, ES384, PS256, PS384, PS512, RS256, RS384, RS512};
 
 /// The keys that can be used.
 pub(crate) struct KeySet {

@@ -11,7 +11,7 @@
 //! 5. `verifier`, `trust`: verification of a peer's certificate, with `path`, `algorithms`, `revocation` and
 //!    `rejection`. [`names`], [`rules`]: mapping of a client's certificate to its principal.
 //! 6. [`keeper`]: reloads changed files without a restart.
-//! 7. [`mint`]: issues certificates.
+//! 7. [`issue`]: issues certificates.
 //!
 //! # Invariants
 //! - Each configuration has its own session store. When a TLS session is resumed, the client's certificate is

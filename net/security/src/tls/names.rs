@@ -152,8 +152,8 @@ mod tests {
         assert_eq!(name("DEFAULT").as_deref(), Some("User:CN=alice"));
         assert_eq!(name("RULE:CN=(.*)/$1/U").as_deref(), Some("User:ALICE"));
         assert_eq!(name("RULE:OU=.*/x/"), None);
-        let nobody = principal(Some(&[]), &MappingRules::default());
-        assert_eq!(nobody, Some(Principal::anonymous()));
+        let of_empty_chain = principal(Some(&[]), &MappingRules::default());
+        assert_eq!(of_empty_chain, Some(Principal::anonymous()));
         let no_certificate = [CertificateDer::from(vec![1, 2, 3])];
         assert_eq!(principal(Some(&no_certificate), &MappingRules::default()), None);
     }

@@ -96,7 +96,7 @@ fn handshakes(settings: &TlsSettings, chain: &str) -> [Result<(), Error>; 4] {
 
 #[track_caller]
 fn assert_accepted(trusted: &str, revoked: &str, chain: &str) {
-    let (_place, settings) = node(trusted, revoked);
+    let (_directory, settings) = node(trusted, revoked);
     let [tls12, tls13, connecting, connected] = handshakes(&settings, chain);
     // An RSA-PSS key signs in TLS 1.3 only.
     assert_eq!(tls12.is_ok(), chain != "pss-key", "{chain}, trusting {trusted}: {tls12:?}");
@@ -109,7 +109,7 @@ fn assert_accepted(trusted: &str, revoked: &str, chain: &str) {
 /// Asserts that every handshake fails, and that the logged rejection contains `reason`.
 #[track_caller]
 fn assert_rejected(trusted: &str, revoked: &str, chain: &str, reason: &str) {
-    let (_place, settings) = node(trusted, revoked);
+    let (_directory, settings) = node(trusted, revoked);
     let (contents, now) =
         (Contents::read(&settings.files, &super::Passwords::default()).unwrap(), UnixTime::now());
     let trust = Trust::load(&settings.files, &contents, now).unwrap().unwrap();

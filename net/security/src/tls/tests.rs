@@ -1,5 +1,5 @@
 //! Tests of which clients and nodes are accepted, using complete in-memory handshakes. Valid certificates
-//! come from `mint`, and deliberately invalid ones from rcgen.
+//! come from `issue`, and deliberately invalid ones from rcgen.
 
 use std::fs::Permissions;
 use std::io::{Read, Write};
@@ -74,7 +74,7 @@ impl Fixture {
         client(&ClientSettings { trusted: Some(self.path("ca.pem")), identity, verify_host: true }).unwrap()
     }
 
-    /// Issues an unusual certificate that `mint` would not issue.
+    /// Issues an unusual certificate that `issue` would not issue.
     pub(crate) fn issue_custom(&self, change: impl FnOnce(&mut CertificateParams)) -> Issued {
         let mut params = CertificateParams::new([HOST.to_owned()]).unwrap();
         params.extended_key_usages =

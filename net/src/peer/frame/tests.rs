@@ -1,7 +1,8 @@
 //! Tests of golden bytes, round trips with arbitrary chunking, and input from a hostile or broken sender.
 
-use super::*;
 use proptest::prelude::*;
+
+use super::*;
 
 fn frame(parts: &[&'static [u8]]) -> Frame {
     Frame {

@@ -1,8 +1,9 @@
 //! Tests of which nodes are accepted or refused, and of the handshake's encoding.
 
-use super::*;
 use bytes::Bytes;
 use proptest::prelude::*;
+
+use super::*;
 
 fn handshake(node: i32) -> HandshakeMessage {
     HandshakeMessage {
@@ -158,7 +159,7 @@ fn rejections_round_trip_and_cannot_inject_log_lines() {
 
 proptest! {
     #[test]
-    fn any_body_decodes_to_a_handshake_or_a_refusal(body in prop::collection::vec(any::<u8>(), 0..200)) {
+    fn any_body_decodes_to_a_handshake_or_a_rejection(body in prop::collection::vec(any::<u8>(), 0..200)) {
         let frame = Frame { parts: vec![body.into()], ..Frame::new(KIND_HELLO, 0, 0) };
         if let Ok(handshake) = HandshakeMessage::from_frame(&frame) {
             let _ = validate_handshake(&handshake, &Members::default(), None, &handshake);

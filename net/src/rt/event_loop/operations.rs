@@ -33,12 +33,12 @@ pub(in crate::rt) enum IoOperation {
 #[derive(Debug)]
 enum State {
     Submitted {
-        question: IoOperation,
+        operation: IoOperation,
         waker: Option<Waker>,
     },
     /// The submitting task no longer waits for the result.
     Abandoned {
-        _question: IoOperation,
+        _operation: IoOperation,
     },
     Completed(Completion),
 }
@@ -79,15 +79,13 @@ impl Operations {
 
     /// Registers an operation and returns its number.
     pub(super) fn open(&mut self, operation: IoOperation) -> usize {
-        self.open.insert(State::Submitted { question: operation, waker: None })
+        self.open.insert(State::Submitted { operation, waker: None })
     }
 
     /// Returns the operation with this number.
     pub(super) fn operation(&self, number: usize) -> &IoOperation {
         match &self.open[number] {
-            State::Submitted { question: operation, .. } | State::Abandoned { _question: operation } => {
-                operation
-            }
+            State::Submitted { operation, .. } | State::Abandoned { _operation: operation } => operation,
             State::Completed(_) => unreachable!("the operation was only just registered"),
         }
     }
@@ -138,12 +136,12 @@ impl Operations {
     pub(super) fn abandon(&mut self, number: usize) -> Abandoned {
         let placeholder = State::Completed(Completion { is_write_result: false, result: 0 });
         match std::mem::replace(&mut self.open[number], placeholder) {
-            State::Submitted { question: operation, .. } => {
+            State::Submitted { operation, .. } => {
                 let abandoned_state = match operation {
                     IoOperation::Ready(descriptor, _) => Abandoned::Polling(descriptor),
                     _ => Abandoned::Running,
                 };
-                self.open[number] = State::Abandoned { _question: operation };
+                self.open[number] = State::Abandoned { _operation: operation };
                 abandoned_state
             }
             State::Completed(_) | State::Abandoned { .. } => {

@@ -169,7 +169,7 @@ fn loop_exit_drops_every_task_including_those_spawned_on_drop() {
         fn drop(&mut self) {
             let reported = DropCounter(self.0.clone());
             spawn(async move {
-                let _told = reported;
+                let _sender = reported;
                 std::future::pending::<()>().await;
             })
             .detach();
@@ -188,7 +188,7 @@ fn loop_exit_drops_every_task_including_those_spawned_on_drop() {
         // This task is cancelled, but has not yet been dropped when the loop exits.
         let reported = DropCounter(count.clone());
         drop(spawn(async move {
-            let _told = reported;
+            let _sender = reported;
             std::future::pending::<()>().await;
         }));
     };

@@ -1,8 +1,9 @@
 //! Tests of threads, pinning and panics. Also runs this crate's test suites on every runtime.
 
+use std::sync::{Arc, Mutex};
+
 use super::*;
 use crate::rt::mailbox::mailbox;
-use std::sync::{Arc, Mutex};
 
 #[test]
 fn shards_run_under_their_names_and_are_joined() {

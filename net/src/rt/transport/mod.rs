@@ -21,9 +21,8 @@ use rustls::{ClientConfig, ServerConfig};
 
 use super::socket::Socket;
 use super::writev::{OutQueue, send_up_to};
-use tls::{CiphertextBuffer, HANDSHAKE_BYTES_MAX, RECORD_BYTES};
-
 pub(crate) use tls::HANDSHAKE_RECORD;
+use tls::{CiphertextBuffer, HANDSHAKE_BYTES_MAX, RECORD_BYTES};
 pub use tls::{Tls, TlsFailure, describe};
 
 #[cfg(test)]

@@ -1,9 +1,8 @@
 //! Tests of a replica whose peer connections fail and recover.
 
+use bytes::Bytes;
 use chronik_wal::types::{PeerId, RaftIndex, Term};
 use raft::eraftpb::{Message, MessageType};
-
-use bytes::Bytes;
 
 use super::super::*;
 use crate::error::StepError;

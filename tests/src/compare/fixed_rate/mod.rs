@@ -225,7 +225,7 @@ impl Scenario {
             ..metric(measure, "ms", at(report, path))
         };
         let million_records = f64::from(self.rate) * plan.load.as_secs_f64() / 1e6;
-        let mut figures = vec![
+        let mut metrics = vec![
             latency("end-to-end p50", "/delivered/0"),
             latency("end-to-end p99", END_TO_END_P99),
             latency("end-to-end p99.9", "/delivered/2"),
@@ -235,9 +235,9 @@ impl Scenario {
             metric("steal time", "%", machine.steal),
         ];
         if self.variant == Variant::Backlog {
-            figures.push(metric("backlog read rate", "MB/s", at(report, "/backlog_megabytes_per_second")));
+            metrics.push(metric("backlog read rate", "MB/s", at(report, "/backlog_megabytes_per_second")));
         }
-        figures
+        metrics
     }
 }
 

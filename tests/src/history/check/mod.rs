@@ -14,9 +14,10 @@
 //!
 //! Offsets have no gaps, because these workloads use no control batches, compaction or deletion.
 
-use super::{History, Outcome, Poll, Send, TopicPartition};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
+
+use super::{History, Outcome, Poll, Send, TopicPartition};
 
 /// Maximum number of examples listed per kind of anomaly. The count still includes every occurrence.
 const EXAMPLES_MAX: usize = 5;

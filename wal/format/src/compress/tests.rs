@@ -147,8 +147,8 @@ proptest! {
     ) {
         for codec in CODECS {
             let mut payload = compressed(codec, &input);
-            let place = at % payload.len();
-            payload[place] = byte;
+            let position = at % payload.len();
+            payload[position] = byte;
             if let Ok(output) = decompress(codec, &payload, &caps(20_000, 10)) {
                 prop_assert!(output.len() <= 20_000);
             }

@@ -220,15 +220,15 @@ proptest! {
         cut in any::<prop::sample::Index>(),
     ) {
         let mut rig = compacted_rig(segment_bytes);
-        let mut maker = EntryGenerator::new();
+        let mut generator = EntryGenerator::new();
         let mut model = Model { entries: Vec::new() };
         let mut start = LogStart::default();
         for action in actions {
             let written = rig.log.written().index.0 as usize;
             match action {
-                Action::Batch(keys) => model.entries.push(keyed(&mut maker, &keys)),
-                Action::Election => model.entries.push(maker.election()),
-                Action::NonBatch => model.entries.push(maker.non_batch(EntryKind::ConfChange, b"peers")),
+                Action::Batch(keys) => model.entries.push(keyed(&mut generator, &keys)),
+                Action::Election => model.entries.push(generator.election()),
+                Action::NonBatch => model.entries.push(generator.non_batch(EntryKind::ConfChange, b"peers")),
                 Action::Compact => {
                     rig.append(&model.entries[written..]);
                     rig.compact();

@@ -138,7 +138,7 @@ proptest! {
         node_count in 1..6usize,
         seeds in prop::collection::vec((1..4usize, 0..720usize), 0..40),
     ) {
-        let place = |(factor, seed): &(usize, usize)| {
+        let assign = |(factor, seed): &(usize, usize)| {
             let mut nodes: Vec<i32> = (1..=node_count as i32).collect();
             let mut chosen = Vec::new();
             let mut seed = *seed;
@@ -148,9 +148,9 @@ proptest! {
             }
             chosen
         };
-        let placed: Vec<Vec<i32>> = seeds.iter().map(place).collect();
-        let placed: Vec<&[i32]> = placed.iter().map(Vec::as_slice).collect();
-        let view = view_of(&vec![None; node_count], &placed);
+        let assignments: Vec<Vec<i32>> = seeds.iter().map(assign).collect();
+        let assignments: Vec<&[i32]> = assignments.iter().map(Vec::as_slice).collect();
+        let view = view_of(&vec![None; node_count], &assignments);
         let moves = rebalance(&view);
         let moved = after(&view, &moves);
         prop_assert!(spread(&moved).1 <= 1, "{:?}", spread(&moved));

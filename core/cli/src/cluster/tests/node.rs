@@ -11,7 +11,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use bytes::{Bytes, BytesMut};
 use chronik_core_metadata::security::{SecurityState, UserKey};
 use chronik_core_security::ListenerSecurityContext;
-use chronik_core_security::authentication::{Admission, Client, Progress};
+use chronik_core_security::authentication::{Client, FrameAction, Progress};
 use chronik_net_codec::{ApiKey, ApiVersionRange, SUPPORTED};
 use chronik_security::client::Protocol;
 use chronik_security::sasl::{Credential, Mechanism, Verifiers, bearer};
@@ -176,12 +176,12 @@ impl MockServer {
             .encode(&mut reply, api.response_header_version(version))
             .unwrap();
         let body = match verification {
-            Admission::Close(_) | Admission::Token => return None,
+            FrameAction::Close(_) | FrameAction::Token => return None,
             _ if api == ApiKey::ApiVersions => {
                 client.on_api_versions();
                 versions()
             }
-            Admission::Handshake => {
+            FrameAction::Handshake => {
                 let request = SaslHandshakeRequest::decode(&mut frame, version).unwrap();
                 let (error, names) = client.handle_sasl_handshake(&request.mechanism, version, now_ms);
                 let names = names.into_iter().map(StrBytes::from_static_str).collect();
@@ -189,7 +189,7 @@ impl MockServer {
                     SaslHandshakeResponse::default().with_error_code(error.code()).with_mechanisms(names);
                 encoded(&response, version)
             }
-            Admission::Authenticate => {
+            FrameAction::Authenticate => {
                 let request = SaslAuthenticateRequest::decode(&mut frame, version).unwrap();
                 let response = SaslAuthenticateResponse::default();
                 let response = match client.handle_sasl_token(&request.auth_bytes, self, &self.users, now_ms)

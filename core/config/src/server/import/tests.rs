@@ -228,7 +228,7 @@ fn files_of_different_clusters_are_rejected() {
 }
 
 #[test]
-fn a_node_says_that_it_ignores_the_variables_of_a_kafka_image() {
+fn a_node_warns_that_it_ignores_the_variables_of_a_kafka_image() {
     let variables = [("KAFKA_ADVERTISED_LISTENERS", "x"), ("KAFKA_SERVICE_HOST", "x"), ("KAFKA_OPTS", "x")];
     let variables = variables.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
     let warnings = resolve_all(None, &variables, &StartArgs::default()).unwrap().security.warnings;

@@ -11,9 +11,8 @@ use super::files::{Level, Named};
 use super::kafka::{ALLOW_EVERYONE_IF_NO_ACL, SUPER_USERS};
 use super::values::{BOOLEANS, PEER_TLS_MODES};
 use super::{AuthorizationConfig, LinksConfig, LinksMode, ListenerLimits, SecurityConfig};
-use crate::server::DEFAULT_LISTENER;
-use crate::server::ServerConfigError;
 use crate::server::settings::{Settings, display_key};
+use crate::server::{DEFAULT_LISTENER, ServerConfigError};
 
 /// Prefix of every principal.
 const USER: &str = "User:";

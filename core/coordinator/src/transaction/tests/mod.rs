@@ -2,7 +2,7 @@
 //! unless a test holds them, and the tests reply to marker requests themselves.
 
 mod golden;
-mod life;
+mod lifecycle;
 mod tables;
 
 use std::sync::Arc;

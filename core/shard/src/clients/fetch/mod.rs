@@ -4,11 +4,11 @@
 //! partition is read again. The decision to wait and the registration happen in one step on the owning shard,
 //! so no wake-up is lost. Records below the tail are read by a helper thread, and the fetch is evaluated when
 //! its last read completes. Batches that compaction has emptied are skipped (`skipping.rs`). A backlog is
-//! read ahead (`ahead.rs`). Tiered records come from a cache, and a fetch waits for them as it does for new
+//! read ahead (`read_ahead.rs`). Tiered records come from a cache, and a fetch waits for them as it does for new
 //! records (`remote.rs`). Partitions that have not changed are not read at all (`watch.rs`, `waking.rs`).
 
-mod ahead;
 mod available_bytes;
+mod read_ahead;
 mod remote;
 mod skipping;
 mod waking;
@@ -23,8 +23,8 @@ use chronik_raft::leadership::Leadership;
 use chronik_wal::partition::{FileDone, FilesError, ReadBatches};
 use chronik_wal::types::{KafkaOffset, NodeId, RaftGroupId};
 
-pub(super) use self::ahead::ReadAheads;
 use self::available_bytes::FollowingRange;
+pub(super) use self::read_ahead::ReadAheads;
 use self::remote::read_remote;
 use self::skipping::{MARKER_BYTES, gap_batch, gets_marker, hide_empty, skip_to};
 pub use self::watch::FetchWatch;

@@ -12,7 +12,7 @@ use kafka_protocol::ResponseError;
 use crate::handlers::context::HandlerContext;
 use crate::metadata::snapshot::{PartitionView, Snapshot, TopicView};
 use crate::shard::controller::elections::Election;
-use crate::shard::message::{Reply, Request as Question};
+use crate::shard::message::{Reply, Request as ShardRequest};
 
 /// Kafka's codes for the two election types.
 const PREFERRED: i8 = 0;
@@ -48,7 +48,7 @@ pub async fn elect(context: &Rc<HandlerContext>, request: ElectLeadersRequest) -
     if !plan.elections.is_empty() {
         let elections = plan.elections.iter().map(|(_, election)| *election).collect();
         let timeout_ms = u32::try_from(request.timeout_ms).unwrap_or(0).min(WAIT_MS_MAX);
-        let query = Question::Elect { elections, timeout_ms };
+        let query = ShardRequest::Elect { elections, timeout_ms };
         let left = match context.router.request(ShardId(0), query).1.await {
             Some(Reply::Elected(left)) => Some(left),
             _ => None,

@@ -9,10 +9,10 @@ use uuid::Uuid;
 use crate::Name;
 
 flexible! {
-    /// An epoch record. In type 3, `beside` is the topics hash. In types 6, 12 and 20, it is a timestamp.
+    /// An epoch record. In type 3, `hash_or_timestamp` is the topics hash. In types 6, 12 and 20, it is a timestamp.
     struct Epoch {
         epoch: i32,
-        0 => beside: i64,
+        0 => hash_or_timestamp: i64,
     }
 
     /// The epoch of a share group (type 11) or streams group (type 17). Only type 17 has the tagged fields.
@@ -123,12 +123,12 @@ flexible! {
 }
 
 impl Epoch {
-    pub(crate) fn new(epoch: i32, beside: i64) -> Self {
-        Self { epoch, beside: Some(beside).filter(|number| *number != 0) }
+    pub(crate) fn new(epoch: i32, hash_or_timestamp: i64) -> Self {
+        Self { epoch, hash_or_timestamp: Some(hash_or_timestamp).filter(|number| *number != 0) }
     }
 
     pub(crate) fn parts(&self) -> (i32, i64) {
-        (self.epoch, self.beside.unwrap_or(0))
+        (self.epoch, self.hash_or_timestamp.unwrap_or(0))
     }
 }
 

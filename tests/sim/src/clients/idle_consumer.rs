@@ -1,0 +1,128 @@
+//! A consumer at the end of every partition of one shard, which skips unchanged partitions as a connection does.
+//!
+//! After every shard step, each outcome that it would take from a summary is compared with a full scan, and it
+//! must have been woken if a partition was marked. It draws no random numbers.
+
+use std::collections::BTreeMap;
+
+use chronik_core_shard::clients::FetchWatch;
+use chronik_core_shard::message::{Call, FetchItem, FetchOutcome, FetchSlice, Isolation, Reply, Request};
+use chronik_core_shard::partition::read::{LeaderLog, Reading, Source};
+use chronik_core_shard::{Event, Now, Outputs, Shard};
+use chronik_raft::leadership::Leadership;
+use chronik_wal::types::{RaftGroupId, ShardId};
+
+use super::requests::fetch_item;
+
+/// The ids of its two requests, above those of all other clients.
+const READ: u64 = u64::MAX;
+const WAIT: u64 = u64::MAX - 1;
+
+const FETCH_EVERY_MS: u64 = 20;
+const ISOLATION: Isolation = Isolation::ReadCommitted;
+
+/// The consumer's state.
+#[derive(Default)]
+pub(crate) struct WatchingConsumer {
+    watch: FetchWatch,
+    /// Whether it has a rack, so that followers serve it.
+    has_rack: bool,
+    /// The partitions that a fetch would skip, with their summaries.
+    idle: BTreeMap<RaftGroupId, (FetchItem, FetchOutcome)>,
+    reading: Vec<FetchItem>,
+    is_waiting: bool,
+    next_fetch_ms: u64,
+}
+
+impl WatchingConsumer {
+    pub(crate) fn new(has_rack: bool) -> Self {
+        Self { has_rack, ..Self::default() }
+    }
+
+    /// Reads the partitions that have no summary, and waits for marks.
+    pub(crate) fn fetch(&mut self, shard: &mut Shard, origin: ShardId, now: Now) {
+        if now.mono_ms < self.next_fetch_ms || !self.reading.is_empty() {
+            return;
+        }
+        self.next_fetch_ms = now.mono_ms + FETCH_EVERY_MS;
+        let changed =
+            shard.partitions().values().filter(|partition| !self.idle.contains_key(&partition.group));
+        self.reading =
+            changed.map(|partition| fetch_item(partition.group, partition.high_watermark.0)).collect();
+        self.reading.iter().for_each(|item| self.watch.begin_read(item.group));
+        let read = (!self.reading.is_empty()).then(|| (READ, self.reading.clone(), 0));
+        let wait = (!std::mem::replace(&mut self.is_waiting, true)).then(|| (WAIT, Vec::new(), u32::MAX));
+        for (id, items, max_wait_ms) in read.into_iter().chain(wait) {
+            let elsewhere = Some(self.watch.share());
+            let slice = FetchSlice {
+                min_bytes: 1,
+                max_bytes: 1,
+                max_wait_ms,
+                isolation: ISOLATION,
+                items,
+                elsewhere,
+            };
+            let request = match self.has_rack {
+                true => Request::FetchFrom { slice, rack: "nearby".into() },
+                false => Request::Fetch(slice),
+            };
+            shard.handle(Event::Request { call: Call { origin, id }, request }, now);
+        }
+    }
+
+    /// Takes its replies out of a step's outputs, and checks the summaries. Returns how many it compared.
+    pub(crate) fn check(&mut self, shard: &Shard, outputs: &mut Outputs) -> u64 {
+        for (call, reply) in outputs.replies.extract_if(.., |(call, _)| call.id >= WAIT) {
+            match (call.id, reply) {
+                (WAIT, _) => self.is_waiting = false,
+                (_, Reply::Fetch(outcomes)) => self.summarize(&outcomes),
+                _ => self.reading.clear(),
+            }
+        }
+        for tag in self.watch.take_changed() {
+            assert!(!self.is_waiting, "Raft group {tag} was marked, but the waiting fetch was not woken");
+            self.idle.remove(&RaftGroupId(tag));
+        }
+        // Raft reports a change of leadership only when it has visited the Raft group.
+        if shard.driver().has_work() {
+            return 0;
+        }
+        let reported = |outcome: &FetchOutcome| {
+            (outcome.error, outcome.high_watermark, outcome.last_stable_offset, outcome.log_start_offset)
+        };
+        for (item, summary) in self.idle.values() {
+            let scanned = self.scan(shard, item).as_ref().map(reported);
+            assert_eq!(Some(reported(summary)), scanned, "a fetch would skip a changed partition: {item:?}");
+        }
+        self.idle.len() as u64
+    }
+
+    fn summarize(&mut self, outcomes: &[FetchOutcome]) {
+        for (item, outcome) in self.reading.drain(..).zip(outcomes) {
+            self.watch.end_read(item, outcome);
+            let next = FetchItem { offset: outcome.last_stable_offset, ..item };
+            self.idle.extend(
+                self.watch.idle(&next, ISOLATION, item.group.0).map(|idle| (item.group, (next, idle))),
+            );
+        }
+    }
+
+    /// Reads a partition. Returns `None` if it has records for the item, or cannot answer at once.
+    fn scan(&self, shard: &Shard, item: &FetchItem) -> Option<FetchOutcome> {
+        let (partition, driver) = (shard.partitions().get(&item.group)?, shard.driver());
+        let leadership = driver.leadership(item.group)?;
+        let log = LeaderLog {
+            term: leadership.term(),
+            tail: driver.tail(item.group)?,
+            end: driver.log_end_offset(item.group)?,
+        };
+        let reading = Reading { isolation: ISOLATION, max_bytes: 1, at_least_one: true };
+        let source = match leadership {
+            _ if partition.has_uncommitted_acks() => return None,
+            Leadership::Leader { .. } => partition.read(item, &reading, &log),
+            Leadership::Follower { .. } if self.has_rack => partition.read_follower(item, &reading, &log),
+            _ => return None,
+        };
+        if let Source::Done(outcome) = source { Some(outcome) } else { None }
+    }
+}

@@ -1,0 +1,432 @@
+//! The requests that clients send to partitions and group coordinators during the workload phase.
+
+use chronik_core_coordinator::{GroupRequest, RequestKind};
+use chronik_core_metadata::names::CONSUMER_OFFSETS;
+use chronik_core_metadata::snapshot::Snapshot;
+use chronik_core_shard::message::{
+    Acks, DeleteItem, FetchItem, FetchSlice, HeaderTrust, Isolation, OffsetQuery, ProduceItem, ProduceSlice,
+    Request,
+};
+use chronik_net_codec::StrBytes;
+use chronik_net_codec::messages::offset_commit_request::{
+    OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
+};
+use chronik_net_codec::messages::offset_fetch_request::{
+    OffsetFetchRequest, OffsetFetchRequestGroup, OffsetFetchRequestTopics,
+};
+use chronik_wal::compress::Compression;
+use chronik_wal::types::{KafkaOffset, LeaderEpoch, RaftGroupId};
+use rand::Rng;
+
+use super::records::{SentBatch, TopicPartition, is_tombstone, key_of};
+use super::{PendingRequest, RequestBatch, Target, Unacknowledged};
+use crate::checks::caching::Caching;
+use crate::setup::{WALL_START_MS, node_number};
+use crate::world::World;
+
+impl World {
+    /// Creates a new batch for a partition.
+    pub(crate) fn new_batch(
+        &mut self,
+        topic_partition: TopicPartition,
+        producer: Option<(i64, i32)>,
+    ) -> SentBatch {
+        let is_large = self.plan.direct_writes && self.rng.random_bool(0.4);
+        let count = if is_large { self.rng.random_range(40..100) } else { self.rng.random_range(1..5) };
+        let first = self.clients.next_record;
+        self.clients.next_record += count;
+        let codecs = [Compression::None, Compression::None, Compression::Lz4, Compression::Snappy];
+        let codec = codecs[self.rng.random_range(0..codecs.len())];
+        let timestamp = WALL_START_MS + (self.now_us() / 1_000) as i64;
+        let compacted = self.is_compacted(topic_partition);
+        if compacted {
+            for record in (first..first + count).filter(|record| is_tombstone(*record)) {
+                self.model.tombstones.entry((topic_partition, key_of(record))).or_default().push(record);
+            }
+        }
+        SentBatch { first, count, topic_partition, timestamp, producer, codec, compacted }
+    }
+
+    /// Has an idempotent producer send its next batch, or resend its unacknowledged batches.
+    pub(crate) fn produce_idempotent(&mut self) {
+        let number = self.rng.random_range(0..self.clients.producers.len());
+        let Some(id) = self.clients.producers[number].id else { return self.request_producer_id(number) };
+        let Some((topic_partition, target)) = self.random_partition() else { return };
+        let partition_state = self.clients.producers[number].partitions.entry(topic_partition).or_default();
+        if partition_state.wants_resend() {
+            return self.resend(number, topic_partition, target);
+        }
+        let run = (target.node, self.nodes[target.node].starts);
+        if !partition_state.is_open((self.plan.nodes > 1).then_some(run)) {
+            return;
+        }
+        partition_state.sent_to = run;
+        let sequence = partition_state.next_sequence;
+        let sent = self.new_batch(topic_partition, Some((id, sequence)));
+        if let Some(partition_state) = self.clients.producers[number].partitions.get_mut(&topic_partition) {
+            partition_state.next_sequence += sent.count as i32;
+            let before = partition_state.batches;
+            partition_state.batches += 1;
+            partition_state.unacknowledged.push_back(Unacknowledged {
+                sent: sent.clone(),
+                batches_before: before,
+                in_flight: 1,
+            });
+        }
+        let mut items =
+            vec![(target.group, RequestBatch { sent, producer: Some(number), duplicate_of: None })];
+        if self.rng.random_bool(0.3) {
+            self.add_plain(&mut items, target);
+        }
+        self.produce(number as u64, target, items);
+    }
+
+    /// Resends the unacknowledged batches in order on the producer's connection. In a cluster, where leaders
+    /// change, it resends one batch at a time, as Kafka's producers do.
+    pub(crate) fn resend(&mut self, number: usize, topic_partition: TopicPartition, target: Target) {
+        self.count("batches sent again");
+        let run = (target.node, self.nodes[target.node].starts);
+        let Some(partition_state) = self.clients.producers[number].partitions.get_mut(&topic_partition)
+        else {
+            return;
+        };
+        partition_state.sent_to = run;
+        let count = if self.plan.nodes > 1 { 1 } else { partition_state.unacknowledged.len() };
+        partition_state.unacknowledged.iter_mut().take(count).for_each(|waiting| waiting.in_flight += 1);
+        let to_resend: Vec<SentBatch> =
+            partition_state.unacknowledged.iter().take(count).map(|waiting| waiting.sent.clone()).collect();
+        for sent in to_resend {
+            let item = RequestBatch { sent, producer: Some(number), duplicate_of: None };
+            self.produce(number as u64, target, vec![(target.group, item)]);
+        }
+    }
+
+    /// Deliberately sends a duplicate of an in-flight batch or of the last acknowledged batch.
+    pub(crate) fn send_duplicate(&mut self) {
+        let number = self.rng.random_range(0..self.clients.producers.len());
+        let Some((topic_partition, target)) = self.random_partition() else { return };
+        let Some(partition_state) = self.clients.producers[number].partitions.get_mut(&topic_partition)
+        else {
+            return;
+        };
+        let newest = partition_state.unacknowledged.back_mut();
+        let duplicate = match newest {
+            Some(waiting) if waiting.in_flight > 0 => {
+                waiting.in_flight += 1;
+                (waiting.sent.clone(), None)
+            }
+            Some(_) => return,
+            None => match partition_state.last.clone() {
+                Some((sent, base)) if self.model.is_retained(topic_partition, base) => (sent, Some(base)),
+                _ => return,
+            },
+        };
+        self.count("batches repeated on purpose");
+        let item = RequestBatch { sent: duplicate.0, producer: Some(number), duplicate_of: duplicate.1 };
+        self.produce(number as u64, target, vec![(target.group, item)]);
+    }
+
+    /// Produces batches without a producer ID. They are never retried.
+    pub(crate) fn produce_plain(&mut self) {
+        let Some((_, target)) = self.random_partition() else { return };
+        let mut items = Vec::new();
+        self.add_plain(&mut items, target);
+        self.add_plain(&mut items, target);
+        if !items.is_empty() {
+            self.produce(7, target, items);
+        }
+    }
+
+    fn add_plain(&mut self, items: &mut Vec<(RaftGroupId, RequestBatch)>, to: Target) {
+        let Some((topic_partition, target)) = self.random_partition() else { return };
+        let same = target.node == to.node && target.shard == to.shard;
+        if same && items.iter().all(|(group, _)| *group != target.group) {
+            let sent = self.new_batch(topic_partition, None);
+            items.push((target.group, RequestBatch { sent, producer: None, duplicate_of: None }));
+        }
+    }
+
+    pub(crate) fn produce(&mut self, connection: u64, to: Target, items: Vec<(RaftGroupId, RequestBatch)>) {
+        self.count("produce");
+        // With `acks=1`, a batch may be lost with its leader. Idempotent producers never use `acks=1` in a
+        // cluster.
+        let allows_leader_acks =
+            self.plan.nodes == 1 || items.iter().all(|(_, item)| item.producer.is_none());
+        let acks = if self.rng.random_bool(0.25) && allows_leader_acks { Acks::Leader } else { Acks::All };
+        let timeout_ms = if self.rng.random_bool(0.1) { 30 } else { 5_000 };
+        let slice = ProduceSlice {
+            acks,
+            timeout_ms,
+            items: items
+                .iter()
+                .map(|(group, item)| ProduceItem {
+                    group: *group,
+                    records: item.sent.encode(),
+                    header: HeaderTrust::Claimed,
+                    transaction: None,
+                })
+                .collect(),
+        };
+        let groups = items.iter().map(|(group, _)| *group).collect();
+        let items = items.into_iter().map(|(_, item)| item).collect();
+        let pending_request = match acks {
+            _ if self.plan.caching == Some(Caching::Lossy) => PendingRequest::ProduceUntracked(items, acks),
+            Acks::Leader if self.plan.nodes > 1 => PendingRequest::ProduceUntracked(items, acks),
+            _ => PendingRequest::Produce(items),
+        };
+        self.send_request(
+            to,
+            groups,
+            connection,
+            pending_request,
+            u64::from(timeout_ms),
+            Request::Produce(slice),
+        );
+    }
+
+    fn request_producer_id(&mut self, number: usize) {
+        let Some(target) = self.random_shard_0() else { return };
+        if std::mem::replace(&mut self.clients.producers[number].has_request, true) {
+            return;
+        }
+        let pending_request = PendingRequest::ProducerId(number);
+        self.send_request(target, Vec::new(), number as u64, pending_request, u64::MAX, Request::ProducerId);
+    }
+
+    /// Fetches one or two partitions from random offsets. At the end of a partition log, the fetch waits for
+    /// more data.
+    pub(crate) fn fetch_random(&mut self) {
+        let Some((_, to)) = self.random_partition() else { return };
+        let mut pending_request = Vec::new();
+        let mut items = Vec::new();
+        for _ in 0..self.rng.random_range(1..=2) {
+            let Some((topic_partition, target)) = self.random_partition() else { return };
+            let same = target.node == to.node && target.shard == to.shard;
+            if !same || items.iter().any(|item: &FetchItem| item.group == target.group) {
+                continue;
+            }
+            let floor = self.model.known_bounds(topic_partition);
+            let offset = match self.rng.random_range(0..4) {
+                0 => floor.max_reported_high_watermark,
+                1 => floor.log_start,
+                2 => 0,
+                _ => self.rng.random_range(floor.log_start..=floor.high_watermark.max(floor.log_start)),
+            };
+            let max_bytes = [1, 600, 8_000, 1 << 20][self.rng.random_range(0..4)];
+            // Read-ahead only serves a consumer that continues where its last fetch ended.
+            let next = self.fetched_to.get(&topic_partition).filter(|next| **next < floor.high_watermark);
+            let (offset, max_bytes) = match self.plan.reads_ahead && max_bytes != 600 {
+                true => next.map_or((offset, max_bytes.min(3_000)), |next| (*next, 3_000)),
+                false => (offset, max_bytes),
+            };
+            pending_request.push((topic_partition, offset, floor));
+            items.push(FetchItem { max_bytes, ..fetch_item(target.group, offset) });
+        }
+        if items.is_empty() {
+            return;
+        }
+        self.count("fetch");
+        let max_wait_ms = self.rng.random_range(0..500);
+        let min_bytes = [0, 1, 5_000][self.rng.random_range(0..3)];
+        let slice = FetchSlice {
+            min_bytes,
+            max_bytes: 1 << 20,
+            max_wait_ms,
+            isolation: Isolation::ReadUncommitted,
+            items,
+            elsewhere: None,
+        };
+        let groups = slice.items.iter().map(|item| item.group).collect();
+        self.send_request(
+            to,
+            groups,
+            11,
+            PendingRequest::Fetch(pending_request),
+            u64::from(max_wait_ms),
+            Request::Fetch(slice),
+        );
+    }
+
+    pub(crate) fn request_offsets(&mut self) {
+        let Some((topic_partition, target)) = self.random_partition() else { return };
+        let now_ms = WALL_START_MS + (self.now_us() / 1_000) as i64;
+        let timestamp = match self.rng.random_range(0..5) {
+            0 => -2,
+            1 => -3,
+            2 => now_ms - self.rng.random_range(0..5_000),
+            _ => -1,
+        };
+        let floor = self.model.known_bounds(topic_partition);
+        let query = offset_query(target.group, timestamp);
+        let pending_request = PendingRequest::ListOffsets(topic_partition, timestamp, floor);
+        self.send_request(
+            target,
+            vec![target.group],
+            3,
+            pending_request,
+            1_000,
+            Request::ListOffsets(vec![query]),
+        );
+    }
+
+    pub(crate) fn delete_records(&mut self) {
+        let Some((topic_partition, target)) = self.random_partition() else { return };
+        let floor = self.model.known_bounds(topic_partition);
+        if floor.high_watermark == 0 || self.rng.random_bool(0.5) || self.is_compacted(topic_partition) {
+            return;
+        }
+        let before = self.rng.random_range(floor.log_start..=floor.high_watermark.max(floor.log_start));
+        self.delete_before(topic_partition, target, before);
+    }
+
+    pub(crate) fn delete_before(&mut self, topic_partition: TopicPartition, target: Target, before: i64) {
+        let floor = self.model.known_bounds(topic_partition);
+        if let Some(partition) = self.model.partition(topic_partition) {
+            partition.delete_requested = partition.delete_requested.max(before);
+        }
+        self.count("delete records");
+        let items = vec![DeleteItem { group: target.group, before: KafkaOffset(before) }];
+        let request = Request::DeleteRecords { items, timeout_ms: 5_000 };
+        let pending_request = PendingRequest::DeleteRecords(topic_partition, before, floor);
+        self.send_request(target, vec![target.group], 3, pending_request, 5_000, request);
+    }
+
+    /// Commits or fetches an offset for a random consumer group.
+    pub(crate) fn commit_or_read_offset(&mut self) {
+        let group = format!("group-{}", self.rng.random_range(0..3));
+        if self.rng.random_bool(0.4) {
+            return self.fetch_random_offset(group);
+        }
+        self.commit_offset(group);
+    }
+
+    /// Returns a partition to commit an offset for, and the consumer group's coordinator. The topic may be
+    /// deleted concurrently.
+    fn partition_to_commit(&mut self, group: &str) -> Option<(TopicPartition, Target)> {
+        let snapshot = self.random_snapshot()?;
+        // Runs with several nodes and no reassignments are used to detect planted bugs with known seeds. They
+        // therefore always use the topic that is never deleted.
+        let topic = match self.plan.reassigns || self.plan.nodes == 1 {
+            true => {
+                let topics = snapshot.topics.values().filter(|topic| &*topic.name != CONSUMER_OFFSETS);
+                let topics: Vec<_> = topics.collect();
+                topics.get(self.clients.next_call as usize % topics.len().max(1)).copied()
+            }
+            false => snapshot.topic("kept"),
+        }?;
+        let topic_partition = (topic.id, self.rng.random_range(0..topic.partitions.len() as i32));
+        let known = self.model.topics.contains_key(&topic.id);
+        known.then(|| self.coordinator(group, &snapshot)).flatten().map(|target| (topic_partition, target))
+    }
+
+    fn fetch_random_offset(&mut self, group: String) {
+        if let Some((topic_partition, target)) = self.partition_to_commit(&group) {
+            self.fetch_committed_offset(group, topic_partition, target);
+        }
+    }
+
+    /// Commits an offset for a consumer group. If the group has a member, the request uses that member's ID
+    /// and generation.
+    pub(crate) fn commit_offset(&mut self, group: String) {
+        let Some((topic_partition, target)) = self.partition_to_commit(&group) else { return };
+        if !self.clients.committing.insert((group.clone(), topic_partition)) {
+            return;
+        }
+        self.count("commit");
+        let offset = self.clients.next_call as i64;
+        self.model.commits.entry((group.clone(), topic_partition)).or_default().1.insert(offset);
+        let partition = OffsetCommitRequestPartition::default()
+            .with_partition_index(topic_partition.1)
+            .with_committed_offset(offset)
+            .with_committed_metadata(Some(StrBytes::from_static_str("by the simulator")));
+        let topic = OffsetCommitRequestTopic::default()
+            .with_topic_id(topic_partition.0)
+            .with_partitions(vec![partition]);
+        let member = &self.clients.member;
+        let identity = if member.group() == group { member.identity() } else { None };
+        let (id, generation) = identity.unwrap_or((StrBytes::default(), -1));
+        let kind = OffsetCommitRequest::default()
+            .with_group_id(StrBytes::from_string(group.clone()).into())
+            .with_member_id(id)
+            .with_generation_id_or_member_epoch(generation)
+            .with_topics(vec![topic]);
+        let request = group_request(target.group, RequestKind::OffsetCommit(kind), 10);
+        self.send_request(
+            target,
+            vec![target.group],
+            5,
+            PendingRequest::OffsetCommit(group, topic_partition, offset),
+            6_000,
+            request,
+        );
+    }
+
+    /// Returns the coordinator of a consumer group according to `snapshot`.
+    pub(crate) fn coordinator(&self, group: &str, snapshot: &Snapshot) -> Option<Target> {
+        let (_, view) = snapshot.coordinator_partition(CONSUMER_OFFSETS, group)?;
+        self.target(node_number(view.leader?.node), view.group)
+    }
+
+    /// Returns shard 0 of a random responsive node. Any node accepts metadata requests.
+    pub(crate) fn random_shard_0(&mut self) -> Option<Target> {
+        let snapshot = self.random_snapshot()?;
+        self.target(node_number(snapshot.node), RaftGroupId::METADATA)
+    }
+
+    /// Fetches a committed offset.
+    pub(crate) fn fetch_committed_offset(
+        &mut self,
+        group: String,
+        topic_partition: TopicPartition,
+        to: Target,
+    ) {
+        let topic = OffsetFetchRequestTopics::default()
+            .with_topic_id(topic_partition.0)
+            .with_partition_indexes(vec![topic_partition.1]);
+        let pending_request = OffsetFetchRequestGroup::default()
+            .with_group_id(StrBytes::from_string(group.clone()).into())
+            .with_topics(Some(vec![topic]));
+        let kind = OffsetFetchRequest::default().with_groups(vec![pending_request]).with_require_stable(true);
+        let request = group_request(to.group, RequestKind::OffsetFetch(kind), 10);
+        let floor = self.model.commits.get(&(group.clone(), topic_partition)).and_then(|known| known.0);
+        self.send_request(
+            to,
+            vec![to.group],
+            5,
+            PendingRequest::OffsetFetch(group, topic_partition, floor),
+            10_000,
+            request,
+        );
+    }
+}
+
+/// Returns a fetch of one partition, without leader epoch fencing.
+#[must_use]
+pub fn fetch_item(group: RaftGroupId, offset: i64) -> FetchItem {
+    FetchItem {
+        group,
+        offset: KafkaOffset(offset),
+        max_bytes: 1 << 20,
+        current_epoch: LeaderEpoch::UNKNOWN,
+        last_fetched_epoch: LeaderEpoch::UNKNOWN,
+    }
+}
+
+/// Returns a ListOffsets query without leader epoch fencing.
+#[must_use]
+pub fn offset_query(group: RaftGroupId, timestamp: i64) -> OffsetQuery {
+    let current_epoch = LeaderEpoch::UNKNOWN;
+    OffsetQuery { group, timestamp, current_epoch, isolation: Isolation::ReadUncommitted }
+}
+
+/// Wraps `kind` in a request to a group coordinator.
+#[must_use]
+pub fn group_request(partition: RaftGroupId, kind: RequestKind, version: i16) -> Request {
+    let request = GroupRequest {
+        version,
+        client_id: StrBytes::from_static_str("simulator"),
+        client_host: StrBytes::from_static_str("/127.0.0.1"),
+        kind,
+    };
+    Request::Group { partition, request: Box::new(request) }
+}

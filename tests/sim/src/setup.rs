@@ -1,0 +1,375 @@
+//! The configuration of a run: the planted bugs, the permitted faults, and sizes small enough that segment
+//! rolling, recycling, retention and compaction happen within seconds of virtual time.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::Arc;
+
+use chronik_core::node::data::DataSetup;
+use chronik_core_config::endpoint::Endpoint;
+use chronik_core_config::server::Peer;
+use chronik_core_shard::ShardLimits;
+use chronik_wal::frame::WalIdentity;
+use chronik_wal::partition::{FileCache, PoolLimits};
+use chronik_wal::planted::Bug;
+use chronik_wal::shard_wal::WalConfig;
+use chronik_wal::types::{NodeId, ShardId};
+use rand::Rng;
+use rand::rngs::SmallRng;
+
+use super::checks::caching::Caching;
+use super::faults::incidents::Incident;
+
+/// The data directory on the simulated disk.
+pub const DATA: &str = "/data";
+
+/// Returns the ID of the node with this index.
+#[must_use]
+pub fn node_id(number: usize) -> NodeId {
+    NodeId(number as i32 + 1)
+}
+
+/// Returns the index of the node with this ID.
+#[must_use]
+pub fn node_number(node: NodeId) -> usize {
+    node.0 as usize - 1
+}
+
+/// Unix time at the start of a run.
+pub const WALL_START_MS: i64 = 1_750_000_000_000;
+
+/// A planted bug: a deliberate defect that the simulator must detect. Most are injected between the shard and
+/// the disk, or between the shard and the clients.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PlantedBug {
+    /// A WAL write is reported as durable before it is written.
+    DurableBeforeWrite,
+    /// The fdatasync of WAL segments is skipped.
+    WalWriteNotSynced,
+    /// The last sectors of a WAL write are not written.
+    WalWriteTruncated,
+    /// The fdatasync of partition files is skipped.
+    FilesNotSynced,
+    /// Directories are never synced.
+    DirectoriesNotSynced,
+    /// Producer snapshots are empty after a crash.
+    ProducerSnapshotsLost,
+    /// A WAL write error is ignored.
+    WriteErrorIgnored,
+    /// A WAL write that a full disk rejected counts as written.
+    RejectedWalWriteIgnored,
+    /// Some responses are sent twice.
+    ResponseDuplicated,
+    /// Some responses are never sent.
+    ResponseLost,
+    /// Disk completions wait in the queue of an overloaded shard.
+    CompletionsQueued,
+    /// A response reports a higher high watermark than the partition has.
+    WatermarkAhead,
+    /// A node whose disk was wiped returns with its old replica identity.
+    WipedVotes,
+    /// A bug planted inside the broker's code.
+    InBroker(Bug),
+}
+
+/// The features and faults that a run may use.
+#[derive(Clone, Debug)]
+pub struct RunPlan {
+    /// Seed of all randomness in the run.
+    pub seed: u64,
+    /// Number of nodes.
+    pub nodes: usize,
+    /// Number of those nodes that join the cluster later, with an empty disk.
+    pub joining_nodes: usize,
+    /// Number of client operations before the faults stop.
+    pub operations: u64,
+    /// Maximum number of crashes.
+    pub crashes: u32,
+    /// Whether a crash may be a power cut. If false, every crash is a process kill.
+    pub power_cuts: bool,
+    /// Disks may be full or slow, or return errors. A disk error terminates the process.
+    pub disk_faults: bool,
+    /// A node may restart with a different shard count.
+    pub reshard: bool,
+    /// The network may be partitioned, and processes may be paused.
+    pub network_partitions: bool,
+    /// Raft messages may be duplicated and reordered.
+    pub reorders: bool,
+    /// Wall clocks may jump.
+    pub clock_jumps: bool,
+    /// Disks may be lost permanently, one at a time.
+    pub wipes: bool,
+    /// Bits in a stopped node's WAL may flip. This counts toward the same limit as lost disks.
+    pub bit_rot: bool,
+    /// Replicas are reassigned. If a request leaves a topic in an unknown state, clients switch to a new
+    /// topic name.
+    pub reassigns: bool,
+    /// One of the topics is compacted.
+    pub compacts: bool,
+    /// Some producers write in transactions.
+    pub transacts: bool,
+    /// Transactional producers also write to a topic that is concurrently truncated, reassigned and
+    /// re-created.
+    pub churns: bool,
+    /// Some topics have time-based or size-based retention.
+    pub retains: bool,
+    /// Clients send DeleteRecords.
+    pub deletes_records: bool,
+    /// Topics are deleted and created again.
+    pub recreates: bool,
+    /// The limits on producer state are so small that they are reached.
+    pub small_limits: bool,
+    /// Leadership returns to preferred replicas, and must have done so at the end.
+    pub balances: bool,
+    /// Some batches are large and are written directly to their partition files.
+    pub direct_writes: bool,
+    /// Partitions with large batches use the segment pool: new segments reuse the files of deleted segments.
+    pub pools: bool,
+    /// Fetches from files trigger read-ahead.
+    pub reads_ahead: bool,
+    /// Nodes keep a disk reserve, start their WALs with short segments, and have a small memory budget for
+    /// recovery.
+    pub watches_space: bool,
+    /// If set, all topics have `write.caching` enabled. WAL writes are slowed down, so that batches are
+    /// acknowledged before they are synced.
+    pub caching: Option<Caching>,
+    /// The cluster has an object store, and most topics that are not compacted use tiered storage.
+    pub tiers: bool,
+    /// The object store may be slow, unavailable or wrong.
+    pub store_faults: bool,
+    /// Topics are mirrored from a simulated source, and promoted.
+    pub mirrors: bool,
+    /// The incident of a run that has no other faults.
+    pub incident: Option<Incident>,
+    /// Each cache report comes with one for a longer log of the previous term, which otherwise is rare.
+    pub forges_old_reports: bool,
+    /// The fault of a run in the liveness mode.
+    pub lasting_fault: Option<super::LastingFault>,
+    /// Users need permissions, which are granted and revoked during the run.
+    pub acls: bool,
+    /// The run has a consumer group that uses the new protocol, and a share group.
+    pub groups: bool,
+    /// With `groups`: members reject some records, and the share group has a dead-letter topic.
+    pub dead_letters: bool,
+    /// Each shard has a consumer that skips unchanged partitions.
+    pub watches: bool,
+    /// With `groups`: use a streams group instead of the consumer group.
+    pub streams: bool,
+    /// With `groups`: some members of the consumer group use the classic protocol. Not combined with
+    /// `streams`.
+    pub migrates: bool,
+    /// The disk operation at which to crash, counted from the start of the run, and optionally the one at
+    /// which to crash again during recovery.
+    pub crash_at_steps: Option<(u64, Option<u64>)>,
+    /// The planted bug that the run should detect.
+    pub planted: Option<PlantedBug>,
+}
+
+impl RunPlan {
+    /// Returns a random plan for a single-node cluster, with crashes, power cuts, disk faults and shard count
+    /// changes.
+    #[must_use]
+    pub fn random(seed: u64) -> Self {
+        Self {
+            seed,
+            nodes: 1,
+            joining_nodes: 0,
+            operations: 700,
+            crashes: 6,
+            power_cuts: true,
+            disk_faults: true,
+            reshard: true,
+            network_partitions: false,
+            reorders: false,
+            clock_jumps: false,
+            wipes: false,
+            bit_rot: false,
+            reassigns: false,
+            compacts: false,
+            transacts: false,
+            churns: false,
+            retains: true,
+            deletes_records: true,
+            recreates: true,
+            small_limits: false,
+            balances: false,
+            direct_writes: false,
+            pools: false,
+            reads_ahead: false,
+            watches_space: false,
+            caching: None,
+            tiers: false,
+            store_faults: false,
+            mirrors: false,
+            incident: None,
+            forges_old_reports: false,
+            lasting_fault: None,
+            acls: false,
+            groups: false,
+            dead_letters: false,
+            watches: false,
+            streams: false,
+            migrates: false,
+            crash_at_steps: None,
+            planted: None,
+        }
+    }
+
+    /// Returns a random plan for a cluster that `nodes` nodes form. For every fourth seed, one more node
+    /// joins.
+    #[must_use]
+    pub fn cluster(seed: u64, nodes: usize) -> Self {
+        let joining_nodes = usize::from(seed % 4 == 1);
+        Self {
+            nodes: nodes + joining_nodes,
+            joining_nodes,
+            reassigns: true,
+            ..Self::fixed_cluster(seed, nodes)
+        }
+    }
+
+    /// Returns a random plan for `nodes` nodes in which no node joins or leaves, and replicas move only after
+    /// a disk loss.
+    #[must_use]
+    pub fn fixed_cluster(seed: u64, nodes: usize) -> Self {
+        Self {
+            nodes,
+            operations: 900,
+            network_partitions: true,
+            reorders: seed.is_multiple_of(3),
+            clock_jumps: true,
+            wipes: true,
+            bit_rot: true,
+            reshard: false,
+            ..Self::random(seed)
+        }
+    }
+
+    /// Returns the number of nodes that initially form the cluster.
+    #[must_use]
+    pub fn initial_nodes(&self) -> usize {
+        self.nodes - self.joining_nodes
+    }
+
+    /// Returns the replication factor of topics.
+    #[must_use]
+    pub fn replicas(&self) -> usize {
+        self.nodes.min(3)
+    }
+}
+
+/// Returns the WAL sizes and shard limits of a run, chosen from its seed.
+#[must_use]
+pub fn sizes(rng: &mut SmallRng) -> (WalConfig, ShardLimits) {
+    let identity = WalIdentity { node: node_id(0), directory: [7; 16], shard: ShardId(0) };
+    let segment_bytes = [64 << 10, 96 << 10, 128 << 10][rng.random_range(0..3)];
+    let wal = WalConfig {
+        segment_bytes,
+        first_segment_bytes: 48 << 10,
+        busy_bytes: 0,
+        piece_bytes: 64 << 10,
+        wal_max_bytes: segment_bytes * rng.random_range(5..9),
+        turn_bytes_max: 12 << 10,
+        reserve_bytes: 16 << 10,
+        segments_kept: 2,
+        idle_ms: 100,
+        ..WalConfig::new(Path::new(DATA), identity)
+    };
+    let limits = ShardLimits {
+        tail_bytes_max: rng.random_range(96..400) << 10,
+        write_behind_bytes: rng.random_range(2..24) << 10,
+        write_behind_age_ms: rng.random_range(20..400),
+        pending_max: 1_000,
+        segment_pool: PoolLimits { bytes_max: 0, file_bytes_min: 8 << 10, keep_ms: 5_000 },
+        metadata_log_bytes: rng.random_range(2..16) << 10,
+        coordinator_log_bytes: rng.random_range(2..16) << 10,
+        ..ShardLimits::default()
+    };
+    (wal, limits)
+}
+
+/// Adjusts the sizes for runs with direct writes, so that any batch that covers a whole block is written
+/// directly.
+pub fn sizes_for_direct_writes(rng: &mut SmallRng, wal: &mut WalConfig, limits: &mut ShardLimits) {
+    wal.placed_bytes_min = 8_300;
+    limits.ahead_bytes = rng.random_range(32..256) << 10;
+}
+
+/// Sets limits on producer state that are low enough for a run to reach.
+pub fn small_limits(rng: &mut SmallRng, limits: &mut ShardLimits) {
+    limits.producer_state_bytes_max = rng.random_range(0..400);
+    limits.producer_replay_bytes = 1 << rng.random_range(10..22);
+    limits.aborted_max = rng.random_range(2..20);
+    limits.producers_max = rng.random_range(10..80);
+}
+
+/// The broker configs of a node.
+#[must_use]
+pub fn broker_configs(number: usize, nodes: usize) -> BTreeMap<String, String> {
+    let replicas = nodes.min(3).to_string();
+    let in_sync = if nodes >= 3 { "2" } else { "1" };
+    let configs = [
+        ("node.id", node_id(number).0.to_string()),
+        ("offsets.topic.num.partitions", "2".to_owned()),
+        ("offsets.topic.replication.factor", replicas),
+        ("transaction.state.log.num.partitions", "2".to_owned()),
+        ("transaction.state.log.min.isr", in_sync.to_owned()),
+        ("min.insync.replicas", in_sync.to_owned()),
+        ("log.retention.check.interval.ms", "500".to_owned()),
+        ("log.segment.delete.delay.ms", "700".to_owned()),
+        ("group.initial.rebalance.delay.ms", "0".to_owned()),
+        ("log.cleaner.backoff.ms", "300".to_owned()),
+        ("leader.replication.throttled.rate", "100000".to_owned()),
+        ("follower.replication.throttled.rate", "80000".to_owned()),
+    ];
+    configs.into_iter().map(|(name, value)| (name.to_owned(), value)).collect()
+}
+
+/// Returns the settings for one start of a node.
+#[must_use]
+pub fn data_setup(
+    number: usize,
+    initial_nodes: usize,
+    wal: &WalConfig,
+    limits: &ShardLimits,
+    shards: u16,
+    seed: u64,
+    wall_ms: i64,
+) -> DataSetup {
+    // A joining node's peer list has the founding nodes and the node itself.
+    let listed = (0..initial_nodes).chain((number >= initial_nodes).then_some(number)).map(peer).collect();
+    let store_configs = [
+        ("remote.log.storage.system.enable", "true"),
+        ("remote.list.offsets.request.timeout.ms", "3000"),
+        ("store.restore.grace.ms", "0"),
+    ];
+    let store_configs = store_configs.into_iter().filter(|_| limits.tiering.is_some());
+    let store_configs = store_configs.map(|(name, value)| (name.to_owned(), value.to_owned()));
+    DataSetup {
+        node: node_id(number),
+        peers: if initial_nodes > 1 { listed } else { BTreeMap::new() },
+        data_dir: DATA.into(),
+        shards,
+        wal: wal.clone(),
+        limits: limits.clone(),
+        configs: broker_configs(number, initial_nodes).into_iter().chain(store_configs).collect(),
+        first_users: Vec::new(),
+        recency: Arc::default(),
+        files: Arc::new(FileCache::new(24)),
+        // Recover sequentially, so that the seed reproduces the run.
+        recovery_threads: 1,
+        seed,
+        wall_ms,
+    }
+}
+
+/// Returns the client endpoint of a node.
+#[must_use]
+pub fn endpoint(number: usize) -> Endpoint {
+    Endpoint { host: "localhost".to_owned(), port: 9092 + number as u16 }
+}
+
+fn peer(number: usize) -> (NodeId, Peer) {
+    let raft = Endpoint { host: "localhost".to_owned(), port: 5001 + number as u16 };
+    (node_id(number), Peer { kafka: endpoint(number), raft })
+}

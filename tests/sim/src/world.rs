@@ -1,0 +1,452 @@
+//! One simulation run: the nodes, their clients and the injected faults, from a seed to a result.
+//!
+//! ```text
+//! operations and faults ──▶ settle (no faults, all requests complete) ──▶ probe (every partition accepts a record)
+//!   ──▶ read everything ──▶ power cut ──▶ read everything again
+//! ```
+
+use std::collections::BTreeMap;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
+use chronik_core_shard::TieringLimits;
+use chronik_core_shard::message::Reply;
+use chronik_wal::disk::SimDisk;
+use chronik_wal::planted::plant;
+use chronik_wal::tiered::Directory;
+use chronik_wal::types::RaftGroupId;
+use rand::rngs::SmallRng;
+use rand::{Rng, RngCore, SeedableRng};
+
+use super::checks::caching::CachingHistory;
+use super::checks::model::Model;
+use super::checks::replicas::ReplicaObserver;
+use super::checks::steady::HealthyPeriod;
+use super::checks::tiered::{TieredHistory, small_tiering_limits};
+use super::checks::transactions::Readers;
+use super::clients::acls::Permissions;
+use super::clients::consumers::Consumers;
+use super::clients::mirrors::Mirrors;
+use super::clients::records::TopicPartition;
+use super::clients::share_consumers::ShareConsumers;
+use super::clients::txn_producers::TxnProducers;
+use super::clients::{Clients, Pending};
+use super::faults::ActiveFaults;
+use super::faults::incidents::{Incident, Progress, RESERVE_BYTES};
+use super::network::{NetEvent, Network};
+use super::node::{Node, NodeOutput, Step};
+use super::queue::Queue;
+use super::setup::{PlantedBug, RunPlan, sizes, sizes_for_direct_writes, small_limits};
+use super::store::{Store, StoreCall};
+
+/// Maximum number of steps. A run that takes more fails.
+const STEPS_MAX: u64 = 4_000_000;
+
+/// Latest time at which a joining node is started.
+const JOINS_US_MAX: u64 = 12_000_000;
+
+/// The statistics of a successful run.
+#[derive(Clone, Debug, Default)]
+pub struct Report {
+    /// The seed.
+    pub seed: u64,
+    /// Number of simulation steps.
+    pub steps: u64,
+    /// A hash of everything that happened, in order.
+    pub trace: u64,
+    /// Number of write operations on all disks.
+    pub disk_steps: u64,
+    /// Number of acknowledged records.
+    pub acknowledged: u64,
+    /// Virtual time, in milliseconds.
+    pub virtual_ms: u64,
+    /// Event counters, by name.
+    pub counts: BTreeMap<&'static str, u64>,
+}
+
+/// Names of the counters that count faults.
+const FAULTS: [&str; 24] = [
+    "at the last write of the start",
+    "bit rot",
+    "clean stop",
+    "clock jump",
+    "crash at a write",
+    "crash in or after a start",
+    "cut off",
+    "disk restored",
+    "disk wiped",
+    "disks stalled",
+    "full disk",
+    "killed",
+    "links broken",
+    "nobody is heard",
+    "one way cut",
+    "power cut",
+    "power cut, torn",
+    "process killed",
+    "process paused",
+    "scripted crash",
+    "slow disk",
+    "sync error",
+    "two apart",
+    "write error",
+];
+
+impl Report {
+    /// Returns the number of faults that occurred.
+    #[must_use]
+    pub fn faults(&self) -> u64 {
+        FAULTS.iter().filter_map(|name| self.counts.get(name)).sum()
+    }
+}
+
+/// The phase of a run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Phase {
+    /// Clients run a random workload while faults are injected.
+    Work,
+    /// Faults have stopped, and every request must get a response.
+    Converge,
+    /// Every partition must accept a record.
+    Probe,
+    /// All data is read. The value is the number of the read pass.
+    Read(u32),
+    /// Clients are idle, and the nodes must stop exchanging Raft messages.
+    Quiesce,
+    /// The run is over.
+    Done,
+}
+
+/// A scheduled event outside the nodes.
+pub enum WorldEvent {
+    /// The clients run one step.
+    Clients,
+    /// A response reaches a client. It carries the Raft groups that had a newer leader on another node when
+    /// it was sent, each with the time of that leader change.
+    Reply(u64, Reply, Vec<(RaftGroupId, u64)>),
+    /// A fault may start or end.
+    ActiveFaults,
+    /// Some of these nodes are killed or lose power at once.
+    CrashNodes(Vec<usize>),
+    /// A node is started.
+    Start(usize),
+    /// A paused process resumes.
+    Resume(usize),
+    /// The network heals, unless a newer network partition has started.
+    Heal(u64),
+    /// The operator undoes a mistake.
+    Undo,
+    /// A network event.
+    Network(NetEvent),
+    /// A request reaches the object store.
+    Store(StoreCall),
+}
+
+/// The complete state of one simulation run.
+pub struct World {
+    pub(crate) plan: RunPlan,
+    pub(crate) rng: SmallRng,
+    pub(crate) queue: Queue<WorldEvent>,
+    pub(crate) nodes: Vec<Node>,
+    pub(crate) network: Network,
+    pub(crate) observer: ReplicaObserver,
+    pub(crate) model: Model,
+    pub(crate) clients: Clients,
+    pub(crate) active_faults: ActiveFaults,
+    pub(crate) incident: Progress,
+    pub(crate) mistake: super::faults::mistakes::Mistake,
+    pub(crate) liveness: super::faults::liveness::Liveness,
+    pub(crate) caching_history: CachingHistory,
+    pub(crate) txn_producers: TxnProducers,
+    pub(crate) readers: Readers,
+    pub(crate) permissions: Permissions,
+    pub(crate) consumers: Consumers,
+    pub(crate) share_consumers: ShareConsumers,
+    pub(crate) mirrors: Mirrors,
+    pub(crate) store: Store,
+    pub(crate) tiered: BTreeMap<Directory, TieredHistory>,
+    pub(crate) deleted_topics: super::checks::restore::DeletedTopics,
+    pub(crate) tiering_limits: Option<TieringLimits>,
+    /// The healthy period of each node.
+    pub(crate) healthy_periods: Vec<HealthyPeriod>,
+    pub(crate) pending: BTreeMap<u64, Pending>,
+    pub(crate) phase: Phase,
+    pub(crate) report: Report,
+    pub(crate) tail_bytes_max: u64,
+    /// The offset after the last fetch of each partition.
+    pub(crate) fetched_to: BTreeMap<TopicPartition, i64>,
+    /// Whether the description of an unsettled cluster lists every replica, which is slow.
+    pub(crate) lists_all_replicas: bool,
+}
+
+/// Runs a plan to its end.
+///
+/// # Errors
+/// Describes the violation, with the seed and the virtual time.
+pub fn run(plan: &RunPlan) -> Result<Report, String> {
+    let seed = plan.seed;
+    let bug = match plan.planted {
+        Some(PlantedBug::InBroker(bug)) => Some(bug),
+        _ => None,
+    };
+    plant(bug);
+    let outcome = catch_unwind(AssertUnwindSafe(|| World::new(plan.clone()).run()));
+    plant(None);
+    match outcome {
+        Ok(outcome) => outcome.map_err(|reason| format!("seed {seed}: {reason}")),
+        Err(panic) => Err(format!("seed {seed}: panic: {}", chronik_tests::panic_text(&*panic))),
+    }
+}
+
+impl World {
+    fn new(plan: RunPlan) -> Self {
+        let mut rng = SmallRng::seed_from_u64(plan.seed);
+        let (mut wal, mut limits) = sizes(&mut rng);
+        if plan.direct_writes {
+            sizes_for_direct_writes(&mut rng, &mut wal, &mut limits);
+        }
+        if plan.pools {
+            limits.segment_pool.bytes_max = 1 << 20;
+        }
+        if plan.reads_ahead {
+            limits.read_ahead_from_bytes = 1;
+        }
+        if plan.small_limits {
+            small_limits(&mut rng, &mut limits);
+        }
+        if plan.watches_space {
+            limits.recovery_bytes_max = limits.tail_bytes_max / 8;
+            limits.disk_reserve_bytes =
+                if plan.incident == Some(Incident::FullDisks) { RESERVE_BYTES } else { 256 << 10 };
+            (wal.first_segment_bytes, wal.busy_bytes) = (32 << 10, 64 << rng.random_range(10..16));
+        }
+        if plan.caching.is_some() {
+            wal.cache_bytes = 4096 << rng.random_range(1..5);
+        }
+        limits.tiering = plan.tiers.then(|| small_tiering_limits(&mut rng));
+        let tail_bytes_max = limits.tail_bytes_max;
+        let node = |number| {
+            let disk = SimDisk::new(rng.next_u64());
+            Node::new(number, disk, wal.clone(), limits.clone(), &plan)
+        };
+        let nodes = (0..plan.nodes).map(node).collect();
+        let network = Network::new(plan.reorders);
+        let report = Report { seed: plan.seed, ..Report::default() };
+        Self {
+            clients: Clients::new(&mut rng, &plan),
+            active_faults: ActiveFaults::new(&plan, &mut rng),
+            incident: Progress::default(),
+            mistake: Default::default(),
+            liveness: Default::default(),
+            caching_history: CachingHistory::default(),
+            txn_producers: TxnProducers::default(),
+            readers: Readers::default(),
+            permissions: Permissions::default(),
+            consumers: Consumers::default(),
+            share_consumers: ShareConsumers::default(),
+            mirrors: Mirrors::default(),
+            store: Store::default(),
+            tiered: BTreeMap::new(),
+            deleted_topics: BTreeMap::new(),
+            tiering_limits: limits.tiering,
+            healthy_periods: vec![HealthyPeriod::default(); plan.nodes],
+            queue: Queue::new(),
+            nodes,
+            network,
+            observer: ReplicaObserver::default(),
+            model: Model::default(),
+            pending: BTreeMap::new(),
+            fetched_to: BTreeMap::new(),
+            phase: Phase::Work,
+            plan,
+            rng,
+            report,
+            tail_bytes_max,
+            lists_all_replicas: false,
+        }
+    }
+
+    fn run(mut self) -> Result<Report, String> {
+        self.prepare_first_start();
+        for node in 0..self.plan.initial_nodes() {
+            self.queue.schedule_after(0, WorldEvent::Start(node));
+        }
+        for node in self.plan.initial_nodes()..self.plan.nodes {
+            let joins_us = self.rng.random_range(500_000..JOINS_US_MAX);
+            self.queue.schedule_after(joins_us, WorldEvent::Start(node));
+        }
+        self.queue.schedule_after(1_000, WorldEvent::Clients);
+        self.queue.schedule_after(5_000, WorldEvent::ActiveFaults);
+        while self.phase != Phase::Done {
+            self.report.steps += 1;
+            if self.report.steps > STEPS_MAX {
+                return Err(self.failure_message("the run exceeded its maximum number of steps"));
+            }
+            if let Err(reason) = self.step() {
+                return Err(self.failure_message(&reason));
+            }
+        }
+        self.resolve_early_acks(true).map_err(|reason| self.failure_message(&reason))?;
+        self.check_tiering_is_complete()
+            .and_then(|()| self.check_final_store())
+            .map_err(|reason| self.failure_message(&reason))?;
+        self.report.disk_steps += self.nodes.iter().map(|node| node.disk.steps()).sum::<u64>();
+        let direct_writes = self.nodes.iter().map(|node| node.direct_writes).sum();
+        if direct_writes > 0 {
+            self.report.counts.insert("batches placed", direct_writes);
+        }
+        (0..self.nodes.len())
+            .try_for_each(|node| self.check_segments(node))
+            .map_err(|reason| self.failure_message(&reason))?;
+        let files = self.nodes.iter().flat_map(|node| node.disk.files());
+        let snapshots =
+            files.filter(|path| path.extension().is_some_and(|extension| extension == "snapshot"));
+        let partitions = self.model.topics.values().flat_map(|topic| topic.partitions.values());
+        let shortened = partitions.filter(|partition| partition.log_start > partition.delete_requested);
+        self.report.counts.extend([
+            ("producer snapshot files", snapshots.count() as u64),
+            ("partitions shortened by retention", shortened.count() as u64),
+            ("summaries compared", self.nodes.iter().map(|node| node.summaries_compared).sum()),
+            ("producer states compared", self.observer.states_compared),
+            ("producer states without a full history", self.observer.states_unknown),
+        ]);
+        self.report.virtual_ms = self.now_us() / 1_000;
+        self.report.acknowledged = self.model.acknowledged;
+        Ok(self.report)
+    }
+
+    fn failure_message(&self, reason: &str) -> String {
+        let (ms, steps, phase) = (self.now_us() / 1_000, self.report.steps, self.phase);
+        format!("at {ms} ms, step {steps}, {phase:?}: {reason}; {:?}", self.report.counts)
+    }
+
+    /// The virtual time in microseconds.
+    pub(crate) fn now_us(&self) -> u64 {
+        self.queue.now_us()
+    }
+
+    fn step(&mut self) -> Result<(), String> {
+        let next = self.nodes.iter().filter_map(|node| Some((node.next_us()?, node.number))).min();
+        let other_us = self.queue.next_us().unwrap_or(u64::MAX);
+        let (time_us, node) = match next {
+            Some((node_us, node)) if node_us <= other_us => (node_us, Some(node)),
+            _ => (other_us, None),
+        };
+        if time_us == u64::MAX {
+            return Err("no events are left in any queue".into());
+        }
+        self.queue.set_now(time_us);
+        self.nodes.iter_mut().for_each(|node| node.queue.set_now(time_us));
+        if let Some(node) = node {
+            self.trace(time_us ^ node as u64);
+            let step = self.nodes[node].queue.pop();
+            return step.map_or(Ok(()), |step| self.node_step(node, step));
+        }
+        self.trace(time_us ^ 0x5555);
+        match self.queue.pop() {
+            Some(WorldEvent::Clients) => self.clients_step(),
+            Some(WorldEvent::Reply(id, reply, stale)) => self.on_response(id, reply, &stale),
+            Some(WorldEvent::ActiveFaults) => self.fault_step(),
+            Some(WorldEvent::CrashNodes(nodes)) => self.crash_nodes(&nodes),
+            Some(WorldEvent::Start(node)) => self.start_node(node),
+            Some(WorldEvent::Resume(node)) => {
+                self.resume(node);
+                Ok(())
+            }
+            Some(WorldEvent::Heal(cut)) => {
+                self.heal_network_partition(cut);
+                Ok(())
+            }
+            Some(WorldEvent::Network(event)) => {
+                self.network_step(event);
+                Ok(())
+            }
+            Some(WorldEvent::Undo) => {
+                self.undo_mistake();
+                Ok(())
+            }
+            Some(WorldEvent::Store(call)) => self.store_step(call),
+            None => Ok(()),
+        }
+    }
+
+    fn node_step(&mut self, node: usize, step: Step) -> Result<(), String> {
+        let mut node_outputs = Vec::new();
+        let stepped_shard = match &step {
+            Step::RunShard(shard, _) => Some(*shard),
+            _ => None,
+        };
+        self.nodes[node].step(step, &mut self.rng, &mut node_outputs);
+        if let Some(host) = stepped_shard.and_then(|shard| self.nodes[node].hosts.get(shard)) {
+            let disk = self.nodes[node].disks;
+            self.observer.observe(node, disk, &host.shard, self.queue.now_us())?;
+            self.resolve_early_acks(false)?;
+        }
+        stepped_shard.map_or(Ok(()), |shard| self.check_tiered(node, shard))?;
+        self.check_destroyed(node)?;
+        for item in node_outputs {
+            match item {
+                NodeOutput::Reply(id, reply) => {
+                    self.note_early_ack(node, id, &reply)?;
+                    self.send_response(node, id, reply);
+                }
+                NodeOutput::Peer(shard, out) => {
+                    self.repeat_old_reports(node, &out);
+                    self.send_peer(node, shard, out);
+                }
+                NodeOutput::Store(shard, id, request) => self.call_store(node, shard, id, request),
+                NodeOutput::Authorize(user_request) => self.authorize_request(node, user_request)?,
+                NodeOutput::Died(reason) => return self.on_node_crashed(node, &reason),
+            }
+        }
+        stepped_shard.into_iter().for_each(|shard| self.produce_after_changes(node, shard));
+        // Allow some slack, for two reasons. The batches of one Produce request may exceed the limit when
+        // nothing else is in memory, and the broker's own writes do not reserve memory.
+        let slack = if self.plan.direct_writes { 192 << 10 } else { 64 << 10 };
+        let bytes = self.nodes[node].tail_bytes() as u64;
+        let bound = self.tail_bytes_max;
+        if bytes > bound + slack {
+            return Err(format!("{bytes} bytes of entries are in memory, but the limit is {bound}"));
+        }
+        if self.nodes[node].has_stopped() {
+            return self.on_node_stopped(node);
+        }
+        Ok(())
+    }
+
+    fn send_response(&mut self, node: usize, id: u64, reply: Reply) {
+        let stale = match self.pending.get(&id) {
+            Some(pending) => self.superseded(node, &pending.groups),
+            None => Vec::new(),
+        };
+        match self.plan.planted {
+            Some(PlantedBug::ResponseLost) if id.is_multiple_of(97) => return,
+            Some(PlantedBug::ResponseDuplicated) if id.is_multiple_of(97) => {
+                if let Reply::Produce(outcomes) = &reply {
+                    let duplicate = Reply::Produce(outcomes.clone());
+                    self.queue.schedule_after(900, WorldEvent::Reply(id, duplicate, stale.clone()));
+                }
+            }
+            _ => {}
+        }
+        let delay_us = self.rng.random_range(10..400);
+        self.queue.schedule_after(delay_us, WorldEvent::Reply(id, reply, stale));
+    }
+
+    /// Returns the Raft groups among `groups` that another node leads in a newer term, each with the time of
+    /// that leader change.
+    fn superseded(&self, node: usize, groups: &[RaftGroupId]) -> Vec<(RaftGroupId, u64)> {
+        let since = |group: &RaftGroupId| Some((*group, self.observer.superseded_since(node, *group)?));
+        groups.iter().filter_map(since).collect()
+    }
+
+    /// Mixes a value into the hash of the run.
+    pub(crate) fn trace(&mut self, what: u64) {
+        let mixed = (self.report.trace ^ what).wrapping_mul(0x0000_0100_0000_01b3);
+        self.report.trace = mixed.rotate_left(23);
+    }
+
+    /// Increments the event counter `what`.
+    pub(crate) fn count(&mut self, what: &'static str) {
+        *self.report.counts.entry(what).or_insert(0) += 1;
+    }
+}
