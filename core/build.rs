@@ -1,8 +1,16 @@
 //! Passes the commit that is being built to `chronik-server version`.
 //!
-//! Debug builds do not record it, because every commit would then recompile this crate and its tests.
+//! Recording another commit recompiles this crate and repeats the link-time optimisation. So debug builds record none,
+//! and `release` records it only when a source has changed. `dist` always has the current commit.
 
+use std::collections::BTreeSet;
+use std::env;
+use std::path::Path;
 use std::process::Command;
+
+/// The sources and manifests of the server, as pathspecs relative to this directory.
+const SOURCES: [&str; 7] =
+    ["*src/*", "../net/*src/*", "../raft/src/*", "../wal/*src/*", "*Cargo.toml", "../Cargo.toml", "../Cargo.lock"];
 
 fn git(arguments: &[&str]) -> Option<String> {
     let output = Command::new("git").args(arguments).output().ok()?;
@@ -12,20 +20,25 @@ fn git(arguments: &[&str]) -> Option<String> {
 fn checked_out_commit() -> Option<String> {
     // Fails if these sources were only unpacked inside some other repository.
     git(&["ls-files", "--error-unmatch", "build.rs"])?;
-    // HEAD changes with the branch, its reflog with every commit.
-    for name in ["HEAD", "logs/HEAD"] {
-        let path = git(&["rev-parse", "--git-path", name])?;
-        if std::path::Path::new(&path).exists() {
-            println!("cargo::rerun-if-changed={path}");
-        }
+    let files = git(&[&["ls-files", "--"], &SOURCES[..]].concat())?;
+    let mut watched: BTreeSet<String> = files.lines().map(str::to_owned).collect();
+    // Cargo names the profile only in the output path.
+    if Path::new(&env::var_os("OUT_DIR")?).ancestors().nth(3)?.ends_with("dist") {
+        // HEAD changes with the branch, its reflog with every commit.
+        watched.extend([git(&["rev-parse", "--git-path", "HEAD"])?, git(&["rev-parse", "--git-path", "logs/HEAD"])?]);
     }
-    git(&["rev-parse", "--short=12", "HEAD"])
+    for path in watched.iter().filter(|path| Path::new(path).exists()) {
+        println!("cargo::rerun-if-changed={path}");
+    }
+    let commit = git(&["rev-parse", "--short=12", "HEAD"])?;
+    let is_unchanged = git(&[&["diff", "--quiet", "HEAD", "--"], &SOURCES[..]].concat()).is_some();
+    Some(if is_unchanged { commit } else { format!("{commit} with local changes") })
 }
 
 fn main() {
     println!("cargo::rerun-if-env-changed=GIT_COMMIT");
-    let given = std::env::var("GIT_COMMIT").ok().filter(|commit| !commit.is_empty());
-    let commit = given.unwrap_or_else(|| match std::env::var("PROFILE").as_deref() {
+    let given = env::var("GIT_COMMIT").ok().filter(|commit| !commit.is_empty());
+    let commit = given.unwrap_or_else(|| match env::var("PROFILE").as_deref() {
         Ok("debug") => "not recorded (debug build)".to_owned(),
         _ => checked_out_commit().unwrap_or_else(|| "unknown (not built from a Git checkout)".to_owned()),
     });

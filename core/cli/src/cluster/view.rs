@@ -137,7 +137,7 @@ impl View {
         let cluster: DescribeClusterResponse = client.send(ApiKey::DescribeCluster, &request)?;
         // A node whose disk hangs responds to nothing else.
         for broker in cluster.brokers.iter().filter(|broker| !broker.is_fenced) {
-            client.add_address(&format!("{}:{}", broker.host.as_str(), broker.port));
+            client.add_address(&address(&broker.host, broker.port));
         }
         let metadata: MetadataResponse = client.send(ApiKey::Metadata, &all_topics())?;
         let request = ListPartitionReassignmentsRequest::default().with_topics(None).with_timeout_ms(10_000);
@@ -158,7 +158,7 @@ impl View {
         let mut view = Self { cluster_id: cluster.cluster_id.to_string(), ..Self::default() };
         for broker in &cluster.brokers {
             let node = Node {
-                address: format!("{}:{}", broker.host.as_str(), broker.port),
+                address: address(&broker.host, broker.port),
                 rack: broker.rack.as_ref().map(ToString::to_string),
                 is_up: !broker.is_fenced,
                 is_draining: broker.unknown_tagged_fields.contains_key(&tags::DRAINING),
@@ -226,7 +226,7 @@ impl View {
         self.controller = Some(row.leader_id.0);
         let raft_address_of = |id: i32| {
             let node = quorum.nodes.iter().find(|node| node.node_id.0 == id)?;
-            node.listeners.first().map(|listener| format!("{}:{}", listener.host.as_str(), listener.port))
+            node.listeners.first().map(|listener| address(&listener.host, listener.port.into()))
         };
         let all = row.current_voters.iter().map(|state| (state, true));
         let members = all.chain(row.observers.iter().map(|state| (state, false)));
@@ -303,6 +303,10 @@ fn quorum_request() -> DescribeQuorumRequest {
         .with_topic_name(TopicName(StrBytes::from_static_str(CLUSTER_METADATA)))
         .with_partitions(vec![PartitionData::default()]);
     DescribeQuorumRequest::default().with_topics(vec![topic])
+}
+
+fn address(host: &str, port: i32) -> String {
+    format!("{host}:{port}")
 }
 
 #[cfg(test)]
