@@ -45,7 +45,7 @@ impl Audit {
                 tracing::info!(
                     target: "audit",
                     principal = %escaped(who),
-                    suppressed_count,
+                    left_out = suppressed_count,
                     "some denials were not logged because of the audit log rate limit"
                 );
             }

@@ -96,7 +96,7 @@ impl Frame<'_> {
                 main {
                     (page.head)
                     div #warnings {
-                        @if let Some(failure) = self.failure { p.banner.invalid_value role="alert" { (failure.text) } }
+                        @if let Some(failure) = self.failure { p.banner.bad role="alert" { (failure.text) } }
                         @for warning in self.warnings { p.banner.warn { (warning) } }
                     }
                     (page.body)
@@ -152,7 +152,7 @@ pub(super) fn table(label: &str, columns: &[&str], rows: &Markup) -> Markup {
     }
 }
 
-/// Returns a row of figures, each with its name.
+/// Returns a row of statistics, each with its name.
 pub(super) fn stat_row(stats: &[(&str, &dyn maud::Render)]) -> Markup {
     html! { dl.figures { @for (name, value) in stats { div { dt { (name) } dd { (value.render()) } } } } }
 }
@@ -203,7 +203,7 @@ pub(super) fn menu(params: &Params, name: &str, options: &[(&str, &str)]) -> Mar
 pub(super) fn filter(params: &Params, label: &str, more: &Markup) -> Markup {
     html! {
         form.toolbar role="search" {
-            input.create_partitions type="search" name="q" value=(params.get("q")) placeholder=(label) aria-label=(label);
+            input.grow type="search" name="q" value=(params.get("q")) placeholder=(label) aria-label=(label);
             (more)
             button { "Filter" }
         }

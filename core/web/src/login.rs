@@ -125,7 +125,7 @@ impl State {
         let form = html! {
             h1 { "Log in" }
             p.muted { "Use your account of the cluster. The console shows what your ACLs allow." }
-            @if is_post { p.banner.invalid_value role="alert" { (REJECTED) } }
+            @if is_post { p.banner.bad role="alert" { (REJECTED) } }
             form.fields method="post" action=(PATH) {
                 input type="hidden" name="token" value=(self.sessions.token(PATH));
                 input type="hidden" name="next" value=(params.get("next"));

@@ -22,7 +22,7 @@ const SCRIPT: &str = include_str!("../assets/page.js");
 const POLICY: &str =
     "default-src 'none'; style-src 'unsafe-inline'; script-src 'unsafe-inline'; img-src data:";
 
-/// Maximum number of characters of a figure in the normal font size. Longer figures use a smaller font to fit
+/// Maximum number of characters of a value in the normal font size. Longer values use a smaller font to fit
 /// their tile.
 const TILE_CHARS_MAX: usize = 6;
 
@@ -178,12 +178,12 @@ fn badge(report: &Report) -> Markup {
     html! { span class=(class) { (text) } }
 }
 
-/// Renders a tile: one figure in a large font, with its unit and a remark below it.
+/// Renders a tile: one value in a large font, with its unit and a remark below it.
 fn tile(name: &str, value: &str, unit: &str, remark: &str) -> Markup {
     html! {
         div.tile {
             div.name { (name) }
-            div.value.large_frame[value.len() > TILE_CHARS_MAX] { (value) }
+            div.value.long[value.len() > TILE_CHARS_MAX] { (value) }
             div.unit { (unit) }
             div.remark { (remark) }
         }

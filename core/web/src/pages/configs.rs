@@ -58,7 +58,7 @@ pub(super) fn page(page_request: &mut PageRequest<'_>) -> Result<Page, Problem> 
     let columns = ["Name", "Value", "Source", "Change"];
     let body = html! {
         @if page_request.params.has("saved") { (success_notice("The config was changed.")) }
-        @if result.configs.iter().any(|config| config.name.as_str() == name) { section.card.isolate_rejected { (page_request.form(&path, &fields)) } }
+        @if result.configs.iter().any(|config| config.name.as_str() == name) { section.card.narrow { (page_request.form(&path, &fields)) } }
         (table("Configs", &columns[..columns.len() - usize::from(page_request.is_read_only)], &rows))
     };
     Ok(topic_page(page_request, "Configs", body))

@@ -125,7 +125,7 @@ pub(super) fn preview(page_request: &mut PageRequest<'_>) -> Result<Page, Proble
             input type="hidden" name="id" value=(value("id"));
             label { "Topic" input name="topic" value=(value("topic")) list="topics" placeholder="All its topics"; }
             datalist #topics { @for topic in topics { option value=(topic) {} } }
-            label.create_partitions {
+            label.grow {
                 "Reset to"
                 input name="to" value=(value("to")) list="places" required placeholder="beginning, end, an offset, 2026-01-31T12:00 (UTC) or an age such as 15m";
             }
@@ -197,7 +197,7 @@ pub(super) fn deletion(page_request: &mut PageRequest<'_>) -> Result<Page, Probl
     Ok(group_page(
         page_request,
         "Delete",
-        html! { section.card.isolate_rejected { (page_request.form("", &fields)) } },
+        html! { section.card.narrow { (page_request.form("", &fields)) } },
     ))
 }
 

@@ -58,7 +58,7 @@ fn search_form(params: &Params) -> Markup {
                 label.at { "Offset, time (UTC) or age" input name="at" value=(params.get("at")) placeholder="120, 2026-01-31T12:00 or 15m"; }
                 label.short { "Partition" input name="partition" value=(params.get("partition")) inputmode="numeric" placeholder="All"; }
                 label { "Show as" (menu(params, "as", &Encoding::OPTIONS)) }
-                label.create_partitions { "Filter" input type="search" name="q" value=(params.get("q")) placeholder="Text in the key, value or headers"; }
+                label.grow { "Filter" input type="search" name="q" value=(params.get("q")) placeholder="Text in the key, value or headers"; }
                 button { "Search" }
             }
             div.toolbar { (check("regex", "Regular expression")) (check("committed", "Only committed transactions")) }

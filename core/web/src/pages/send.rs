@@ -33,7 +33,7 @@ pub(super) fn page(page_request: &mut PageRequest<'_>) -> Result<Page, Problem> 
     Ok(topic_page(
         page_request,
         "",
-        html! { section.card.isolate_rejected { h2 { "Send a record" } (page_request.form("", &fields)) } },
+        html! { section.card.narrow { h2 { "Send a record" } (page_request.form("", &fields)) } },
     ))
 }
 

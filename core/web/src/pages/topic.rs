@@ -94,7 +94,7 @@ pub(super) fn partitions(page_request: &mut PageRequest<'_>) -> Result<Page, Pro
     let body = html! {
         @if page_request.params.has("added") { (success_notice("The partitions were added.")) }
         (summary) (table("Partitions", &columns, &rows)) (pager)
-        section.card.isolate_rejected { h2 { "Add partitions" } (page_request.form(&topic_link(page_request.topic, "/partitions"), &fields)) }
+        section.card.narrow { h2 { "Add partitions" } (page_request.form(&topic_link(page_request.topic, "/partitions"), &fields)) }
     };
     Ok(topic_page(page_request, "Partitions", body))
 }
@@ -123,7 +123,7 @@ pub(super) fn deletion(page_request: &mut PageRequest<'_>) -> Result<Page, Probl
     Ok(topic_page(
         page_request,
         "Delete",
-        html! { section.card.isolate_rejected { (page_request.form("", &fields)) } },
+        html! { section.card.narrow { (page_request.form("", &fields)) } },
     ))
 }
 

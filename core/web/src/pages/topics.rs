@@ -77,7 +77,7 @@ pub(super) fn creation(page_request: &mut PageRequest<'_>) -> Result<Page, Probl
     };
     Ok(Page::titled(
         "Create a topic",
-        html! { section.card.isolate_rejected { (page_request.form("", &fields)) } },
+        html! { section.card.narrow { (page_request.form("", &fields)) } },
     ))
 }
 
