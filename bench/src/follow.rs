@@ -1,5 +1,4 @@
-//! Consumers that read given partitions from known start offsets to an end position. This module calls such a
-//! consumer a follower, which is unrelated to Kafka's follower replicas.
+//! Consumers that read given partitions from known start offsets to an end position.
 //!
 //! In end-to-end mode, the end is where the run's producers stopped. In backlog mode, and when produce mode
 //! reads its records back for validation, the end offsets are known in advance. The end is detected by offset
@@ -23,7 +22,7 @@ use crate::stats::{Part, Recorder};
 use crate::topic::{Watermarks, next_offsets};
 use crate::validation::Checker;
 
-/// The position at which a follower stops reading. The variant also determines how latency is measured.
+/// The position at which a consumer stops reading. The variant also determines how latency is measured.
 #[derive(Clone)]
 pub enum Until {
     /// Read everything that the run's producers have written by the time they finish. Only their records are
@@ -43,7 +42,7 @@ pub struct Follower {
     idle_max: Duration,
 }
 
-/// Creates `--consumers` followers, at most one per partition, and divides the partitions among them.
+/// Creates `--consumers` consumers, at most one per partition, and divides the partitions among them.
 /// `starts` holds the start offset of each partition.
 pub fn prepare(options: &Options, clock: Clock, starts: &[i64]) -> Result<Vec<Follower>> {
     let count = options.consumers.unwrap_or(options.clients).min(starts.len() as u32).max(1) as usize;

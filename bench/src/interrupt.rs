@@ -59,8 +59,8 @@ pub fn install_handlers() -> Result<()> {
 pub fn is_requested() -> bool {
     INTERRUPT.get().is_some_and(|interrupt| {
         let is_requested = interrupt.is_requested.load(Ordering::Acquire);
-        // `should_terminate` is never reset to false. Otherwise a thread that read the flag just before the signal could
-        // undo another thread's update.
+        // `should_terminate` is never reset to false. Otherwise a thread that read the flag just before the signal
+        // could undo another thread's update.
         interrupt.should_terminate.fetch_or(is_requested, Ordering::Release);
         is_requested
     })

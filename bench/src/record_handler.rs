@@ -56,7 +56,7 @@ pub struct RecordHandler {
 }
 
 impl RecordHandler {
-    /// Creates an empty intake. `unread` counts the records that all threads together have to read. Records
+    /// Creates a handler. `unread` counts the records that all threads together have to read. Records
     /// are validated if `validate` is set.
     pub fn new(run: &Arc<Run>, validate: bool, unread: Option<Arc<Unread>>) -> Self {
         Self {
@@ -197,7 +197,7 @@ mod tests {
         let (mut one, mut two, mut three) = (handler(), handler(), handler());
         let now_ns = run.clock.now_ns();
         assert!(one.record(now_ns, 0, 0, b"") && two.record(now_ns, 1, 0, b""));
-        // Each intake started counting its idle time no later than this.
+        // Each handler started counting its idle time no later than this.
         let started_ns = run.clock.now_ns();
         assert!(
             one.idle(started_ns + 2 * IDLE_TIMEOUT_NS).unwrap(),

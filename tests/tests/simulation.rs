@@ -242,7 +242,7 @@ fn plan_for_pair(seed: u64, missing: (&str, &str)) -> RunPlan {
         ..mixed
     };
     match missing {
-        // Data is damaged only while all replicas exist, which other faults and reassignments mostly prevent.
+        // Data is corrupted only while all replicas exist, which other faults and reassignments mostly prevent.
         (feature, fault @ ("bit rot" | "lost disk")) => RunPlan {
             nodes: 3,
             joining_nodes: 0,

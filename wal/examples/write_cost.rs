@@ -28,15 +28,15 @@ const RWF_DONTCACHE: i32 = 0x80;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Method {
-    /// fallocate of each piece, then pwritev through the page cache.
+    /// fallocate of each chunk, then pwritev through the page cache.
     Buffered,
     /// Like `Buffered`, but over pages that are already in the page cache.
     BufferedAgain,
-    /// fallocate of each piece, then pwritev with RWF_DONTCACHE.
+    /// fallocate of each chunk, then pwritev with RWF_DONTCACHE.
     DontCache,
-    /// Like `DontCache`, but the bytes after the last page boundary of each piece go through the page cache.
+    /// Like `DontCache`, but the bytes after the last page boundary of each chunk go through the page cache.
     DontCacheSplit,
-    /// fallocate of each piece, a copy into an aligned buffer, one O_DIRECT write.
+    /// fallocate of each chunk, a copy into an aligned buffer, one O_DIRECT write.
     Direct,
     /// Like `Direct`, but with one fallocate every 16 MiB.
     DirectAhead,

@@ -10,7 +10,7 @@
 //!       └────────▶ tail (memory) ──committed──▶ partition files (write-behind)  large chunks, synced before a WAL segment is reused
 //! ```
 //!
-//! In identifiers, a *turn* is one WAL write (group commit), and *placing* is the direct write of a large
+//! In a few exported names, a *turn* is one WAL write (group commit), and *placed* means the direct write of a large
 //! batch into its partition file.
 //!
 //! # Files, in reading order

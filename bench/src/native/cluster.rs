@@ -1,5 +1,5 @@
-//! Tracks the partition leaders and keeps the connections to them. Partitions are divided into sets called
-//! lanes, and each lane has its own connection to each leader. A producer has a single lane, and each
+//! Tracks the partition leaders and keeps the connections to them. Each partition is assigned to a
+//! connection set, which has its own connection to each leader. A producer has a single set, and each
 //! consumer has its own.
 //!
 //! Metadata is requested on a separate connection, from any broker that responds, so that it never waits
@@ -44,10 +44,10 @@ pub struct Cluster<T> {
     bootstrap: Vec<String>,
     access: Access,
     response_timeout_ns: u64,
-    /// The lane of each partition, or `None` for partitions that this thread does not use.
+    /// The connection set of each partition, or `None` for partitions that this thread does not use.
     lanes: Vec<Option<usize>>,
     channels: Vec<Channel<T>>,
-    /// Indices of channels by node and lane.
+    /// Indices of channels by node and connection set.
     by_node: BTreeMap<(i32, usize), usize>,
     /// Channel of each partition's leader.
     leaders: Vec<Option<usize>>,
@@ -79,7 +79,7 @@ pub enum Event<T> {
 }
 
 impl<T> Cluster<T> {
-    /// Connects to the leaders of all partitions that have a lane.
+    /// Connects to the leaders of all partitions that have a connection set.
     pub fn connect(options: &Options, lanes: Vec<Option<usize>>, clock: &Clock) -> Result<Self> {
         let mut cluster = Self {
             poller: Poller::new().context("cannot create an epoll instance")?,
@@ -340,7 +340,7 @@ impl<T> Cluster<T> {
         Ok(())
     }
 
-    /// Returns the channel to a node for a lane. If the node's address has changed, creates a new channel.
+    /// Returns the channel to a node in a connection set. If the node's address has changed, creates a new channel.
     /// Requests on the old channel end when its connection closes.
     fn channel_of(&mut self, node: i32, lane: usize, address: &str) -> Result<usize> {
         if let Some(&index) = self.by_node.get(&(node, lane))

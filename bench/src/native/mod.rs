@@ -3,7 +3,7 @@
 //!
 //! Each of the `--clients` is one thread with an event loop. It uses no runtime and no locks, and the hot
 //! loop does not allocate per record. Modules in reading order: `poller` (epoll), `tls`, `connection` (bytes
-//! and frames of a socket), `login` (SASL), `channel` (outstanding requests of a connection), `cluster`
+//! and frames of a socket), `sasl` (authentication), `channel` (outstanding requests of a connection), `cluster`
 //! (leaders, reconnecting), `partitioner`, `batch`, `producer_id`, `queue` (pending batches of a partition),
 //! `request`, `produce`, `fetch`, `round_trip`, `metadata`, `handshakes`, `admin`, `offsets`.
 //!

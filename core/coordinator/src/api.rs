@@ -99,7 +99,7 @@ pub enum Action<R = GroupResponse> {
     /// [`marker_written`](super::TransactionCoordinator::marker_written).
     Mark(WriteMarkerRequest),
     /// Send a request about a share group's state, and report the reply with
-    /// [`on_share_reply`](super::GroupCoordinator::share_answered).
+    /// [`on_share_reply`](super::GroupCoordinator::on_share_reply).
     Share(ShareMessage),
 }
 

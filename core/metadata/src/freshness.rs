@@ -2,7 +2,7 @@
 //! 30).
 //!
 //! ACLs and passwords change through the metadata log, and a node that is partitioned or paused misses those
-//! changes. Each node therefore periodically runs a *survey*: it requests the last log index of every member
+//! changes. Each node therefore periodically runs a *freshness check*: it requests the last log index of every member
 //! of the metadata quorum. Every committed entry is in the logs of a majority. Suppose that this node has
 //! published all entries up to the indexes that a majority reported. It then has every entry that was
 //! committed when it sent the request:
@@ -13,7 +13,7 @@
 //! ```
 //! This works without a leader and while the metadata quorum is quiescent. Pure.
 //!
-//! Invariant: a node considers its metadata fresh only on the basis of its own survey, and measures freshness
+//! Invariant: a node considers its metadata fresh only on the basis of its own check, and measures freshness
 //! from the time at which it sent the request. Slow replies and process pauses therefore cannot extend the
 //! time for which the metadata counts as fresh.
 
@@ -31,10 +31,10 @@ use chronik_wal_format::types::{NodeId, PeerId, RaftIndex};
 /// rejects no clients.
 pub const STALENESS_MAX_MS: u64 = 10_000;
 
-/// Interval between surveys. Several surveys can fail within [`STALENESS_MAX_MS`] without affecting clients.
+/// Interval between freshness checks. Several can fail within [`STALENESS_MAX_MS`] without affecting clients.
 pub const FRESHNESS_CHECK_INTERVAL_MS: u64 = 2_000;
 
-/// Minimum interval between resends of the survey request while a node is rejecting clients. Resending is
+/// Minimum interval between resends of a check's request while a node is rejecting clients. Resending is
 /// needed because members that are still forming the quorum do not reply.
 const REPEAT_MS: u64 = 50;
 
@@ -47,7 +47,7 @@ const ALWAYS_FRESH: u64 = u64::MAX;
 /// Times come from a clock that keeps running while the machine is suspended (CLOCK_BOOTTIME).
 #[derive(Debug)]
 pub struct Freshness {
-    /// Whether any listener authenticates or authorizes clients. If none does, no surveys are needed.
+    /// Whether any listener authenticates or authorizes clients. If none does, no freshness checks are needed.
     is_needed: bool,
     /// The time until which the metadata is fresh; 0 until freshness is first confirmed.
     until_ms: AtomicU64,
@@ -100,7 +100,7 @@ impl Freshness {
 /// One round of last-index requests to the members of the metadata quorum, and their replies.
 #[derive(Debug)]
 pub struct FreshnessCheck {
-    /// Distinguishes the replies to this survey from those to other surveys.
+    /// Distinguishes the replies to this check from those to other checks.
     number: u64,
     requested_ms: u64,
     repeated_ms: u64,
@@ -110,7 +110,7 @@ pub struct FreshnessCheck {
 }
 
 impl FreshnessCheck {
-    /// Starts a survey. The result for this node's own replica is recorded immediately.
+    /// Starts a check. The result for this node's own replica is recorded immediately.
     pub fn new(number: u64, now_ms: u64, own: PeerId, end: RaftIndex) -> Self {
         Self {
             number,
@@ -121,18 +121,18 @@ impl FreshnessCheck {
         }
     }
 
-    /// Returns the number that identifies replies to this survey.
+    /// Returns the number that identifies replies to this check.
     pub fn number(&self) -> u64 {
         self.number
     }
 
-    /// Returns the start time of the survey. A successful survey proves that the metadata was current at that
+    /// Returns the start time of the check. A successful check proves that the metadata was current at that
     /// time.
     pub fn started_ms(&self) -> u64 {
         self.requested_ms
     }
 
-    /// Whether the next survey is due.
+    /// Whether the next check is due.
     pub fn is_next_due(&self, now_ms: u64) -> bool {
         now_ms >= self.requested_ms + FRESHNESS_CHECK_INTERVAL_MS
     }
@@ -142,7 +142,7 @@ impl FreshnessCheck {
         self.requested.insert(node)
     }
 
-    /// Allows the request to be resent to all nodes, unless that was done very recently. The survey keeps its
+    /// Allows the request to be resent to all nodes, unless that was done very recently. The check keeps its
     /// number and start time.
     pub fn repeat(&mut self, now_ms: u64) {
         if now_ms >= self.repeated_ms + REPEAT_MS {

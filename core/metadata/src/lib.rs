@@ -8,8 +8,8 @@
 //! - `placement`: replica assignment.
 //! - `snapshot`: the view of the metadata that every shard reads.
 //! - `producer_ids`, `security`, `store`, `mirror` and `client_metrics`.
-//! - `recency`: limits how long a node may use ACLs that could be stale.
-//! - `first_users`: the initial users of a new cluster.
+//! - `freshness`: limits how long a node may use ACLs that could be stale.
+//! - `initial_users`: the initial users of a new cluster.
 //!
 //! The state and the controller are on shard 0, which publishes the snapshot to all shards at most once per
 //! shard step.

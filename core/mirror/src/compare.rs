@@ -1,11 +1,11 @@
 //! Compares the offset, timestamp, key, value and headers of each record of a partition and its source. Pure.
 //!
 //! Both sides compact on their own, so a compacted partition may have a record on one side only. The last such record
-//! of each key is a *suspect*. Both sides are then read again, up to their current ends:
-//! - A suspect value is a difference unless a later record has replaced it.
-//! - A suspect tombstone is a difference if the other side still serves an older value.
+//! of each key is *unmatched*. Both sides are then read again, up to their current ends:
+//! - An unmatched value is a difference unless a later record has replaced it.
+//! - An unmatched tombstone is a difference if the other side still serves an older value.
 //!
-//! Invariant: memory is bounded. If there are too many suspects, the keys are compared in several passes.
+//! Invariant: memory is bounded. If too many records are unmatched, the keys are compared in several passes.
 
 use std::collections::{HashMap, VecDeque};
 use std::hash::{BuildHasher, RandomState};
@@ -17,7 +17,7 @@ use chronik_wal::compress::DecompressCaps;
 use chronik_wal::records::Records;
 use serde::{Deserialize, Serialize};
 
-/// Maximum number of suspects in one pass. They take about 32 MiB.
+/// Maximum number of unmatched records in one pass. They take about 32 MiB.
 const SUSPECTS_MAX: usize = if cfg!(test) { 4 } else { 450_000 };
 
 /// The result for one partition.
@@ -200,7 +200,7 @@ pub(super) fn compare(
     Ok(())
 }
 
-/// Compares both sides in offset order. Returns the suspects by key, or `None` if there are too many.
+/// Compares both sides in offset order. Returns the unmatched records by key, or `None` if there are too many.
 fn merge(
     mut scans: [Scan<'_>; 2],
     scope: &Scope,
@@ -237,7 +237,7 @@ fn merge(
     Ok(Some(suspects))
 }
 
-/// Records the last record of each suspect's key on one side, which has been compared up to `compared_to`.
+/// Records the last record of each unmatched key on one side, which has been compared up to `compared_to`.
 fn find_last(
     log: &mut dyn Log,
     side: usize,

@@ -138,7 +138,7 @@ impl Shard {
                 );
             }
         }
-        // A node that has withdrawn is not listed to clients, so its peers report the reason too.
+        // A self-fenced node is not listed to clients, so its peers report the reason too.
         for (node, fitness) in
             context.fitness.nodes.iter().filter(|(node, fitness)| **node == own || fitness.is_withdrawn)
         {

@@ -1,14 +1,14 @@
 //! Creates new partitions a few at a time.
 //!
-//! A Raft group is most expensive while it is *young*, that is, just after its creation: it ticks, holds an
+//! A Raft group is most expensive while it is *starting*, that is, just after its creation: it ticks, holds an
 //! election, and sends heartbeats until it becomes quiescent. Starting a thousand Raft groups at once takes a
 //! shard longer than an election timeout. Leaders then step down, the groups never become quiescent, and the
 //! shard does not recover. A shard therefore creates a bounded number of Raft groups per step, and creates
-//! more only as young groups become quiescent.
+//! more only as starting groups become quiescent.
 //!
 //! In each partition, one replica is chosen to campaign first, and that replica determines when the partition
 //! starts. Each other replica is created when it receives a message from the first candidate, when its shard
-//! has few young groups, or after a timeout.
+//! has few starting groups, or after a timeout.
 //!
 //! Invariant: every queued partition is created, unless its topic has been deleted by then. If the process
 //! exits first, the partition is created at the next startup.
@@ -22,13 +22,13 @@ use super::context::ShardContext;
 
 /// Maximum number of partitions created per step, which takes a few milliseconds.
 pub(super) const CREATED_PER_STEP_MAX: usize = 64;
-/// When a shard has this many young Raft groups, it creates a queued replica only when a message arrives for
+/// When a shard has this many starting Raft groups, it creates a queued replica only when a message arrives for
 /// that replica.
 const STARTING_MAX: usize = 256;
-/// While a shard has fewer young Raft groups than this, it creates replicas without waiting for a message
+/// While a shard has fewer starting Raft groups than this, it creates replicas without waiting for a message
 /// from the first candidate.
 const EAGER_START_THRESHOLD: usize = 64;
-/// Time after which a Raft group stops counting as young. The limit is needed because a group that receives
+/// Time after which a Raft group stops counting as starting. The limit is needed because a group that receives
 /// writes may never become quiescent.
 const STARTING_MS: u64 = 1_000;
 /// Maximum time that a replica waits for a message from the first candidate before it is created anyway.
@@ -83,7 +83,7 @@ impl PartitionCreation {
         self.waiting.contains_key(&group)
     }
 
-    /// Returns whether queued partitions may be created. Also stops counting quiescent Raft groups as young, so
+    /// Returns whether queued partitions may be created. Also stops counting quiescent Raft groups as starting, so
     /// that more partitions can be created.
     pub(super) fn begin_step(&mut self, context: &ShardContext) -> bool {
         if self.waiting.is_empty() || context.driver.is_overloaded() {

@@ -1,6 +1,6 @@
 //! One shard: a set of partitions with their Raft groups and one WAL, as a pure state machine.
 //!
-//! `(event, now) → outputs`. A [`Shard`] reads no clock and uses no files or sockets: `crate::runtime` feeds
+//! `(event, now) → outputs`. A [`Shard`] reads no clock and uses no files or sockets: the runtime feeds
 //! it events and executes its [`Outputs`]. The simulator under `tests/` runs the same struct.
 //!
 //! # Components

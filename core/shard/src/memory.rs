@@ -5,7 +5,7 @@
 //! three quarters of it. A node whose memory is filled by producers can therefore still replicate from
 //! leaders on other nodes, which are waiting for its acknowledgements. Likewise, a node that is busy
 //! replicating can still serve producers. A produced batch that does not fit waits at the client. An entry
-//! that does not fit waits at the leader, which sends it again (`chronik_raft::driver::Room`).
+//! that does not fit waits at the leader, which sends it again (`chronik_raft::driver::MemoryCapacity`).
 //!
 //! A batch larger than half the budget may exceed the budget, one batch at a time (`may_exceed_budget`).
 //!

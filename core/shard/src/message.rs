@@ -354,7 +354,7 @@ pub enum Reply {
     MirrorPositions(Vec<Option<MirrorPosition>>),
     /// The size of every partition of the shard.
     Sizes(Vec<PartitionSize>),
-    /// The reply to [`Request::Objects`], with the shard's figures.
+    /// The reply to [`Request::Objects`], with the shard's statistics.
     Objects(Vec<crate::PartitionObjects>, Option<Box<crate::TieringStats>>),
     /// The reply to [`Request::Activity`]. Each partition has its bytes per second in and out.
     Activity(Box<crate::report::Totals>, Vec<(crate::partition::PartitionName, [u64; 2])>),

@@ -70,7 +70,7 @@ pub struct GroupPage {
     pub offsets_max: usize,
 }
 
-/// The reply to an [`ReportRequest`].
+/// The reply to a [`ReportRequest`].
 #[derive(Clone, Debug)]
 pub struct ShardReport {
     /// The shard.

@@ -1,4 +1,4 @@
-//! One shard step (a "turn"). A step handles the effects of all pending events together, and results in one
+//! One shard step. A step handles the effects of all pending events together, and results in one
 //! round of Raft ready handling, one WAL write and one batch of replies.
 //!
 //! ```text

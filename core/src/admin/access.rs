@@ -6,7 +6,7 @@
 //! plain HTTP, [authorization]     needs DESCRIBE on the cluster; unauthenticated clients are User:ANONYMOUS
 //! HTTPS                           needs a certificate, password or bearer token, and DESCRIBE if ACLs are on
 //! ```
-//! Runs on the endpoint's threads. Passwords and ACLs are those of the Kafka listeners (`security/`), taken
+//! Runs on the endpoint's threads. Passwords and ACLs are those of the Kafka listeners (`crate::security`), taken
 //! from this node's latest metadata. The console verifies credentials with an instance of its own.
 
 use std::net::IpAddr;

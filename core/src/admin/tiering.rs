@@ -51,7 +51,7 @@ const GAUGES: [Family<Read>; 4] = [
     ),
 ];
 
-/// Returns the figures of every shard that has responded.
+/// Returns the statistics of every shard that has responded.
 pub(super) fn stats(responses: &Replies) -> Vec<&TieringStats> {
     responses.reports.iter().filter_map(|report| report.totals.tiering.as_ref()).collect()
 }

@@ -6,7 +6,7 @@
 //!
 //! Responses that need only the metadata snapshot (Metadata, FindCoordinator, DescribeConfigs and similar)
 //! are built by pure functions `(snapshot, request, context) -> response`, so that they do not depend on
-//! another shard or node. Before a response names partition leaders, the `settle` module may wait briefly to
+//! another shard or node. Before a response names partition leaders, `cluster::leader_check` may wait briefly to
 //! check that those leaders are still reachable.
 //!
 //! The other handlers wait for a reply. Produce, Fetch, and the offset, group and transaction APIs wait for

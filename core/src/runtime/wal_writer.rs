@@ -32,7 +32,7 @@ const DIRECT_FILE_IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum number of partition files open for direct writes.
 const DIRECT_FILES_MAX: usize = 256;
 
-/// Performs WAL writes (each is one "turn") on the event loop.
+/// Performs WAL writes on the event loop.
 #[derive(Default)]
 pub(super) struct WalWriter {
     /// The slot number and the open file of the current WAL segment. The file is closed when a write goes to

@@ -5,14 +5,14 @@
 //!
 //! # Files, in reading order
 //! 1. [`access`]: the connection settings. [`error`]: the error type.
-//! 2. [`transport`], `login`, [`connection`]: one connection to one node. `probe` diagnoses why a listener
+//! 2. [`transport`], `sasl`, [`connection`]: one connection to one node. `probe` diagnoses why a listener
 //!    disconnected.
 //! 3. [`client`]: a request to any reachable node. [`brokers`]: partition leaders, and a request to one node.
-//! 4. [`send`]: an idempotent producer. [`read`]: a consumer of given partitions. [`offsets`], [`place`]:
+//! 4. [`producer`]: an idempotent producer. [`consumer`]: a consumer of given partitions. [`offsets`], [`position`]:
 //!    positions in partitions.
 //! 5. [`coordinator`]: requests to a group's coordinator. [`member`]: a member of a classic consumer group.
 //!    [`modern_group`]: describes consumer, share and streams groups. [`group`]: a group of any type.
-//! 6. [`signpost`]: finds the admin endpoint of a chronik node on this machine.
+//! 6. [`local_admin`]: finds the admin endpoint of a chronik node on this machine.
 //!
 //! # Invariants
 //! - Every connect, read and write has a timeout, and the length of a response is checked before it is read.

@@ -1,8 +1,8 @@
 //! Finds the admin endpoint of a local node from the node's Kafka address.
 //!
 //! A node rejects Kafka clients until it is registered in a formed cluster. Its admin endpoint reports what
-//! it is waiting for, but the admin address is known only from the node file. The node therefore creates a
-//! *signpost*: an otherwise unused Unix socket in the abstract namespace whose name contains both addresses.
+//! it is waiting for, but the admin address is known only from the node file. The node therefore creates an
+//! *advertisement*: an otherwise unused Unix socket in the abstract namespace whose name contains both addresses.
 //! The `cluster` commands read these names from `/proc/net/unix`. The socket needs no file, disappears with
 //! the process, and is visible exactly where the node's loopback addresses are (in the same network
 //! namespace).
@@ -17,15 +17,15 @@ const PREFIX: &str = "chronik/";
 /// The kernel's list of Unix socket names. Abstract names are prefixed with `@`.
 const UNIX_SOCKETS_PATH: &str = "/proc/net/unix";
 
-/// The signposts of one node. Dropping this removes them.
+/// The advertisements of one node. Dropping this removes them.
 #[derive(Debug)]
 pub struct AdminAdvertisements {
     _sockets: Vec<UnixDatagram>,
 }
 
 impl AdminAdvertisements {
-    /// Creates one signpost per Kafka address. Failures are ignored, since only the `cluster` commands use
-    /// signposts.
+    /// Creates one advertisement per Kafka address. Failures are ignored, since only the `cluster` commands use
+    /// advertisements.
     #[must_use]
     pub fn publish(kafka: impl Iterator<Item = SocketAddr>, admin: SocketAddr) -> Self {
         let advertisement = |kafka: SocketAddr| {
@@ -95,7 +95,7 @@ mod tests {
 
     #[test]
     fn advertisement_is_found_by_kafka_address_until_dropped() {
-        // Keep the port bound during the test, so that no other test creates a signpost for the same address.
+        // Keep the port bound during the test, so that no other test creates an advertisement for the same address.
         let held = UdpSocket::bind("127.0.0.1:0").unwrap();
         let (kafka, admin) = (held.local_addr().unwrap(), address("127.0.0.1:9644"));
         let advertisements = AdminAdvertisements::publish([kafka].into_iter(), admin);

@@ -8,7 +8,7 @@
 //!   `error`.
 //! - `request` and `response`: the entry points for decoding and encoding.
 //! - The hand-written messages: `produce`, `fetch`, `fetch_response`, `metadata`, `metadata_response`,
-//!   `api_versions`, `create_topics` (versions 0 and 1), `newer` and `offsets_by_id` (versions newer than
+//!   `api_versions`, `create_topics` (versions 0 and 1), `kafka_4_4` and `offsets_by_id` (versions newer than
 //!   `kafka_protocol` supports), `modern` (declared with `flexible`).
 //! - `shape` and its tables in `shapes`: all other messages are handled by the `kafka_protocol` crate. These
 //!   modules validate a message's layout before that crate decodes it.

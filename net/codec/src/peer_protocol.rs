@@ -4,10 +4,10 @@
 
 /// Oldest inter-node protocol version that this build supports.
 pub const VERSION_MIN: u16 = 1;
-/// Newest inter-node protocol version that this build supports. Version 2 added longer frames, sent in pieces
+/// Newest inter-node protocol version that this build supports. Version 2 added longer frames, sent in fragments
 /// ([`FRAGMENTS_FROM`]).
 pub const VERSION_MAX: u16 = REPLICA_VERIFICATION_FROM;
-/// First protocol version that supports sending frames in pieces.
+/// First protocol version that supports sending frames in fragments.
 pub const FRAGMENTS_FROM: u16 = 2;
 /// First version whose nodes can read the logs of compacted topics.
 pub const COMPACTION_FROM: u16 = 3;
@@ -38,9 +38,9 @@ pub const REPLICA_VERIFICATION_FROM: u16 = 15;
 
 /// Maximum size of a frame's table and parts. A topic may permit record batches as large as a client request
 /// (core/docs/safety.md, rule 24), so the limit allows for one such batch plus 2 MiB of metadata. Raft
-/// combines several entries in one message only up to 1 MiB. Large frames are sent in pieces.
+/// combines several entries in one message only up to 1 MiB. Large frames are sent in fragments.
 pub const BODY_BYTES_MAX: usize = 102 << 20;
-/// Maximum body size of a frame that is not split into pieces. This limit applies to every frame sent to a
+/// Maximum body size of a frame that is not split into fragments. This limit applies to every frame sent to a
 /// node that uses protocol version 1.
 pub const UNFRAGMENTED_BODY_BYTES_MAX: usize = 34 << 20;
 

@@ -108,7 +108,7 @@ impl Pipeline {
         Some(request_bytes)
     }
 
-    /// Discards all requests, because nothing after an [`Answer::Last`] gets a response. Returns the bytes of
+    /// Discards all requests, because nothing after a [`Response::Last`] gets a response. Returns the bytes of
     /// the in-flight requests. Sequence numbers keep increasing, so a late response finds no slot.
     pub(super) fn discard_all(&mut self) -> usize {
         self.first += self.slots.len() as u64;

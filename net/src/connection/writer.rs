@@ -106,7 +106,7 @@ async fn send(shared: &Shared, socket: &Transport, counters: &Counters) -> std::
     };
     let sending = poll_fn(|context| {
         // Poll the event until it is pending, only to register the waker. Whether a close was requested is
-        // read from `ending`.
+        // read from `close_mode`.
         while pin!(shared.writer_close_requested.wait()).poll(context).is_ready() {}
         if shared.close_mode() == Some(CloseMode::Abort) {
             return Poll::Ready(Ok(0));

@@ -3,7 +3,7 @@
 //!
 //! ```text
 //! first piece   the frame's fields and group; one part: kind u8, zero u8, part count u16, body bytes u32 (little-endian)
-//! later pieces  the frame's body (see `frame.rs`), split at arbitrary positions
+//! later pieces  the frame's body (see `frame/mod.rs`), split at arbitrary positions
 //! ```
 //! A peer connection sends one split frame at a time. Later frames of the same Raft group wait for it,
 //! because if one append overtook another, the leader would have to send all of the appends again.

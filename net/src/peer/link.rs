@@ -337,7 +337,7 @@ async fn run(core: Rc<Core>, mut random: impl FnMut() -> u64) {
         core.on_disconnect(was_up, reason);
         let pause_ms = backoff.fail(random());
         if was_up {
-            // Discard `wake` calls that were made before this connection closed, because the connection
+            // Discard `skip_backoff` calls that were made before this connection closed, because the connection
             // already satisfied them.
             core.wake.take();
         }

@@ -4,12 +4,12 @@
 //! - [`executor`] starts the shards, and `event_loop` runs them.
 //! - [`disk`] performs their file writes.
 //! - [`mailbox`] is the only way to send a message to a shard.
-//! - [`safety`] limits the delay of a wake-up.
+//! - [`wakeup_timer`] limits the delay of a wake-up.
 //! - [`event`] wakes tasks within a shard.
 //! - [`helper`] runs blocking work on other threads.
 //! - [`writev`] sends without copying.
 //! - [`clock`] reads the clocks.
-//! - [`seldom`] rate-limits warnings.
+//! - [`rate_limit`] rate-limits warnings.
 //! - [`preflight`] checks system requirements before start-up.
 //! - [`signal`] requests a clean shutdown, and [`panics`] aborts the process on a panic.
 

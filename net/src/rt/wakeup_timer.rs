@@ -1,9 +1,9 @@
-//! The safety timer: a periodic timer that wakes a shard on glommio, so that no wake-up is delayed by more
+//! The wake-up timer: a periodic timer that wakes a shard on glommio, so that no wake-up is delayed by more
 //! than the timer's interval. chronik's own event loop needs no such timer, and only measures how late its
 //! ordinary timers fire.
 //!
 //! glommio can put its thread to sleep (park) although tasks are runnable (core/docs/design.md, Runtime). The
-//! safety timer ends any such sleep. It fires every [`ACTIVE_INTERVAL_MS`] while the shard has outstanding
+//! wake-up timer ends any such sleep. It fires every [`ACTIVE_INTERVAL_MS`] while the shard has outstanding
 //! work, and for a short time afterwards. Otherwise it fires every [`QUIET_INTERVAL_MS`], so that an idle
 //! shard uses almost no CPU but never hangs forever. [`super::executor::run_shards`] starts one timer on each
 //! glommio shard, and all of the timer's state is shard-local.
@@ -52,7 +52,7 @@ fn with<R>(action: impl FnOnce(&Rc<WakeupTimer>) -> R) -> Option<R> {
     TIMEKEEPER.with(|cell| cell.borrow().as_ref().map(action))
 }
 
-/// Counters of the shard's safety timer.
+/// Counters of the shard's wake-up timer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SafetyStats {
     /// Ticks of the timer.
@@ -80,7 +80,7 @@ pub fn stats() -> SafetyStats {
     .unwrap_or_default()
 }
 
-/// Guard that keeps the shard's safety timer at its short interval.
+/// Guard that keeps the shard's wake-up timer at its short interval.
 #[derive(Debug)]
 pub struct Outstanding {
     _private: (),

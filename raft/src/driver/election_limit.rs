@@ -83,7 +83,7 @@ impl Default for ElectionLimit {
 }
 
 impl ElectionLimit {
-    /// Creates a gate whose permits last `permit_ms`.
+    /// Creates a limit whose permits last `permit_ms`.
     pub(super) fn new(permit_ms: u64) -> Self {
         Self { permit_ms, ..Self::default() }
     }

@@ -9,7 +9,7 @@
 //!
 //! | situation | delay of the first attempt |
 //! |-----------|----------------------------|
-//! | the leader's process is gone (`refused`) | rank × 100 ms |
+//! | the leader's process is gone (connection refused) | rank × 100 ms |
 //! | the connection is closed or silent | 30 ms + rank × 100 ms; a message from the leader postpones the election |
 //!
 //! These delays apply to an election timeout of 300 ms, and scale up with longer timeouts.
@@ -153,7 +153,7 @@ impl Driver {
     }
 
     /// Returns whether the group may start an election now, given the limit on concurrent elections
-    /// ([`super::gate`]). If not, the group is queued until it gets a permit. A group that cannot reach a
+    /// ([`super::election_limit`]). If not, the group is queued until it gets a permit. A group that cannot reach a
     /// quorum needs no permit, because it sends nothing.
     pub(super) fn is_admitted(&mut self, slot: usize, cause: Cause) -> bool {
         if !self.group_at(slot).has_reachable_quorum() || self.election_limit.admit(slot, cause, self.now_ms)

@@ -2,11 +2,11 @@
 //! once is called a visit.
 //!
 //! There is one driver per shard, owned by the shard's event loop (the pump). The driver is pure: time, the
-//! WAL and the network appear only as arguments and results. A `WalWriteNumber` identifies one WAL write,
-//! which the code also calls a `turn`. One shard step looks like this:
+//! WAL and the network appear only as arguments and results. A `WalWriteNumber` identifies one WAL write.
+//! One shard step looks like this:
 //!
 //! ```text
-//!   step(..)  propose(..)  tick(now)  on_durable(turn)  on_entries_fetched(..)     in any order
+//!   step(..)  propose(..)  tick(now)  on_durable(..)  on_entries_fetched(..)       in any order
 //!        └────────┴─────────────┴────────────┴──────────────┘
 //!                                │ marks groups dirty
 //!                 run_ready(wal, out)  until it reports that no work is left
@@ -14,7 +14,7 @@
 //!      out.messages  → send to peers immediately (a leader's messages do not wait for its own disk)
 //!      out.committed → apply before the next call to the driver, which counts them as applied
 //!      out.leadership, fetches, installed, compacted
-//!      wal.submit    → one write, one fdatasync; when it returns: on_durable(turn)
+//!      wal.submit    → one write, one fdatasync; when it returns: on_durable(write_number)
 //! ```
 //!
 //! Invariants:

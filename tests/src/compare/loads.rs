@@ -202,7 +202,7 @@ impl Load {
                 pairing.column(kind),
                 super::table::number(first)
             ));
-            // For a rate-limited load, the first figure is the CPU time per message, so lower is better.
+            // For a rate-limited load, the first metric is the CPU time per message, so lower is better.
             if self.is_paced() { first.recip() } else { first }
         };
         let (last, others) = self.pairings().split_last().expect("a load has a pairing");
@@ -222,7 +222,7 @@ impl Load {
         rule.is_warm(&rates)
     }
 
-    /// Runs the load once and returns the measured figures.
+    /// Runs the load once and returns the metrics.
     pub fn run(&self, side: &mut Side, pairing: Pairing, plan: &Plan) -> Vec<Metric> {
         let mut metrics = self.run_for(side, pairing, self.time.unwrap_or(plan.load));
         if let Some(bytes) =
@@ -238,7 +238,7 @@ impl Load {
         metrics
     }
 
-    /// Runs the load for `time` and returns the figures. The warm-up uses the first figure to decide whether
+    /// Runs the load for `time` and returns the metrics. The warm-up uses the first metric to decide whether
     /// performance has levelled off.
     fn run_for(&self, side: &mut Side, pairing: Pairing, time: Duration) -> Vec<Metric> {
         side.create(self.topic, self.partitions, pairing.topic_configs(side.kind()));

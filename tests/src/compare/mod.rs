@@ -301,7 +301,7 @@ fn record(
 }
 
 impl Metric {
-    /// Creates a figure without a target.
+    /// Creates a metric without a target.
     #[must_use]
     pub fn new(scenario: &'static str, measure: &'static str, unit: &'static str, value: f64) -> Self {
         Self { scenario, measure, unit, value, target: None, is_saturated: false }

@@ -10,7 +10,7 @@ const CELLS: usize = 4;
 
 const SATURATED_NOTE: &str = "† The machine was saturated in at least one round.\n";
 
-/// All figures, in the order in which they were first added.
+/// All metrics, in the order in which they were first added.
 #[derive(Debug)]
 pub struct Table {
     /// The system that chronik is compared with.
@@ -46,7 +46,7 @@ impl Table {
         Self { peer, chart: Chart::default(), rows: Vec::new(), notes: Vec::new() }
     }
 
-    /// Adds a figure to its row.
+    /// Adds a metric to its row.
     pub fn add(&mut self, pairing: Pairing, kind: Kind, metric: Metric) {
         let same = |row: &Row| row.scenario == metric.scenario && row.measure == metric.measure;
         let at = self.rows.iter().position(same).unwrap_or_else(|| {

@@ -26,7 +26,7 @@ pub enum Validity {
     Expired,
 }
 
-/// Issues a client certificate, signed by the CA whose `ca.pem` and `ca.key` are in `create_ca`.
+/// Issues a client certificate, signed by the CA whose `ca.pem` and `ca.key` are in `authority`.
 #[must_use]
 pub fn issue(authority: &Path, directory: &Path, name: &str, time: Validity) -> Files {
     let (certificate, key) =

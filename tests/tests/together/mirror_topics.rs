@@ -195,7 +195,7 @@ fn a_cluster_is_moved_through_a_kill_and_keeps_its_offsets() {
         (vec![1; 4], vec![3, 0, 0])
     );
 
-    // A new producer draws the id that the source's producer had.
+    // A new producer gets the id that the source's producer had.
     let leader = cluster.leader("orders", 0);
     let leader = &mut cluster.connect(leader);
     let written =

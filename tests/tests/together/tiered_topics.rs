@@ -1,5 +1,5 @@
 //! Tiered topics on one node with a directory as its store: Kafka's validation and offsets, transactions,
-//! share groups, rate limits, and a store that is damaged or misconfigured.
+//! share groups, rate limits, and a store that is corrupt or misconfigured.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;

@@ -75,8 +75,8 @@ fn wal_on_another_disk_is_found_after_restart_and_can_be_moved() {
     broker.stop_cleanly();
 }
 
-/// In the archive, the WAL is in the subdirectory `separate_wal_dir`. The WAL path recorded in the data directory does
-/// not exist.
+/// In the archive, the WAL is in the subdirectory "apart". The WAL path recorded in the data directory does not
+/// exist.
 #[test]
 fn stored_directory_with_a_separate_wal_opens_intact() {
     let _machine = lock::machine_shared();

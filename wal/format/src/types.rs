@@ -65,7 +65,7 @@ number! {
     WalSeq(u64)
 }
 number! {
-    /// Sequence number of a WAL write (a *turn*): the data that one fdatasync makes durable. Starts at 1 on
+    /// Sequence number of a WAL write: the data that one fdatasync makes durable. Starts at 1 on
     /// each shard.
     WalWriteNumber(u64)
 }

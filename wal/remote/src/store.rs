@@ -32,7 +32,7 @@ const BYTES_PER_S_MIN: u64 = 256 << 10;
 /// The time for a request that lists a directory. A sweep that times out keeps its progress.
 const LIST_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// Time for which a failed request keeps its place. This limits the request rate while a store rejects them.
+/// Time for which a failed request keeps its permit. This limits the request rate while a store rejects them.
 const FAILURE_PAUSE: Duration = Duration::from_millis(200);
 /// While the store is overloaded, the pause grows with the time for which it has been, up to this limit.
 const THROTTLED_PAUSE_MAX: Duration = Duration::from_secs(5);
@@ -160,7 +160,7 @@ impl Shared {
             StoreRequest::Delete(_) => (&self.writes, REQUEST_TIMEOUT),
             StoreRequest::Sweep(..) => (&self.writes, LIST_TIMEOUT),
         };
-        // Clients wait for reads, so those must fail in time even while all places are taken.
+        // Clients wait for reads, so those must fail in time even while all permits are taken.
         let wait = if std::ptr::eq(queue, &self.reads) { REQUEST_TIMEOUT } else { LIST_TIMEOUT };
         let _permit = with_timeout(wait, async { Ok(queue.acquire().await) }).await?;
         self.with_backoff(limit, Box::pin(self.client.execute(request))).await

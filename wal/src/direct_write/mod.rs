@@ -1,5 +1,5 @@
 //! Direct writes: decides which large batches are written straight to their final position in the partition
-//! file, and where (core/docs/large-batches.md). Identifiers call this *placing*.
+//! file, and where (core/docs/large-batches.md).
 //!
 //! Pure; part of the shard's WAL. A partition gets a direct-write region ([`DirectWriteRegion`]), which is preallocated
 //! space at the end of its active segment, when its files have caught up with its Raft log. From then on, the

@@ -41,7 +41,7 @@ pub use sim::SimDisk;
 use crate::shard_wal::{WalError, WalWrite};
 use crate::types::WalWriteNumber;
 
-/// The device through which a shard's WAL task performs WAL writes (turns). Each shard runtime has its own
+/// The device through which a shard's WAL task performs WAL writes. Each shard runtime has its own
 /// implementation.
 #[allow(async_fn_in_trait, reason = "used only within one shard")]
 pub trait WalDevice {

@@ -45,7 +45,7 @@ use crate::types::WalWriteNumber;
 /// buffer of each size is kept.
 const POOLED_BLOCKS_MAX: usize = 16;
 
-/// Performs the WAL writes (turns) of one shard.
+/// Performs the WAL writes of one shard.
 pub struct UringWalWriter<P> {
     /// Yields to other tasks between the steps of a long copy.
     pause: P,

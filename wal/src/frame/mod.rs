@@ -1,10 +1,10 @@
-//! The on-disk format of the shard WAL: segment header, turn header and frame. A *turn* is one WAL write. A
+//! The on-disk format of the shard WAL: segment header, WAL write header and frame. A
 //! *slot* is a file that holds one WAL segment at a time, and is reused for later segments. This module
 //! contains only layouts and checksums. All numbers are little-endian.
 //!
 //! ```text
-//! segment   | header block, 4 KiB | turn | turn | … | turn with an end frame | unused |
-//! turn      | turn header | frame | frame | … | zeros up to a multiple of 4 KiB |
+//! segment   | header block, 4 KiB | write | write | … | write with an end frame | unused |
+//! write     | write header | frame | frame | … | zeros up to a multiple of 4 KiB |
 //! frame     | frame header | payload |
 //! ```
 //!
@@ -187,7 +187,7 @@ impl SegmentHeader {
     }
 }
 
-/// The header of one WAL write (turn).
+/// The header of one WAL write.
 #[derive(Clone, Copy, Debug, FromBytes, IntoBytes, KnownLayout, Immutable, Unaligned)]
 #[repr(C)]
 pub struct WalWriteHeader {
@@ -208,7 +208,7 @@ pub struct WalWriteHeader {
 pub const WAL_WRITE_HEADER: usize = size_of::<WalWriteHeader>();
 const _: () = assert!(WAL_WRITE_HEADER == 48);
 
-/// The contents of the header of one WAL write (turn).
+/// The contents of the header of one WAL write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WalWriteInfo {
     /// The number of this WAL write.

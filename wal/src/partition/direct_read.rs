@@ -1,8 +1,8 @@
 //! Large reads that bypass the page cache, for data that is not cached. They use reusable buffers, which
 //! avoids allocating cache pages and filling page tables.
 //!
-//! Each read fetches more than was requested. The extra bytes (a *read-ahead piece*) stay in the buffer for
-//! the next sequential read. The node keeps a limited number of these pieces. If more partitions than that
+//! Each read fetches more than was requested. The extra bytes (a *read-ahead chunk*) stay in the buffer for
+//! the next sequential read. The node keeps a limited number of these chunks. If more partitions than that
 //! are being read alternately, a read fetches only what was requested.
 //!
 //! Usually a range is read once, by one lagging consumer. A read goes through the page cache instead in these
@@ -48,9 +48,9 @@ const BUFFERS_MAX: usize = 32;
 /// Maximum number of free buffers to keep when no buffer is in use. As long as any buffer is in use, all free
 /// buffers are kept, because the kernel must zero a new buffer, and that is a third of the cost of a read.
 const BUFFERS_KEPT_MAX: usize = 4;
-/// Maximum number of read-ahead pieces waiting to be requested, across all partitions of the node.
+/// Maximum number of read-ahead chunks waiting to be requested, across all partitions of the node.
 const AHEAD_MAX: usize = 8;
-/// Number of other reads after which an unrequested read-ahead piece may be discarded.
+/// Number of other reads after which an unrequested read-ahead chunk may be discarded.
 const AHEAD_READS_MAX: u64 = 64;
 /// Size of the units that [`UncachedReadTracker`] tracks, with two bits each.
 const UNIT_BYTES: usize = 64 << 10;
@@ -102,10 +102,10 @@ pub(super) struct ReadBuffers {
     ahead: Mutex<ReadAhead>,
 }
 
-/// The read-ahead pieces that are waiting to be requested.
+/// The read-ahead chunks that are waiting to be requested.
 #[derive(Default)]
 struct ReadAhead {
-    /// The pieces, oldest first.
+    /// The chunks, oldest first.
     pieces: Vec<ReadAheadChunk>,
     /// Number of reads so far.
     reads: u64,
@@ -113,13 +113,13 @@ struct ReadAhead {
 
 struct ReadAheadChunk {
     segment: u64,
-    /// The value of the read counter when this piece was read.
+    /// The value of the read counter when this chunk was read.
     read: u64,
     loaded: LoadedRange,
 }
 
 impl ReadAhead {
-    /// Removes and returns the oldest piece if it has waited for more than `reads` reads.
+    /// Removes and returns the oldest chunk if it has waited for more than `reads` reads.
     fn evict_oldest(&mut self, reads: u64) -> Option<ReadAheadChunk> {
         let oldest = self.pieces.first()?;
         (oldest.read + reads < self.reads).then(|| self.pieces.remove(0))
@@ -158,7 +158,7 @@ impl ReadBuffers {
         Some(pooled)
     }
 
-    /// Returns a buffer for a read. If all are in use, reclaims one from a read-ahead piece that has waited
+    /// Returns a buffer for a read. If all are in use, reclaims one from a read-ahead chunk that has waited
     /// too long.
     fn acquire_for_read(self: &Arc<Self>) -> Option<PooledBuffer> {
         self.acquire().or_else(|| {
@@ -168,7 +168,7 @@ impl ReadBuffers {
         })
     }
 
-    /// Counts a read, and returns whether another read-ahead piece can be kept.
+    /// Counts a read, and returns whether another read-ahead chunk can be kept.
     fn may_read_ahead(&self) -> bool {
         let mut ahead = lock(&self.ahead);
         ahead.reads += 1;
@@ -180,7 +180,7 @@ impl ReadBuffers {
         has_capacity
     }
 
-    /// Returns the read-ahead bytes at the start of `wanted`, if there are enough to be worth using. A piece
+    /// Returns the read-ahead bytes at the start of `wanted`, if there are enough to be worth using. A chunk
     /// that extends beyond `wanted` is kept.
     fn take_read_ahead(&self, segment: u64, wanted: &Range<u64>) -> Option<LoadedRange> {
         let mut ahead = lock(&self.ahead);
@@ -188,7 +188,7 @@ impl ReadBuffers {
             let range = &piece.loaded.range;
             let end = range.end.min(wanted.end);
             let available_bytes = end.saturating_sub(wanted.start);
-            // A first batch that the piece cuts off would be read through the page cache.
+            // A first batch that the chunk cuts off would be read through the page cache.
             let has_batch = || {
                 let header = peek(&piece.loaded.bytes[(wanted.start - range.start) as usize..]);
                 header.map_or(0, |info| info.size_bytes).max(UNCACHED_READ_BYTES_MIN) as u64
@@ -219,7 +219,7 @@ impl ReadBuffers {
         drop(gone);
     }
 
-    /// Discards the read-ahead pieces of a segment.
+    /// Discards the read-ahead chunks of a segment.
     pub(super) fn forget(&self, segment: u64) {
         let of_segment = |piece: &mut ReadAheadChunk| piece.segment == segment;
         let forgotten: Vec<_> = lock(&self.ahead).pieces.extract_if(.., of_segment).collect();

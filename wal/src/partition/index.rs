@@ -7,7 +7,7 @@
 //! ```text
 //! header (32 bytes): magic "CHRNSIDX", version u16, entry bytes u16, crc32c u32 of the rest of the header,
 //!                    base offset i64, first raft index u64
-//! entry  (32 bytes): position u32, offset delta u32, index delta u32, other entries u32, max timestamp i64,
+//! entry  (32 bytes): position u32, offset delta u32, index delta u32, non-batch count u32, max timestamp i64,
 //!                    zero u32, crc32c u32 of the 28 bytes before, seeded by the header's checksum
 //! ```
 //!

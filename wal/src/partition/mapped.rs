@@ -54,7 +54,7 @@ impl IdleWindows {
 /// A mapping and the holders of its windows.
 pub(super) struct MappedLog {
     map: Arc<dyn Mapping>,
-    /// Tracks the reads that bypassed the page cache: see [`super::uncached_reads`].
+    /// Tracks the reads that bypassed the page cache: see [`super::direct_read`].
     pub(super) uncached_reads: UncachedReadTracker,
     /// Per window: the number of holders, and the [`QUEUED`] bit.
     holders: Box<[AtomicU32]>,

@@ -15,9 +15,9 @@
 //!     partition.metadata                  the topic id
 //! ```
 //!
-//! Reading order: this file, `segment`, `write` (built on `append`), `ahead`, `read` (built on `view`,
+//! Reading order: this file, `segment`, `write` (built on `append`), `preallocate`, `read` (built on `view`,
 //! `mapped`, `direct_read`, `index`), `retention`, `open` (built on `open_segment`, `scan`), `salvage`,
-//! `find_batch_beyond_wal`, `set_aside`, `delete`. `jobs` is the code that helper threads run.
+//! `beyond_wal`, `set_aside`, `delete`. `jobs` is the code that helper threads run.
 //!
 //! `compact` rewrites the closed segments of a compacted topic without their superseded records, and corrupt
 //! segments from other replicas. `verify` reads for the scrubber.

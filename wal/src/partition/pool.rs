@@ -28,7 +28,7 @@ use crate::planted::{Bug, is_planted};
 /// Name of the pool's directory, next to the partition directories.
 pub(super) const DIRECTORY: &str = "segment.pool-delete";
 
-/// The pool uses at most `1 / SPARE_PART` of the free disk space that exceeds the disk reserve.
+/// The pool uses at most `1 / FREE_SPACE_DIVISOR` of the free disk space that exceeds the disk reserve.
 const FREE_SPACE_DIVISOR: u64 = 8;
 
 /// Limits of the segment pool.

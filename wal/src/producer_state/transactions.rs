@@ -1,5 +1,4 @@
-//! The transactions of one partition: the open ones, the aborted ones, and which producers may start one. In
-//! identifiers, an *admission* is the verification of a new transaction with its coordinator.
+//! The transactions of one partition: the open ones, the aborted ones, and which producers may start one.
 //!
 //! ```text
 //! first batch ─▶ verification with the coordinator ─▶ open: the last stable offset stops here ─▶ marker

@@ -1,4 +1,4 @@
-//! `chronik-server log dump FILE` for a WAL segment: prints its WAL writes (turns) and frames as
+//! `chronik-server log dump FILE` for a WAL segment: prints its WAL writes and frames as
 //! human-readable lines.
 
 use std::io::Write;

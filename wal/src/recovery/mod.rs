@@ -6,7 +6,7 @@
 //! the entry's size.
 //!
 //! A *slot* is a file that holds one WAL segment at a time. A segment is *live* while it holds data that
-//! recovery needs. Each WAL write (turn) carries a *durable mark*: the number of the newest write that was
+//! recovery needs. Each WAL write carries a *durable mark*: the number of the newest write that was
 //! durable when this write was created.
 //!
 //! Recovery follows these rules (core/docs/safety.md, rules 1 to 4):

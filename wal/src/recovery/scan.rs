@@ -1,4 +1,4 @@
-//! Reads the WAL writes (turns) of one segment and determines which are complete. Memory use is one read
+//! Reads the WAL writes of one segment and determines which are complete. Memory use is one read
 //! buffer (the *window*) plus one WAL write.
 //!
 //! Startup reads the whole WAL once, one window at a time. The reads bypass the page cache, as WAL writes do.

@@ -1,7 +1,7 @@
 //! Tracks which data in each WAL segment is still *live*, that is, needed by recovery. This determines when a
 //! segment may be recycled.
 //!
-//! Pure; part of the shard's WAL. Recovery fills the ledger in WAL order. Its size is bounded by the number
+//! Pure; part of the shard's WAL. Recovery fills the tracker in WAL order. Its size is bounded by the number
 //! of Raft groups times the number of live segments, regardless of the number of entries.
 
 use std::collections::{BTreeMap, BTreeSet};

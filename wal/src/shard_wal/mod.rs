@@ -1,6 +1,5 @@
 //! The WAL of one shard. Everything that the shard's Raft groups must make durable goes into one file, with
-//! one write and one fdatasync per group commit (core/docs/design.md, decisions 1 and 2). Identifiers call
-//! one such WAL write a *turn*.
+//! one write and one fdatasync per group commit (core/docs/design.md, decisions 1 and 2).
 //!
 //! The WAL is a sequence of segments, and a WAL write is a sequence of *frames*. Each segment is stored in a
 //! reusable file, called a *slot*. A segment is *live* while it holds data that recovery needs. After that it
@@ -10,7 +9,7 @@
 //! thread.
 //!
 //! ```text
-//! put_* ──▶ filling write ──(full, or segment full)──▶ sealed writes ──start_turn──▶ one in flight ──turn_done──▶ durable
+//! put_* ──▶ open write ──(full, or segment full)──▶ sealed ──start_write──▶ one in flight ──on_write_done──▶ durable
 //! next_job ──▶ helper thread prepares a segment in advance ──job_done──▶ prepared
 //! oldest_needs ──▶ flush, rewrite ──▶ put_checkpoint ──durable──▶ release_oldest ──▶ free slot ──▶ next_job
 //! ```

@@ -1,5 +1,5 @@
 //! Tracks which slots (reusable segment files) of a shard's WAL are live, prepared or free, and decides when
-//! to prepare the next segment. Pure; the I/O is in [`super::making`].
+//! to prepare the next segment. Pure; the I/O is in [`super::preparation`].
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;

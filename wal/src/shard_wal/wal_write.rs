@@ -1,4 +1,4 @@
-//! One WAL write (a *turn*): the data that a single write and a single fdatasync make durable. Pure. The
+//! One WAL write: the data that a single write and a single fdatasync make durable. Pure. The
 //! shard's WAL creates the write, and the runtime encodes it directly into the aligned buffer. That is the
 //! only time that the WAL copies record bytes.
 
@@ -49,7 +49,7 @@ impl Frame {
     }
 }
 
-/// One WAL write (turn), ready to be issued. `position` and `padded_len` are multiples of 4 KiB.
+/// One WAL write, ready to be issued. `position` and `padded_len` are multiples of 4 KiB.
 #[derive(Clone, Debug)]
 pub struct WalWrite {
     /// The slot's file.

@@ -1,4 +1,4 @@
-//! Compares a run with an earlier one. Shows the figures side by side with their ratio, and lists all
+//! Compares a run with an earlier one. Shows the metrics side by side with their ratio, and lists all
 //! differences between the runs, so that a change of settings or machine is not mistaken for a change in the
 //! broker.
 //!
@@ -135,7 +135,7 @@ pub struct Comparison {
     pub path: PathBuf,
     /// Seconds between the end of the earlier run and the end of this run.
     pub age_seconds: u64,
-    /// The figures.
+    /// The compared metrics.
     pub rows: Vec<Row>,
     /// Settings that differ and can affect the result.
     pub settings: Vec<Difference>,

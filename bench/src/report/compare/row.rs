@@ -1,4 +1,4 @@
-//! The figures of two runs, side by side with their ratio.
+//! The metrics of two runs, side by side with their ratio.
 
 use std::collections::BTreeSet;
 
@@ -9,7 +9,7 @@ use crate::report::format::{bytes, significant};
 /// A ratio that differs from 1 by no more than this counts as noise and is not highlighted.
 const RATIO_NOISE: f64 = 0.05;
 
-/// One figure, with its values in both runs.
+/// One metric, with its values in both runs.
 #[derive(Clone, Debug)]
 pub struct Row {
     /// Its name, with its unit.
@@ -23,7 +23,7 @@ pub struct Row {
     text: fn(f64) -> String,
 }
 
-/// Direction of a figure's change.
+/// Direction of a metric's change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Change {
     /// Better by more than run-to-run noise.

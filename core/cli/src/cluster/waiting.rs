@@ -2,7 +2,7 @@
 //! only "no node can be reached".
 //!
 //! A node opens its Kafka port once it is registered in a formed cluster. Until then, the reason is available
-//! from its admin endpoint, which `admin::signpost` locates.
+//! from its admin endpoint, which `local_admin::admin_of` locates.
 
 use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpStream, ToSocketAddrs};

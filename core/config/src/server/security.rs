@@ -1,7 +1,7 @@
 //! The security configuration of a node: TLS, SASL and authorization for listeners, peer connections and the
 //! admin endpoint.
 //!
-//! Reading order: the structs here, `words` (parsing of single values), `kafka` (Kafka's names for the
+//! Reading order: the structs here, `values` (parsing of single values), `kafka` (Kafka's names for the
 //! settings), `files` (certificates), `listener`, `bearer`, `node` (which build the structs), `warnings`,
 //! `described`.
 

@@ -76,7 +76,7 @@ pub enum ForwardRequest {
     },
 }
 
-/// The reply to an [`ForwardRequest`].
+/// The reply to a [`ForwardRequest`].
 #[derive(Clone, Debug)]
 pub enum ForwardReply {
     /// The replying node's bootstrap status.

@@ -5,7 +5,7 @@
 //! [ApiVersions] ─▶ SaslHandshake v1 ─▶ SaslAuthenticate … ─▶ any request ─▶ [SaslHandshake ─▶ … to reauthenticate]
 //!                  SaslHandshake v0 ─▶ raw tokens …       ─▶
 //! ```
-//! Pure. The state belongs to one connection and moves with it. `handlers::login` writes the responses.
+//! Pure. The state belongs to one connection and moves with it. `handlers::users::sasl` writes the responses.
 //!
 //! Invariants:
 //! - Until the client is authenticated, only the frames above are decoded.

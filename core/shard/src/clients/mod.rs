@@ -1,8 +1,8 @@
 //! Pending client requests: produce, fetch and offset requests.
 //!
 //! ```text
-//! produce ─▶ stalled (no capacity) ─▶ opening (being validated) ─▶ held (Raft takes no proposals) ─▶ proposed ─▶ acks ─▶ reply
-//!                                                                    ├─▶ doubted (out of sequence) ─▶ quorum contact ─┤
+//! produce ─▶ stalled (no capacity) ─▶ validation (on a helper) ──▶ held (Raft takes no proposals) ─▶ proposed ─▶ acks ─▶ reply
+//!                                                                    ├─▶ out of sequence ───────────▶ quorum contact ─┤
 //!                                                                    └─▶ begins a transaction ─▶ verification ────────┘
 //! fetch ─▶ read from memory or files ─▶ reply if enough; else wait until the high watermark moves or the fetch times out
 //! ```

@@ -1,4 +1,4 @@
-//! Transaction verification ("admission", KIP-890): a write that would begin a transaction in a partition
+//! Transaction verification (KIP-890): a write that would begin a transaction in a partition
 //! waits until the transaction coordinator has approved it.
 //!
 //! ```text

@@ -1,4 +1,4 @@
-//! Decompresses and validates ("opens") compressed batches that cannot be validated from their header alone.
+//! Decompresses and validates compressed batches that cannot be validated from their header alone.
 //! This happens before they are proposed. A helper thread does the work, one job at a time.
 //!
 //! `chronik_wal::batch::must_decompress` selects the batches. The job validates the whole batch and corrects its
@@ -80,7 +80,7 @@ impl ValidationQueue {
 #[derive(Debug)]
 pub struct ValidateJob(Vec<(BytesMut, Option<ProduceLimits>)>);
 
-/// A batch returned by an [`ValidateJob`].
+/// A batch returned by a [`ValidateJob`].
 #[derive(Debug)]
 pub struct ValidatedBatch {
     records: BytesMut,

@@ -3,7 +3,7 @@
 //! - **Held**: the batch's Raft group temporarily accepts no proposals, because a leadership transfer is in
 //!   progress, the new leader is not known yet, or too much of the log is uncommitted (core/docs/safety.md,
 //!   rule 12). The shard's other Raft groups are not affected.
-//! - **Out of sequence** ("doubted"): the batch's sequence number does not match the local producer state.
+//! - **Out of sequence**: the batch's sequence number does not match the local producer state.
 //!   Clients treat OUT_OF_ORDER_SEQUENCE_NUMBER as data loss, and librdkafka fails the producer permanently,
 //!   so this error must never be wrong. A leader may have been replaced without noticing. If the new leader
 //!   accepted the producer's previous batch, the next batch looks out of order to the old leader. The leader

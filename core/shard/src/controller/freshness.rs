@@ -1,5 +1,5 @@
 //! Checks metadata freshness: whether this node may have missed changes to ACLs or users. Shard 0 asks the
-//! members of the metadata quorum where their logs end (a "survey"). From the responses, it tells all shards
+//! members of the metadata quorum where their logs end. From the responses, it tells all shards
 //! until when they may rely on the published metadata (`core/metadata/src/freshness.rs`).
 //!
 //! Shard 0 only, and only if authorization is enabled. Invariant: only published metadata is confirmed as
@@ -74,7 +74,7 @@ impl ControllerHost {
         }
     }
 
-    /// Confirms freshness if, in the latest survey, a quorum of the members had no entries beyond those
+    /// Confirms freshness if, in the latest check, a quorum of the members had no entries beyond those
     /// published on this node.
     fn confirm_freshness(&mut self, context: &ShardContext) {
         let group = RaftGroupId::METADATA;

@@ -215,7 +215,7 @@ impl ControllerHost {
     }
 
     /// Repeats the full announcement when it is due, and fences brokers that have been unreachable for too
-    /// long or have withdrawn.
+    /// long or have fenced themselves.
     pub(crate) fn announce_again(&mut self, context: &mut ShardContext) {
         let now_ms = context.now.mono_ms;
         let nodes: Vec<NodeId> = context.nodes_up.iter().copied().collect();

@@ -312,7 +312,7 @@ impl ControllerHost {
             return self.end_plan(context, number);
         }
         let requester = std::mem::replace(&mut plan.requester, PlanRequester::Controller);
-        // An empty reply has no place for an error, and would confirm that the asker's metadata is current.
+        // An empty reply has no place for an error, and would confirm that the requester's metadata is current.
         let is_catch_up = matches!(&plan.reply, ControllerReply::AutoCreate(topics) if topics.is_empty());
         let mut reply = match plan.may_be_stale() || is_catch_up {
             true => ControllerReply::Refused(

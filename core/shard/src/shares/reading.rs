@@ -1,7 +1,7 @@
 //! Reads a partition log for a share group member: selects the batches to return, and the records in them to
 //! acquire.
 //!
-//! Batches are sent whole and without copying, from the tail or from a chunk ("piece") of the files that a
+//! Batches are sent whole and without copying, from the tail or from a chunk of the files that a
 //! helper thread has read, or from the cache of the object store. Only their headers are inspected.
 
 use bytes::Bytes;

@@ -1,4 +1,4 @@
-//! Decides which partitions get a direct-write region ("ground"): preallocated space at the end of the active
+//! Decides which partitions get a direct-write region: preallocated space at the end of the active
 //! segment, to which large batches are written directly (core/docs/large-batches.md).
 //!
 //! ```text

@@ -378,7 +378,7 @@ impl Storage {
         self.write_behind.urgent.insert(group);
     }
 
-    /// Records that the files hold the log up to `record_written`, so the tail may evict those entries.
+    /// Records that the files hold the log up to index `written`, so the tail may evict those entries.
     fn record_written(
         &mut self,
         context: &mut ShardContext,

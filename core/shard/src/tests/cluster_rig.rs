@@ -408,7 +408,7 @@ impl Cluster {
         }
     }
 
-    /// The offsets of all records from `from` to the high watermark, read from the leader piece by piece.
+    /// The offsets of all records from `from` to the high watermark, read from the leader in several fetches.
     pub(crate) fn read_all(&mut self, group: RaftGroupId, from: i64) -> Vec<i64> {
         let mut all = Vec::new();
         let mut next = from;

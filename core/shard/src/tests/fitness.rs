@@ -147,7 +147,7 @@ fn a_very_large_batch_on_a_working_disk_is_no_stall() {
     cluster.send_produce(leader, group, records_of(&[&vec![7; BYTES]], WALL_MS), Acks::All);
     let is_stalled = |cluster: &Cluster| cluster[follower].shard.fitness.disk.last.is_stalled;
 
-    // The batch needs a longer WAL segment, of which the disk at first writes one piece per second.
+    // The batch needs a longer WAL segment, of which the disk at first writes one chunk per second.
     let is_written = |cluster: &Cluster| {
         cluster[follower].wal_write.as_ref().is_some_and(|wal_write| wal_write.written_len() > BYTES)
     };

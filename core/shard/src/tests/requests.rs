@@ -97,7 +97,7 @@ pub(crate) fn fetch_of(items: &[(RaftGroupId, i64)], max_wait_ms: u32) -> FetchS
     }
 }
 
-/// The offsets of the records in these pieces.
+/// The offsets of the records in these chunks.
 pub(crate) fn offsets_in(chunks: &[Bytes]) -> Vec<i64> {
     let mut offsets = Vec::new();
     for (_, batch) in chunks.iter().flat_map(|chunk| batch::batches(chunk)).map(|batch| batch.expect("sound"))

@@ -384,7 +384,7 @@ impl Rig {
         }
     }
 
-    /// The offsets of all records from `from` to the high watermark, read piece by piece.
+    /// The offsets of all records from `from` to the high watermark, read in several fetches.
     pub(crate) fn read_all(&mut self, group: RaftGroupId, from: i64) -> Vec<i64> {
         let mut all = Vec::new();
         let mut next = from;

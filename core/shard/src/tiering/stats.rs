@@ -17,7 +17,7 @@ const SLOW_REQUEST_MS: u64 = 10_000;
 /// Time beyond the upload interval after which an upload or a backup counts as late.
 const LATE_AFTER_MS: u64 = 60_000;
 
-/// The figures of a shard with an object store.
+/// The statistics of a shard with an object store.
 #[derive(Clone, Debug, Default)]
 pub struct TieringStats {
     /// The counters since startup.
@@ -96,7 +96,7 @@ pub struct PartitionObjects {
 }
 
 impl Tiering {
-    /// Returns the figures, or `None` without a store.
+    /// Returns the statistics, or `None` without a store.
     pub(crate) fn stats(&self, context: &ShardContext) -> Option<TieringStats> {
         let (remote, now_ms) = (&context.remote, context.now.mono_ms);
         let failure = remote.last_failure.as_ref().filter(|(at_ms, _)| now_ms < at_ms + FAILURE_REPORTED_MS);

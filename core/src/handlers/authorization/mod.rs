@@ -1,7 +1,7 @@
 //! Request authorization, which runs after a request is decoded and before any handler sees it.
 //!
 //! ```text
-//! request ─▶ judge ─┬─▶ authorized part ─▶ handler ─▶ visible results ─┬─▶ response
+//! request ─▶ check ─┬─▶ authorized part ─▶ handler ─▶ visible results ─┬─▶ response
 //!                   └─▶ errors for the denied part ────────────────────┘
 //! ```
 //! Pure; runs on the connection's shard. The rules, error codes and order of checks are Kafka's: first the
@@ -87,7 +87,7 @@ pub(crate) fn authorize_request(
         | Request::Metadata(_)
         | Request::DescribeTopicPartitions(_)
         | Request::DescribeCluster(_) => AuthorizationResult::Allowed(request),
-        // Authorized per group in `modern::rights`.
+        // Authorized per group in `modern::authorize_request`.
         Request::Modern(_) => AuthorizationResult::Allowed(request),
         // The handler authorizes these, because the required permission depends on the token's owner.
         Request::CreateDelegationToken(_)

@@ -98,7 +98,7 @@ pub(crate) fn authorize_request(
             rest.denied = denied.map(|row| (row.topic_name, Vec::new())).collect();
         }
         R::StreamsGroupTopologyDescriptionUpdate(_) => {}
-        // `delivery` authorizes these per partition.
+        // `share_fetch` authorizes these per partition.
         R::ShareFetch(_) | R::ShareAcknowledge(_) => {}
     }
     Ok(rest)

@@ -1,6 +1,6 @@
 //! SaslHandshake and SaslAuthenticate: client authentication.
 //!
-//! Runs on the connection's shard, before any other decoding. `security::login` decides how each frame is
+//! Runs on the connection's shard, before any other decoding. `security::authentication` decides how each frame is
 //! treated.
 
 use std::net::IpAddr;

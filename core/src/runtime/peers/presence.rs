@@ -1,5 +1,5 @@
 //! Checks whether another node is currently alive, using this shard's peer connection to it. Used by
-//! `handlers::settle`.
+//! `handlers::cluster::leader_check`.
 
 use std::pin::Pin;
 use std::rc::Rc;

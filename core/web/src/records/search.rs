@@ -6,7 +6,7 @@
 //!
 //! Invariants:
 //! - A search ends by offsets, never by a count of records.
-//! - Continuing with [`Found::rest`] returns every hit exactly once.
+//! - Continuing with [`SearchResult::rest`] returns every hit exactly once.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::{ControlFlow, Range};

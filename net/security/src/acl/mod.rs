@@ -2,7 +2,7 @@
 //! Kafka, a single ACL is called a binding.
 //!
 //! # Files, in reading order
-//! 1. `words`: resource types, pattern types, operations and permissions, with Kafka's codes and names.
+//! 1. `enums`: resource types, pattern types, operations and permissions, with Kafka's codes and names.
 //! 2. `model`: a binding, its validation, and filters that select bindings.
 //! 3. `index`: bindings indexed by type and name, so that a decision examines only a few.
 //! 4. `set`: all bindings of a cluster.

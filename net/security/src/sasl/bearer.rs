@@ -1,7 +1,7 @@
 //! Validates OAuth bearer tokens (JWTs) and extracts their user name.
 //!
 //! The node owns one [`Keys`], which all shards read. A background thread refreshes the identity provider's
-//! public keys (`refresher`). Validation uses the current keys and never waits.
+//! public keys (`jwks_refresh`). Validation uses the current keys and never waits.
 //!
 //! # Invariants
 //! - Nothing in a token is trusted before its signature has been verified, except the choice of key.

@@ -1,6 +1,6 @@
 //! Reads a JSON Web Key Set from a file, or from an identity provider over HTTPS.
 //!
-//! Blocks for at most [`TIMEOUT`], so only the `keeper` thread calls it. It reads at most [`SET_BYTES_MAX`]
+//! Blocks for at most [`TIMEOUT`], so only the key refresh thread calls it. It reads at most [`SET_BYTES_MAX`]
 //! bytes and never follows a redirect to another host.
 
 use std::io;

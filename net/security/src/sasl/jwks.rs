@@ -1,6 +1,6 @@
 //! An identity provider's public keys, from its JSON Web Key Set.
 //!
-//! A set is immutable; `keeper` replaces it as a whole. Unsupported keys and keys that are not for signatures
+//! A set is immutable; `jwks_refresh` replaces it as a whole. Unsupported keys and keys that are not for signatures
 //! are skipped, so that one key of a new type does not invalidate the others.
 
 use std::fmt;

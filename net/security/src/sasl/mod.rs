@@ -10,7 +10,7 @@
 //! 4. [`plain`]: the expensive password check, and the cache that avoids it.
 //! 5. `scram`, `oauthbearer`: the message formats.
 //! 6. [`bearer`]: validation of OAuth bearer tokens.
-//! 7. `jwks`, `keeper`, `fetch`: the keys for that validation, their refresh schedule, and how they are
+//! 7. `jwks`, `jwks_refresh`, `fetch`: the keys for that validation, their refresh schedule, and how they are
 //!    fetched.
 //! 8. [`delegation`]: delegation tokens, which are expiring passwords that let others act for a user.
 //!

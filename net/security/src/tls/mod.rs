@@ -10,7 +10,7 @@
 //!    connections. `cryptography`: the choice of crypto library.
 //! 5. `verifier`, `trust`: verification of a peer's certificate, with `path`, `algorithms`, `revocation` and
 //!    `rejection`. [`names`], [`rules`]: mapping of a client's certificate to its principal.
-//! 6. [`keeper`]: reloads changed files without a restart.
+//! 6. [`reloader`]: reloads changed files without a restart.
 //! 7. [`issue`]: issues certificates.
 //!
 //! # Invariants

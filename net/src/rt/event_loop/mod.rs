@@ -8,8 +8,8 @@
 //! One loop iteration runs the ready tasks, wakes the timers that are due, and makes one system call. That
 //! call submits all pending operations, and sleeps only if no task is ready. For sockets, the loop only waits
 //! for readiness. They are read and written with ordinary system calls, so that the kernel never holds on to
-//! their buffers. WAL writes and their syncs go through the io_uring. An I/O operation is a `Question`, and
-//! its completion is an `Answer`.
+//! their buffers. WAL writes and their syncs go through the io_uring. Each `IoOperation` ends with one
+//! `Completion`.
 //!
 //! Reading order: [`tasks`], [`timers`], [`operations`] (operations in flight), [`kernel`] (submission),
 //! [`ready`] (descriptor readiness), [`file`].

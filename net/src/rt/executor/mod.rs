@@ -209,8 +209,8 @@ fn set_cpu_affinity(cpus: &[usize]) {
 /// in advance) and runs `body` to completion. No body runs until the rings of all shards have been created.
 ///
 /// # Errors
-/// If the shard count or seed count is invalid, a thread cannot be started, or a ring cannot be created. No
-/// shard is left running in that case.
+/// If the shard count or the length of `shard_params` is invalid, a thread cannot be started, or a ring cannot be
+/// created. No shard is left running in that case.
 pub fn run_shards<S, F, Fut>(
     config: &ShardsConfig,
     shard_params: Vec<S>,

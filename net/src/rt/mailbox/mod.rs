@@ -1,6 +1,6 @@
 //! Mailboxes carry messages to a shard, from other shards and from ordinary threads.
 //!
-//! A mailbox is a bounded lock-free queue, an "asleep" flag and one eventfd (`eventfd`) that the receiving shard
+//! A mailbox is a bounded lock-free queue, an "asleep" flag and one eventfd that the receiving shard
 //! waits on. On glommio, the eventfd is read through the *main* ring. glommio's own channels and cross-thread
 //! wakers are not used. Their notifications arrive on its latency ring, which can cause glommio to sleep
 //! although tasks are runnable (core/docs/design.md, Runtime).

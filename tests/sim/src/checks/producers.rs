@@ -1,6 +1,6 @@
 //! Checks each replica's producer and transaction state against the full committed history of its partition.
 //!
-//! Owned by `watch`. The expected state is computed here, without the broker's code, from every batch that
+//! Owned by `replicas`. The expected state is computed here, without the broker's code, from every batch that
 //! was ever committed, including deleted and compacted ones. All replicas are compared with that state, and
 //! thus with each other.
 

@@ -48,7 +48,7 @@ pub enum Setting {
     Binding(&'static str, Operation, Permission),
 }
 
-/// A change of a fact.
+/// A change of a setting.
 #[derive(Clone, Copy, Debug)]
 struct Change {
     to: u32,
@@ -57,7 +57,7 @@ struct Change {
     acknowledged_us: Option<u64>,
 }
 
-/// The changes of a fact, in order.
+/// The changes of a setting, in order.
 #[derive(Debug, Default)]
 struct History {
     changes: Vec<Change>,

@@ -107,7 +107,7 @@ impl WatchingConsumer {
         }
     }
 
-    /// Reads a partition. Returns `None` if it has records for the item, or cannot answer at once.
+    /// Reads a partition. Returns `None` if it has records for the item, or cannot respond at once.
     fn scan(&self, shard: &Shard, item: &FetchItem) -> Option<FetchOutcome> {
         let (partition, driver) = (shard.partitions().get(&item.group)?, shard.driver());
         let leadership = driver.leadership(item.group)?;

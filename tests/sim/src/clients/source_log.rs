@@ -15,7 +15,7 @@ use rand::rngs::SmallRng;
 /// The leader epoch of all batches and committed offsets. No simulated partition reaches it.
 pub(crate) const SOURCE_EPOCH: i32 = 5_700;
 
-/// Number of transactional producers. Their ids begin at this value.
+/// The producer ids of the transactional producers.
 const TRANSACTIONAL_IDS: std::ops::Range<i64> = 1_000..1_003;
 
 /// Returns the value of the source's record at an offset.

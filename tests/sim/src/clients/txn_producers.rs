@@ -1,5 +1,5 @@
 //! Transactional producers. Each writes to some partitions of a dedicated topic,
-//! commits a consumer group's offset in the same transaction, and ends the transaction. The `moved` module
+//! commits a consumer group's offset in the same transaction, and ends the transaction. The `transactions` module
 //! checks what `read_committed` consumers see.
 //!
 //! A producer has one request in flight at a time, and retries a request that got no response. After a fatal

@@ -1,4 +1,4 @@
-//! The console of a cluster with users and ACLs: logins, sessions, the audit log, quotas, and the verdicts that
+//! The console of a cluster with users and ACLs: logins, sessions, the audit log, quotas, and the decisions that
 //! Kafka's Java client gets for the same operations.
 
 use std::process::Command;

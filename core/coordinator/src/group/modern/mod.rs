@@ -10,7 +10,7 @@
 //! # Files, in reading order
 //! 1. `settings`, `member`, `group`: the state. `reconcile`: one member's next step. `target`, `assignors/`:
 //!    the target assignment.
-//! 2. `membership`: heartbeat handling. `renewal`: the fast path for heartbeats in a stable group. `records`,
+//! 2. `membership`: heartbeat handling. `fast_heartbeat`: the fast path for a stable group. `records`,
 //!    `log`: persistence.
 //! 3. `consumer`, `patterns`, `classic`, `migration`: consumer groups. `streams`, `topology`: streams groups.
 //!    `share`, `share_requests`: share groups.

@@ -218,7 +218,7 @@ impl GroupCoordinator {
 /// Group, topic and partition.
 type OffsetKey<'a> = (&'a Name, &'a Name, i32);
 
-/// Returns a tombstone for each key whose values all satisfy `is_process_dead`. All values are checked because a
+/// Returns a tombstone for each key whose values all satisfy `is_gone`. All values are checked because a
 /// tombstone deletes both the committed and the pending offsets of its key, and some of those may belong to a
 /// re-created topic.
 fn tombstones<'a, I: Iterator<Item = (OffsetKey<'a>, &'a OffsetAndMetadata)>>(

@@ -61,7 +61,7 @@ fn assignment_of(response: GroupHeartbeatResponse) -> Result<(i32, Vec<i32>), i1
 }
 
 impl Harness {
-    /// Creates a bench in which the target assignment is recomputed immediately after every change.
+    /// Creates a harness in which the target assignment is recomputed immediately after every change.
     fn modern() -> Self {
         let mut bench = Self::new();
         bench.configure(|settings| {

@@ -2,7 +2,7 @@
 
 use super::*;
 
-/// Brings a transaction to `state`, as a client with this transaction version. Returns the bench, and the
+/// Brings a transaction to `state`, as a client with this transaction version. Returns the harness, and the
 /// producer id and epoch that the client had before EndTxn.
 fn in_state(state: State, version: i16) -> (Harness, ProducerEpoch) {
     let mut bench = Harness::new();

@@ -3,11 +3,11 @@
 //! ```text
 //! a read fails ─▶ the segment is closed and checkpointed ─▶ rebuilt, 1 MiB at a time ─▶ replaces the old one
 //! ```
-//! Each piece comes from the first replica that can read it, with this one as the last resort. A segment is
+//! Each chunk comes from the first replica that can read it, with this one as the last resort. A segment is
 //! therefore repaired as long as each of its batches is intact somewhere.
 //!
 //! Invariants:
-//! - A shard has one piece in flight at a time. A segment without a source does not hold up the others.
+//! - A shard has one chunk in flight at a time. A segment without a source does not hold up the others.
 //! - A partition is not compacted while it has a corrupt segment, because both use the same temporary names.
 //! - A source has compacted at least as far as the segment was, so no removed value returns (rule 28).
 
@@ -45,11 +45,11 @@ pub(crate) type SegmentKey = (RaftGroupId, KafkaOffset);
 #[derive(Debug)]
 pub(crate) struct CorruptSegment {
     id: u64,
-    /// `None` before the first piece, and while a job has it.
+    /// `None` before the first chunk, and while a job has it.
     rebuild: Option<Box<SegmentRebuild>>,
-    /// The nodes that have failed to supply the next piece.
+    /// The nodes that have failed to supply the next chunk.
     tried: BTreeSet<NodeId>,
-    /// The nodes that could not read a piece either, and so would be no better as leaders.
+    /// The nodes that could not read a chunk either, and so would be no better as leaders.
     failed: BTreeSet<NodeId>,
     /// Number of consecutive attempts without progress.
     failures: u32,
@@ -70,14 +70,14 @@ impl CorruptSegment {
     }
 }
 
-/// The piece in flight.
+/// The chunk in flight.
 #[derive(Clone, Copy, Debug)]
 struct Chunk {
     key: SegmentKey,
     id: u64,
     source: NodeId,
     from: RaftIndex,
-    /// `None` once a job is writing the piece.
+    /// `None` once a job is writing the chunk.
     deadline_ms: Option<u64>,
 }
 
@@ -112,7 +112,7 @@ impl Repairs {
         self.of(group).any(|segment| !segment.failed.contains(&node))
     }
 
-    /// Returns the piece in flight, if this response is for it.
+    /// Returns the chunk in flight, if this response is for it.
     fn take_for_response(&mut self, group: RaftGroupId, id: u64, node: NodeId) -> Option<Chunk> {
         self.chunk.take_if(|chunk| {
             (chunk.key.0, chunk.id, chunk.source) == (group, id, node) && chunk.deadline_ms.is_some()

@@ -183,7 +183,7 @@ fn cluster_rules() -> Vec<Rule> {
     ]
 }
 
-/// APIs that `authorize` never denies: they are open to everyone, authorized by their handlers, or filtered
+/// APIs that `authorize_request` never denies: they are open to everyone, authorized by their handlers, or filtered
 /// afterwards.
 pub(super) const OTHERS: [Api; 28] = [
     Api::GetTelemetrySubscriptions,

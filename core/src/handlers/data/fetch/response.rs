@@ -1,4 +1,4 @@
-//! Builds the response to a fetch, and records in its session what the client has been told. Runs on the
+//! Builds the response to a fetch, and records in its session what was reported to the client. Runs on the
 //! connection's shard.
 //!
 //! Invariant: after an incremental fetch, each partition of the session is either active or will be marked.

@@ -1,7 +1,7 @@
 //! The APIs of consumer groups (KIP-848), share groups and streams groups. Runs on the connection's shard.
 //!
 //! This file sends requests to the group coordinators, one group at a time. The `authorization` module defines the
-//! permissions that each request needs. The `sessions` and `delivery` modules serve ShareFetch and
+//! permissions that each request needs. The `sessions` and `share_fetch` modules serve ShareFetch and
 //! ShareAcknowledge, which go to partition leaders.
 //!
 //! Invariant: no group of these types is created until the metadata log records that they are in use. From

@@ -71,7 +71,7 @@ pub fn plan<'a>(disk: &'a dyn Disk, data_dir: &'a Path) -> Result<Recovery<'a>, 
     plan_with(disk, data_dir, identity, template)
 }
 
-/// Like [`summary`], with the WAL sizes from `template`.
+/// Like [`plan`], with the WAL sizes from `template`.
 pub(crate) fn plan_with<'a>(
     disk: &'a dyn Disk,
     data_dir: &'a Path,

@@ -1,6 +1,6 @@
 //! Tests of `cluster recover` on a simulated disk, with the synthetic data of one node of a three-node
 //! cluster. They check which replicas are kept and which peer ids they get, and that an interrupted recovery
-//! is atomic. The end-to-end tests with a server are in `tests/cluster_cli.rs`.
+//! is atomic. The end-to-end tests with a server are in `core/tests/server/cluster_cli.rs`.
 
 use std::collections::BTreeMap;
 

@@ -5,8 +5,8 @@
 //! kind 2  Heartbeats  encoded by `chronik_raft::frames`; only Raft groups of the target shard
 //! kind 3  Leaders     small[0] = version 1, small[4..8] = count; one part, per event:
 //!                     topic id [16], partition i32, term u64, leader i32, ISR size i16 (−1: absent), nodes i32 each
-//! kind 4  Ask         group = the sender's request id; one part: the body
-//! kind 5  Answer      same layout as Ask
+//! kind 4  Request     group = the sender's request id; one part: the body
+//! kind 5  Response    same layout as Request
 //! kind 6  Compacted   group = the Raft group; one part: peer u64, offset i64               (all little-endian)
 //! kind 7  Transaction group = the target Raft group; one part, see `transactions`
 //! kind 8  Share       group = the target Raft group; one part:

@@ -3,7 +3,7 @@
 //!
 //! Records keep their offsets and bytes. A batch loses its producer and its transaction, because both clusters
 //! count producer ids from 0. Aborted records, control batches and gaps become empty batches
-//! ([`removed`]).
+//! ([`empty`]).
 //!
 //! Invariants: the converted batches continue the mirror's log without a gap. Anything that contradicts the
 //! records copied so far is an error, and is never skipped.

@@ -145,7 +145,7 @@ impl Classic {
     }
 }
 
-/// An optional [`ClassicMember`] in a tagged field, where null is encoded as 0 rather than −1. The field is always
+/// An optional [`Classic`] in a tagged field, where null is encoded as 0 rather than −1. The field is always
 /// written, because Kafka treats a member without it as a classic member.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct MaybeClassic(pub Option<Classic>);
